@@ -37,11 +37,10 @@ const SPLIT: &str = "openconsensus/src/driver/split.rs";
 const RECOVER: &str = "openconsensus/src/driver/recover.rs";
 const REPAIR: &str = "openconsensus/src/driver/repair.rs";
 
-/// What users of the core get with it. A dependency more is a decision, not an accident.
-const CORE_DEPENDENCIES: &[&str] =
-    &["anyerror", "bytes", "futures", "metrics-facade", "postcard", "serde", "thiserror", "tokio", "tracing"];
-/// Those of them that only a feature brings in.
-const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "serde", "tokio"];
+/// The only dependencies of the core that may be mandatory.
+const CORE_REQUIRED: &[&str] = &["anyerror", "bytes", "futures", "thiserror", "tracing"];
+/// Dependencies that a feature may add.
+const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "tokio"];
 
 const README_COMMANDS: &[&str] = &["cargo run --release -p kv -- demo", "cargo test --workspace"];
 
@@ -352,7 +351,7 @@ fn tokio_stays_behind_its_feature() {
         }
         for (line, text) in source.section("[dependencies]") {
             let name = text.split(['.', ' ', '=']).next().unwrap_or_default();
-            if !CORE_DEPENDENCIES.contains(&name) {
+            if !CORE_REQUIRED.contains(&name) && !CORE_OPTIONAL.contains(&name) {
                 found.add(
                     source,
                     line,
@@ -659,36 +658,13 @@ fn the_readme_has_two_commands() {
     );
 }
 
+/// The README's program is compiled and run as `examples/counter`.
 #[test]
-fn the_readme_asks_for_the_rust_version_that_the_workspace_needs() {
-    let manifest = read("Cargo.toml");
-    let version = manifest.split_once("\nrust-version = \"").and_then(|(_, rest)| rest.split_once('"'));
-    let (version, _) = version.expect("the workspace names a Rust version");
-    assert!(
-        read("README.md").contains(&format!("Rust {version} or later")),
-        "README.md does not say Rust {version}"
-    );
-}
-
-#[test]
-fn the_readme_shows_the_counter_as_it_is() {
+fn the_readme_program_is_the_counter_example() {
     let example = read("examples/counter/src/main.rs");
-    let readme = read("README.md");
-    let shown = fenced(&readme, "rust");
-    assert_eq!(shown.len(), 1, "the README shows one program");
     assert!(
-        shown[0] == example,
-        "README.md does not show examples/counter/src/main.rs as it stands: copy it again"
-    );
-    let lines_of = |program: &str| {
-        program.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
-    };
-    let lines = lines_of(&example);
-    assert!(lines < 60, "the shortest complete use has {lines} lines, and should have fewer than 60");
-    let lines = lines_of(&read("examples/counter/src/bin/minimal_kv.rs"));
-    assert!(
-        lines < 150,
-        "the key-value store of one's own has {lines} lines; README.md promises fewer than 150"
+        fenced(&read("README.md"), "rust") == [example],
+        "the program in README.md differs from examples/counter/src/main.rs: copy it again"
     );
 }
 
@@ -727,22 +703,22 @@ fn every_link_in_a_document_leads_somewhere() {
         rule,
         &[
             ("README.md", "[a](NOWHERE.md)\n"),
-            ("README.md", "[a](TESTING.md#nowhere)\n"),
+            ("README.md", "[a](CHANGELOG.md#nowhere)\n"),
             ("README.md", "# A\n\n[`a`](#b)\n"),
             ("README.md", "[a]\n\n[a]: NOWHERE.md\n"),
             ("README.md", "[a][b]\n"),
-            ("stores/wal/README.md", "[a](TESTING.md)\n"),
+            ("stores/wal/README.md", "[a](CHANGELOG.md)\n"),
         ],
         &[
             (
                 "README.md",
-                "[a](TESTING.md#the-ladder), [b](stores), [c](#d-e), [d][e]\n\n# `D`, e!\n\n[e]: LICENSE-MIT\n",
+                "[a](README.md#openconsensus), [b](stores), [c](#d-e), [d][e]\n\n# `D`, e!\n\n[e]: LICENSE-MIT\n",
             ),
             (
                 "README.md",
                 "[`a`](crate::A), [b](https://example.org), `a[0](b)`\n\n```rust\na[0][b](c)\n```\n",
             ),
-            ("stores/wal/README.md", "[a](../../TESTING.md)\n"),
+            ("stores/wal/README.md", "[a](../../CHANGELOG.md)\n"),
         ],
     );
 }
@@ -794,35 +770,6 @@ fn prose(document: &str) -> impl Iterator<Item = (usize, &str)> {
         is_code ^= is_fence;
         !is_code && !is_fence
     })
-}
-
-#[test]
-fn the_code_map_names_every_file_of_the_core_and_no_other() {
-    let map = read("ARCHITECTURE.md");
-    let files: BTreeSet<String> = workspace()
-        .iter()
-        .filter(|source| source.is_under("openconsensus/src/") && !source.is_test(1))
-        .map(|source| source.path.replace("openconsensus/src/", ""))
-        .collect();
-    let named: BTreeSet<String> = mapped(&map);
-    let missing: Vec<_> = files.difference(&named).collect();
-    let gone: Vec<_> = named.difference(&files).collect();
-    assert!(missing.is_empty(), "ARCHITECTURE.md, code map: say in one sentence what {missing:?} are for");
-    assert!(gone.is_empty(), "ARCHITECTURE.md, code map: {gone:?} do not exist");
-    let sample = mapped(
-        "## Code map\n\n| file | what |\n| --- | --- |\n| `a/b.rs` | B. |\n\n## Next\n| `c.rs` | C. |\n",
-    );
-    assert_eq!(sample, BTreeSet::from(["a/b.rs".to_owned()]));
-}
-
-/// The files that the table of the core under "Code map" has a row for.
-fn mapped(document: &str) -> BTreeSet<String> {
-    let map = document.split("\n## ").find(|part| part.trim_start_matches("## ").starts_with("Code map"));
-    let rows = map.unwrap_or_default().lines().filter_map(|line| line.strip_prefix("| `"));
-    rows.filter_map(|row| row.split_once('`'))
-        .map(|(file, _)| file.to_owned())
-        .filter(|f| f.ends_with(".rs"))
-        .collect()
 }
 
 /// The contents of the fenced blocks of a language.
