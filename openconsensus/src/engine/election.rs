@@ -33,7 +33,7 @@ fingerprint! { Campaign<C> {
     value: id, kind, is_hopeless;
     past: begun;
     node: predecessor;
-    nodes: granted, refused, reached
+    node_set: granted, refused, reached
 } }
 
 impl<C: TypeConfig> Campaign<C> {

@@ -96,7 +96,7 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
     }
 
     /// Feeds a set of nodes, whatever the order.
-    pub(super) fn nodes<'n>(&mut self, ids: impl IntoIterator<Item = &'n C::NodeId>) {
+    pub(super) fn node_set<'n>(&mut self, ids: impl IntoIterator<Item = &'n C::NodeId>) {
         let names = self.by_name(ids.into_iter().map(|id| (id, ())));
         self.value(names);
     }
@@ -283,10 +283,10 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Payload<C> {
 
 impl<C: TypeConfig<Node: Hash>> Fingerprinted<C> for Membership<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
-        to.nodes(self.voters());
-        to.nodes(self.outgoing_voters());
-        to.nodes(self.retiring());
-        to.nodes(self.goal());
+        to.node_set(self.voters());
+        to.node_set(self.outgoing_voters());
+        to.node_set(self.retiring());
+        to.node_set(self.goal());
         to.value(to.by_name(self.nodes()));
     }
 }

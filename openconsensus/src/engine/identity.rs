@@ -50,7 +50,7 @@ impl<C: TypeConfig> Fingerprinted<C> for Joining<C> {
         // One question has one purpose.
         let Self { purpose: _, question, silent, stores, deadline } = self;
         to.value(question);
-        to.nodes(silent.keys());
+        to.node_set(silent.keys());
         to.value(to.by_name(stores));
         to.deadline(deadline);
     }

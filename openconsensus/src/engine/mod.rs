@@ -23,6 +23,7 @@ mod apply;
 mod beats;
 mod change;
 mod clock;
+mod deprecated;
 pub mod driving;
 mod effects;
 mod election;
