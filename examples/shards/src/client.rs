@@ -1,12 +1,10 @@
 //! `Client`: finds regions, asks again where that is safe, and has transactions.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use openconsensus::{AsyncRuntime, GroupId};
 
 use crate::command::{Answer, Command, Refused};
@@ -16,6 +14,7 @@ use crate::route::{Route, Routes};
 use crate::transaction::{Refusal, Write};
 use crate::versions::{LATEST, Timestamp, Value};
 
+mod batch;
 mod transaction;
 
 pub use transaction::Transaction;
@@ -301,62 +300,6 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     /// [`Error::Unknown`] if there is no answer in time: it may have happened.
     pub async fn put(&self, key: &[u8], value: Option<Value>) -> Result<(), Error> {
         self.put_all(vec![(key.into(), value)]).await
-    }
-
-    /// Sets or deletes many keys, those of each region at once: if this returns an error, some regions may have done it and others not.
-    ///
-    /// # Errors
-    ///
-    /// As for [`put`](Self::put).
-    pub async fn put_all(&self, writes: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
-        let writes = writes.into_iter().map(|(key, value)| Write { key, value }).collect();
-        // Odd: the starts of transactions are even.
-        let writer = lock(&self.inner.random).u64(..) | 1;
-        let after = self.inner.latest.load(Ordering::Relaxed);
-        self.for_each_part(writes, |part| write_command((writer, false), after, part)).await
-    }
-
-    /// The writes of each region, by its first key.
-    async fn parts(&self, writes: Vec<Write>) -> Result<BTreeMap<Key, Vec<Write>>, Error> {
-        let mut parts: BTreeMap<Key, Vec<Write>> = BTreeMap::new();
-        for write in writes {
-            let start = self.route(&write.key).await?.region.start;
-            parts.entry(start).or_default().push(write);
-        }
-        Ok(parts)
-    }
-
-    /// Sends a command to each region for its part of the writes. If a region has been split meanwhile, its part is cut anew.
-    async fn for_each_part(
-        &self,
-        writes: Vec<Write>,
-        command: impl Fn(&[Write]) -> Command,
-    ) -> Result<(), Error> {
-        let mut attempts = self.attempts();
-        let (mut left, mut was_sent) = (writes, false);
-        while !left.is_empty() {
-            let parts = self.parts(std::mem::take(&mut left)).await;
-            let parts = parts.map_err(|error| if was_sent { Error::Unknown } else { error })?;
-            let sent = parts.into_values().map(|part| {
-                let command = &command;
-                async move {
-                    let done = self.change(&part[0].key, || command(&part)).await?;
-                    match done {
-                        Ok(_) => Ok(Vec::new()),
-                        Err(Refused::OtherRegion(_)) => Ok(part),
-                        Err(refused) => Err(self::refused(refused)),
-                    }
-                }
-            });
-            for part in join_all(sent).await {
-                left.extend(part?);
-            }
-            was_sent = true;
-            if !left.is_empty() && !self.may_try_again(&mut attempts).await {
-                return Err(Error::Unavailable("regions are split again and again".into()));
-            }
-        }
-        Ok(())
     }
 
     /// Pairs from `from` on and before `to`, in order, at most `limit`. All are as they were at one moment.

@@ -321,7 +321,16 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             drop(writing);
             drop(answer.send(result));
         });
-        answered.await.unwrap_or(Err(Failure::Unknown))
+        match answered.await.unwrap_or(Err(Failure::Unknown)) {
+            Err(Failure::Refused(Refused::Transaction(Refusal::Conflict { .. }))) if !is_transaction => {
+                tracing::warn!(
+                    region,
+                    "a retried batch mixes written and unwritten keys; upgrade the client"
+                );
+                Err(Failure::Unknown)
+            }
+            result => result,
+        }
     }
 
     /// A time that nobody has had. All who ask at the same time are answered by one entry of the log.

@@ -75,9 +75,10 @@ pub enum Outcome {
 type Decided<T = ()> = io::Result<Result<T, Refusal>>;
 
 impl Rows<'_, '_> {
-    /// Writes keys of one region at once, as `writer`, at `commit` or later. If it was done before, after the time `after`, it is not done again: a copy of
-    /// it may arrive at any time, also before the one that was sent first. A transaction that has begun at `after` is refused if somebody has written
-    /// since.
+    /// Writes keys of one region atomically, as `writer`, at `commit` or later. A transaction is rejected if a key has a version newer than `after`.
+    ///
+    /// If `writer` has written the first key since `after`, the command is a retry and changes nothing. That rule is part of the log format: replay
+    /// and replicas of other releases must skip the same entries. A skipped batch with an unwritten key is reported as a conflict.
     pub(crate) fn write(
         &mut self,
         (writer, is_transaction): (u64, bool),
@@ -87,6 +88,13 @@ impl Rows<'_, '_> {
     ) -> Decided<Timestamp> {
         let Some(first) = writes.first() else { return Ok(Ok(commit)) };
         if let Some(commit) = self.reader().outcome(&first.key, writer, after)? {
+            // The primary key alone decides a transaction.
+            let others = if is_transaction { &[] } else { &writes[1..] };
+            for Write { key, .. } in others {
+                if self.reader().outcome(key, writer, after)?.is_none() {
+                    return Ok(Err(Refusal::Conflict { key: first.key.clone(), commit }));
+                }
+            }
             return Ok(Ok(commit));
         }
         let mut commit = commit;

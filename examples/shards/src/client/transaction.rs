@@ -151,7 +151,10 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         }
         let commit = client.time().await.map_err(undecided)?;
         let first = || Command::Commit { start, commit, keys: vec![primary.clone()] };
-        client.change(&primary, first).await?.map_err(refused)?;
+        match client.change(&primary, first).await.and_then(|response| response.map_err(refused)) {
+            Err(Error::Unavailable(_)) if may_be_done => return Err(Error::Unknown),
+            result => result?,
+        };
         // It is decided. Whoever meets the locks that are left finds that out.
         let others = client.clone();
         client.inner.runtime.spawn(async move {
@@ -161,6 +164,13 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
                     .await,
             );
         });
+        // The one-phase attempt may have committed it earlier. If this request fails, `commit` is still an upper bound.
+        let status = || Command::LookAt { start, primary: primary.clone() };
+        if may_be_done
+            && let Ok(Ok(Answer::Became(Outcome::Committed(actual)))) = client.change(&primary, status).await
+        {
+            return Ok(actual);
+        }
         Ok(commit)
     }
 }

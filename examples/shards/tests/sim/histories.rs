@@ -80,7 +80,15 @@ async fn work(world: &World, number: u64, calls: &Calls) {
                     call.returned(KvResponse::Value(shown(value)));
                 }
             }
-            3..6 => {
+            3 => {
+                let keys: Vec<String> = (0..KEYS).filter(|_| random.bool()).map(key).collect();
+                let put = |key| calls.call(number, KvRequest::put(key, value.as_str()));
+                let puts: Vec<_> = keys.iter().map(put).collect();
+                let writes = keys.iter().map(|key| (key.clone().into_bytes(), stored(&value)));
+                let done = client.put_all(writes.collect()).await;
+                puts.into_iter().for_each(|call| note(call, &done));
+            }
+            4..6 => {
                 let call = calls.call(number, KvRequest::put(&name, value.as_str()));
                 note(call, &client.put(name.as_bytes(), stored(&value)).await);
             }

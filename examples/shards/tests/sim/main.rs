@@ -3,6 +3,7 @@
 mod bank;
 mod histories;
 mod oracle;
+mod retries;
 mod snapshots;
 mod stories;
 mod workload;
