@@ -13,7 +13,7 @@ mod encoded;
 
 use batch::Batch;
 pub(crate) use batch::NewEntries;
-pub use encoded::{CodecError, EncodedEntries, EntryCodec};
+pub use encoded::EncodedEntries;
 
 /// A view of consecutive entries that is cheap to clone and to cut.
 ///

@@ -79,6 +79,9 @@ pub enum StartError {
     /// replace it, under a new id.
     #[error("the stored state is damaged: {0}")]
     Damaged(String),
+    /// The stores are intact, but a newer or different program wrote them. Keep them, and run that program.
+    #[error("this program cannot read the stored state: {0}")]
+    Incompatible(String),
 }
 
 /// Why a [`Host`](crate::Host) does not open a node. Nothing else on the host is concerned.
@@ -157,11 +160,13 @@ pub enum WriteError<C: TypeConfig> {
         leader: Option<LeaderHint<C>>,
     },
     /// Never appended: the command is larger than the limit. Send it in parts, or raise the limit.
-    #[error("the command has {bytes} bytes, the limit command_bytes_max is {limit}")]
+    #[error(
+        "the command has {bytes} bytes, the limit command_bytes_max is {limit} (capped by the network's message_bytes_max)"
+    )]
     TooLarge {
         /// Its size.
         bytes: u64,
-        /// [`Config::command_bytes_max`](crate::Config::command_bytes_max).
+        /// [`Config::command_bytes_max`](crate::Config::command_bytes_max), or what fits into one message of the network if that is less.
         limit: u64,
     },
     /// Never appended: the commands that are queued and under way take all the room there is, and the caller did not want
@@ -215,6 +220,21 @@ pub enum WriteError<C: TypeConfig> {
     /// The node has stopped. The write was not appended.
     #[error(transparent)]
     Fatal(#[from] Fatal),
+    /// Never appended: the codec cannot encode the command, or would decode it as a different one. Change the type or the codec.
+    #[error("the command does not survive encoding with {reason}")]
+    Unencodable {
+        /// The codec, and what went wrong.
+        reason: String,
+    },
+    /// Never appended: not every member is known to support the command's [schema version](TypeConfig::command_version). Retry when the
+    /// upgrade is complete, or write an older command.
+    #[error("the command needs schema version {version}, but {reason}")]
+    SchemaUnsupported {
+        /// The version of the command.
+        version: u32,
+        /// The nodes that hold it back.
+        reason: String,
+    },
 }
 
 /// Why a linearizable read is not allowed now. Nothing has happened; reads are always safe to retry.

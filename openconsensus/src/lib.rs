@@ -45,12 +45,14 @@
 //! - `tokio`: `TokioRuntime`. Without it the crate depends on no runtime; implement [`AsyncRuntime`] for another.
 //! - `metrics`: the module `export`, which records all that a node shows through the facade of the crate `metrics`.
 //! - `serde`: `Serialize` and `Deserialize` for everything that is stored or sent.
+//! - `msgpack`: `MessagePackCodec`, the self-describing codec for new applications.
 //! - `postcard`: `PostcardCodec`, which turns entries into bytes for the disk and the wire where all types are serde.
 //! - `single-threaded`: nothing needs to be `Send` or `Sync`; a node lives on one thread.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod codec;
 mod config;
 pub mod driver;
 pub mod engine;
@@ -67,12 +69,11 @@ mod membership;
 mod message;
 mod metrics;
 mod network;
-#[cfg(feature = "postcard")]
-mod postcard_codec;
 mod raft;
 mod receiver;
 mod request_network;
 mod runtime;
+mod schema;
 mod session;
 mod split;
 mod storage;
@@ -81,9 +82,14 @@ mod testing;
 mod type_config;
 
 pub use anyerror::AnyError;
+#[cfg(feature = "msgpack")]
+pub use codec::MessagePackCodec;
+#[cfg(feature = "postcard")]
+pub use codec::PostcardCodec;
+pub use codec::{CodecError, CommandGuard, EntryCodec};
 pub use config::{Config, Tuning, ValidConfig};
 pub use driver::repair::{LatestLog, latest_log, recover_cluster, restore_cluster};
-pub use entries::{CodecError, EncodedEntries, Entries, EntryCodec};
+pub use entries::{EncodedEntries, Entries};
 pub use entry::{Entry, HardState, Index, LogId, LogTime, Payload, Stamp, Term};
 pub use error::{
     ChangeMembershipError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, LeaderHint,
@@ -104,8 +110,6 @@ pub use metrics::{
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, Stranger, WriteTimes,
 };
 pub use network::{NetworkError, RaftNetwork};
-#[cfg(feature = "postcard")]
-pub use postcard_codec::PostcardCodec;
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
 pub use receiver::Receiver;
 pub use request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
@@ -114,6 +118,7 @@ pub use runtime::TokioRuntime;
 pub use runtime::{
     AsyncRuntime, BoxFuture, BoxStream, MaybeSend, MaybeSync, SnapshotStream, snapshot_stream,
 };
+pub use schema::{Schema, SchemaMismatch};
 pub use session::{
     Commands, NumberedWrite, SessionCommand, SessionId, SessionNumbers, SessionRow, SessionWrite, Sessions,
 };

@@ -4,8 +4,10 @@ use std::future::Future;
 
 use anyerror::AnyError;
 
+use crate::codec::CommandGuard;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
-use crate::runtime::{MaybeSend, MaybeSync, SnapshotStream};
+use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::schema::Schema;
 use crate::type_config::TypeConfig;
 
 /// Carries messages and snapshots to peers.
@@ -46,6 +48,36 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         let _ = peer;
         None
     }
+
+    /// How this network encodes commands, so that the node rejects those that would not arrive intact. Called once, at start. The
+    /// default, `None`, suits a network that does not encode. A wrapper must forward it.
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
+    }
+
+    /// The largest encoded message that this network carries. The node rejects a command that would not fit into one. Called once, at
+    /// start. The default, `None`, means no limit. A wrapper must forward it.
+    fn message_bytes_max(&self) -> Option<u64> {
+        None
+    }
+
+    /// The [schema](TypeConfig::SCHEMA) of the process that runs `peer` now. During an upgrade it may be called for every write, so
+    /// cache the result for the life of a connection, and fail at once while the peer is known to be down. A network that implements it
+    /// also rejects peers that fail [`Schema::check_peer`].
+    ///
+    /// The default fails, which holds back every version above the oldest. A wrapper must forward it.
+    fn peer_schema(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+    ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        let _ = (peer, node);
+        Box::pin(std::future::ready(Err(no_schema_exchange())))
+    }
+}
+
+pub(crate) fn no_schema_exchange() -> NetworkError {
+    NetworkError::Refused(AnyError::error("the network does not implement `peer_schema`"))
 }
 
 /// Why a peer was not reached, or a snapshot did not arrive. The leader tries again later.

@@ -11,12 +11,14 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::codec::CommandGuard;
 use crate::driver::lock;
 use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
-use crate::network::{NetworkError, RaftNetwork};
+use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
-use crate::runtime::{AsyncRuntime, MaybeSend, MaybeSync, SnapshotStream};
+use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::schema::Schema;
 use crate::type_config::TypeConfig;
 
 use lane::Lane;
@@ -48,6 +50,26 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         request: InstallSnapshot<C>,
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend;
+
+    /// See [`RaftNetwork::command_guard`].
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
+    }
+
+    /// See [`RaftNetwork::message_bytes_max`].
+    fn message_bytes_max(&self) -> Option<u64> {
+        None
+    }
+
+    /// See [`RaftNetwork::peer_schema`].
+    fn peer_schema(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+    ) -> impl Future<Output = Result<Schema, NetworkError>> + MaybeSend {
+        let _ = (peer, node);
+        std::future::ready(Err(no_schema_exchange()))
+    }
 }
 
 /// Limits of a [`RequestNetwork`].
@@ -241,6 +263,23 @@ where
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
         let state = lock(&self.inner.state);
         state.lanes.iter().filter(|((id, _), _)| *id == peer).find_map(|(_, lane)| lane.failure())
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        self.inner.transport.command_guard()
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        self.inner.transport.message_bytes_max()
+    }
+
+    fn peer_schema(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+    ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        let (transport, node) = (self.inner.transport.clone(), node.clone());
+        Box::pin(async move { transport.peer_schema(peer, &node).await })
     }
 }
 

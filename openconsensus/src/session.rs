@@ -133,6 +133,10 @@ impl<C: TypeConfig> Commands<C> {
         self.commands.iter()
     }
 
+    pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, C::Command> {
+        self.commands.iter_mut()
+    }
+
     /// Takes all commands of `other`, and leaves its room.
     pub(crate) fn append(&mut self, other: &mut Self) {
         let before = self.commands.len();

@@ -6,7 +6,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::entries::{Entries, EntryCodec};
+use crate::codec::{CommandGuard, EntryCodec};
+use crate::entries::Entries;
 use crate::entry::{HardState, Index, LogId, LogTime, Payload, Stamp};
 use crate::membership::MembershipAt;
 use crate::message::SnapshotMeta;
@@ -108,6 +109,12 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     /// Removes the entries up to and including `upto`, and remembers it as the place before the first entry. When
     /// `upto` is behind the last entry the log becomes empty, and the next entry is `upto.index + 1`.
     fn purge(&mut self, upto: LogId) -> impl Future<Output = io::Result<()>> + MaybeSend;
+
+    /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start. The default,
+    /// `None`, suits a store that does not encode. A wrapper must forward it.
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
+    }
 }
 
 /// Reads entries of one log storage, beside its writer.
@@ -178,6 +185,8 @@ impl<C: TypeConfig> SnapshotMeta<C> {
 pub struct ApplyBatch<C: TypeConfig> {
     entries: Entries<C>,
     commands: usize,
+    /// The highest schema version among the commands.
+    schema_version: u32,
     applied_state: AppliedState<C>,
     /// What becomes of commands in sessions, if there are any.
     judged: Option<Arc<Judged<C>>>,
@@ -222,7 +231,9 @@ impl<C: TypeConfig> ApplyBatch<C> {
         applied_state.time = before.time.max(entries.time());
         let mut commands = 0;
         let mut in_session = None;
+        let mut schema_version = 1;
         for entry in entries.iter() {
+            schema_version = entry.payload.command().map_or(1, C::command_version).max(schema_version);
             match &entry.payload {
                 Payload::Command(_) => commands += 1,
                 Payload::Blank => {}
@@ -237,12 +248,13 @@ impl<C: TypeConfig> ApplyBatch<C> {
             }
         }
         let judged = match (in_session, sessions) {
-            (None, _) => None,
-            (Some(_), Some(sessions)) => Some(Arc::new(sessions.judge(&entries))),
+            (None, None) => None,
+            (None, Some(sessions)) if schema_version <= sessions.schema_version() => None,
+            (_, Some(sessions)) => Some(Arc::new(sessions.judge(&entries, schema_version))),
             (Some(id), None) => return Err(id),
         };
         commands -= judged.as_ref().map_or(0, |judged| judged.skipped.len());
-        Ok(Self { entries, commands, applied_state, judged })
+        Ok(Self { entries, commands, schema_version, applied_state, judged })
     }
 
     /// The commands to be carried out, in order, each with the name and the time of its entry. Entries without a command are left
@@ -278,19 +290,23 @@ impl<C: TypeConfig> ApplyBatch<C> {
     }
 
     /// What to store of the sessions together with the effects of the batch, in the same transaction and in this order.
-    /// `responses` are those to its commands. There are no rows if no command belongs to a session. A key to be removed may not be
+    /// `responses` are those to its commands. Call it for every batch: one row records the schema version in use. A key to be removed may not be
     /// there.
     ///
     /// # Errors
     ///
-    /// When a response cannot be encoded.
+    /// None at present. A response that the codec cannot read back is marked as not stored.
     pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
-        self.judged.as_ref().map_or(Ok(Vec::new()), |judged| judged.rows::<K>(responses))
+        Ok(self.judged.as_ref().map_or_else(Vec::new, |judged| judged.rows::<K>(responses)))
     }
 
     /// Whether a command belongs to a session.
     pub(crate) fn has_sessions(&self) -> bool {
         self.judged.is_some()
+    }
+
+    pub(crate) fn schema_version(&self) -> u32 {
+        self.schema_version
     }
 
     pub(crate) fn judged(&self) -> Option<&Judged<C>> {

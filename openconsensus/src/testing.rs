@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::entries::{CodecError, EntryCodec};
+use crate::codec::{CodecError, EntryCodec};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 

@@ -4,6 +4,7 @@ use std::fmt::{Debug, Display};
 use std::hash::Hash;
 
 use crate::runtime::{MaybeSend, MaybeSync};
+use crate::schema::Schema;
 
 /// Names one of the groups that share a host.
 pub type GroupId = u64;
@@ -43,6 +44,22 @@ pub trait TypeConfig: Copy + Debug + Default + Eq + Ord + MaybeSend + MaybeSync 
 
     /// How to reach a node: an address, say. The library stores it in memberships and hands it to the network.
     type Node: Clone + Debug + Eq + MaybeSend + MaybeSync + 'static;
+
+    /// The application's name and the schema versions that this build supports, for rolling upgrades. Nodes reject each other unless the
+    /// names are equal and the ranges overlap.
+    const SCHEMA: Schema = Schema::UNDECLARED;
+
+    /// Whether each command is encoded, decoded and compared before it is appended (see [`CommandGuard`](crate::CommandGuard)), and each
+    /// response before a session stores it. Turn it off only if every value of both types survives the codec unchanged: otherwise
+    /// replicas can diverge or fail to restart.
+    const VERIFY_COMMANDS: bool = true;
+
+    /// The oldest schema version that applies `command` correctly. A node rejects the write until all members support that version.
+    /// Every build must return the same number for the same command.
+    fn command_version(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
 
     /// The host of a node: the node that its other nodes are named after. Only those who run many groups in one process need this, see
     /// [`Host`](crate::Host). The default: each node is a host of its own.

@@ -217,6 +217,7 @@ where
                 range.end
             ))));
         }
+        self.shared.admission.applied(batch.schema_version());
         self.answer(&batch, responses, waiting);
         self.applied = batch.into_applied_state();
         let timing = ApplyTiming { began, answered: self.shared.clock.now() };
@@ -279,6 +280,7 @@ where
                         AnyError::new(&error).add_context(|| "reading the sessions of a snapshot"),
                     )
                 })?;
+                self.shared.admission.applied(self.sessions.as_ref().map_or(1, Sessions::schema_version));
                 Ok(true)
             }
             // Broken off, damaged on its way, or too large: the state is as before, and the leader comes back later.

@@ -53,7 +53,8 @@ where
                         name: "raft.log.unreadable", node = %shared.id, %error,
                         "entries for a peer that lags cannot be read; if that does not change, it gets a snapshot instead"
                     );
-                    failures += 1;
+                    // Entries of a newer program are intact, and are not purged for being unreadable here.
+                    failures += u32::from(error.kind() != io::ErrorKind::Unsupported);
                     if is_damage(&error) || FAILURES_MAX <= failures {
                         failures = 0;
                         replacing.set(replace_by_snapshot(&shared).fuse());

@@ -16,6 +16,7 @@ use crate::runtime::AsyncRuntime;
 use crate::type_config::TypeConfig;
 
 mod ending;
+mod schemas;
 mod snapshots;
 
 use super::alarm::Alarm;
@@ -259,6 +260,7 @@ where
                 let input = self.requests.input(*request);
                 self.engine.step(now, input);
             }
+            Item::Schemas(query) => self.query_schemas(*query),
             Item::Superseded { entry } => self.pending.superseded(entry),
             Item::OpenSnapshot(reader) => {
                 // A closed queue means that the node stops.

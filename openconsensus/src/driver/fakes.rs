@@ -175,7 +175,7 @@ impl AsyncRuntime for FakeRuntime {
 /// What the loops of a node share, and what keeps them from being taken for ended.
 pub(crate) fn shared(runtime: &FakeRuntime, config: Config) -> (Arc<Shared<U64>>, TaskGuard) {
     let config = config.validate().unwrap();
-    Shared::new(1, None, false, config, metrics(), Arc::new(runtime.clone()))
+    Shared::new(1, None, false, Default::default(), config, metrics(), Arc::new(runtime.clone()))
 }
 
 fn metrics() -> RaftMetrics<U64> {

@@ -1,5 +1,6 @@
 //! What the handle and the other loops tell the core loop, but for writes.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
 
@@ -9,7 +10,9 @@ use crate::engine::{Input, Reply};
 use crate::entry::{Index, LogId};
 use crate::error::ReadError;
 use crate::message::Message;
+use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
+use crate::schema::Schema;
 use crate::storage::Snapshot;
 use crate::type_config::TypeConfig;
 
@@ -38,6 +41,8 @@ pub(crate) enum Item<C: TypeConfig> {
     Superseded { entry: LogId },
     /// Somebody wants the current snapshot.
     OpenSnapshot(SnapshotReader<C>),
+    /// The handle wants the schemas of other nodes.
+    Schemas(Box<SchemaQuery<C>>),
     /// Something for the engine.
     Input(Box<Input<C>>),
 }
@@ -63,4 +68,14 @@ pub(crate) struct Request<C: TypeConfig> {
     pub(crate) data: Option<SnapshotStream>,
     /// Dropped without an answer only when the node stops.
     pub(crate) reply: oneshot::Sender<Reply<C>>,
+}
+
+/// The schema of each node, or why it is unknown.
+pub(crate) type Schemas<C> = BTreeMap<<C as TypeConfig>::NodeId, Result<Schema, NetworkError>>;
+
+/// A request for the schemas of other nodes.
+pub(crate) struct SchemaQuery<C: TypeConfig> {
+    /// Nodes that may be about to join, or `None` for the members.
+    pub(crate) candidates: Option<BTreeMap<C::NodeId, C::Node>>,
+    pub(crate) reply: oneshot::Sender<Schemas<C>>,
 }

@@ -18,6 +18,7 @@
 //!
 //! An error of a storage or a panic in any of them stops all of them, with a reason that every later call returns.
 
+mod admission;
 mod alarm;
 mod answers;
 mod apply_loop;
@@ -56,7 +57,7 @@ use futures::future::{join, poll_fn};
 use tracing::Instrument;
 
 pub(crate) use answers::{Answer, ManyResponses};
-pub(crate) use item::{Item, Reader, Request};
+pub(crate) use item::{Item, Reader, Request, SchemaQuery, Schemas};
 pub(crate) use outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
 pub(crate) use place::{Common, Place};
 pub(crate) use shared::{Clock, Shared, reached};
@@ -68,9 +69,11 @@ use crate::engine::{Engine, Recovered};
 use crate::error::{Fatal, StartError};
 use crate::network::RaftNetwork;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
+use crate::session::Sessions;
 use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::type_config::TypeConfig;
 
+use admission::Admission;
 use apply_loop::ApplyLoop;
 use core_loop::{Core, Queues};
 use inbox::Inbox;
@@ -117,7 +120,10 @@ where
 
     let clock: Arc<dyn Clock> = Arc::new(runtime.clone());
     let is_on_host = place.is_some();
-    let (shared, _guard) = Shared::new(id, place, sessions.is_some(), config, engine.metrics(now), clock);
+    let admission = Admission::new(&log, &*network);
+    admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
+    let (shared, _guard) =
+        Shared::new(id, place, sessions.is_some(), admission, config, engine.metrics(now), clock);
     let queues = if is_on_host {
         Queues { log: LogQueue::new(), apply: Arc::new(Inbox::joined()), catch_up: Arc::new(Inbox::joined()) }
     } else {

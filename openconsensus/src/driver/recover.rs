@@ -196,6 +196,9 @@ fn without_snapshot<C: TypeConfig>(
     what: &'static str,
     error: &io::Error,
 ) -> Result<(AppliedState<C>, LogId), StartError> {
+    if let Some(incompatible) = incompatible(what, error) {
+        return Err(incompatible);
+    }
     let Some(lost) = lost else {
         tracing::error!(
             name: "raft.snapshot.damaged", applied = %applied.last_applied, %error,
@@ -360,7 +363,7 @@ where
         if error.kind() == io::ErrorKind::InvalidData {
             damaged(error.to_string())
         } else {
-            StartError::LogStorage(AnyError::new(&error))
+            incompatible("the log", &error).unwrap_or_else(|| StartError::LogStorage(AnyError::new(&error)))
         }
     })?;
     if entries.is_empty() { Err(missing(start)) } else { Ok(entries) }
@@ -379,12 +382,25 @@ pub(super) fn damaged(what: String) -> StartError {
     ))
 }
 
+/// `Incompatible`, if the error says that a newer or different program wrote the data. The operating system uses the same kind for
+/// calls that a file system lacks.
+fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
+    let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
+    is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))
+}
+
 pub(super) fn log_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
-    move |error| StartError::LogStorage(AnyError::new(&error).add_context(|| what))
+    move |error| {
+        incompatible(what, &error)
+            .unwrap_or_else(|| StartError::LogStorage(AnyError::new(&error).add_context(|| what)))
+    }
 }
 
 pub(super) fn state_machine_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
-    move |error| StartError::StateMachine(AnyError::new(&error).add_context(|| what))
+    move |error| {
+        incompatible(what, &error)
+            .unwrap_or_else(|| StartError::StateMachine(AnyError::new(&error).add_context(|| what)))
+    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::raft::{Latest, Leadership};
 use crate::runtime::{AsyncRuntime, BoxTimer, MaybeSend, MaybeSync};
 use crate::type_config::TypeConfig;
 
+use super::admission::Admission;
 use super::backlog::Backlog;
 use super::inbox::Inbox;
 use super::incoming::Incoming;
@@ -33,6 +34,7 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) is_resting: AtomicBool,
     /// The state machine stores sessions.
     pub(crate) keeps_sessions: bool,
+    pub(crate) admission: Admission<C>,
     config: RwLock<ValidConfig>,
     /// From `config`. Every write looks at it, and a lock would cost one in twenty of them.
     command_bytes_max: AtomicU64,
@@ -64,6 +66,7 @@ impl<C: TypeConfig> Shared<C> {
         id: C::NodeId,
         place: Option<Place<C>>,
         keeps_sessions: bool,
+        admission: Admission<C>,
         config: ValidConfig,
         metrics: RaftMetrics<C>,
         clock: Arc<dyn Clock>,
@@ -87,6 +90,7 @@ impl<C: TypeConfig> Shared<C> {
             place,
             is_resting: AtomicBool::new(false),
             keeps_sessions,
+            admission,
             writes: WriteQueue::new(
                 config.uncommitted_bytes_max,
                 under_way,

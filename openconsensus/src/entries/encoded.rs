@@ -1,96 +1,14 @@
 //! Entries as bytes: encoded once for the disk and for all peers.
 
-use std::fmt::Display;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 
 use super::{Batch, Chunk, Entries, Repr};
+use crate::codec::{CodecError, EntryCodec};
 use crate::entry::{Entry, Index, LogId, LogTime, Payload};
-use crate::membership::Membership;
-use crate::runtime::{MaybeSend, MaybeSync};
 use crate::session::{SessionCommand, SessionWrite};
 use crate::type_config::TypeConfig;
-
-/// How what an application puts into the log becomes bytes and comes back: on disk and on the wire alike.
-///
-/// Decoding meets bytes from outside: it must return an error where they make no sense, must not panic, and must not
-/// allocate much more than there are bytes.
-pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
-    /// The name of the encoding, with a version. Two codecs of one name write the same bytes for the same value: what one
-    /// of them has encoded is used where the other one is asked.
-    const NAME: &'static str;
-
-    /// Appends the encoding of `command` to `out`.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be encoded.
-    fn encode_command(command: &C::Command, out: &mut Vec<u8>) -> Result<(), CodecError>;
-
-    /// The command that is encoded by all of `bytes`. It may keep parts of `bytes` instead of copying them; they then stay
-    /// in memory together with all entries that came in the same batch.
-    ///
-    /// # Errors
-    ///
-    /// When the bytes are not the encoding of a command.
-    fn decode_command(bytes: Bytes) -> Result<C::Command, CodecError>;
-
-    /// Appends the encoding of `membership` to `out`.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be encoded.
-    fn encode_membership(membership: &Membership<C>, out: &mut Vec<u8>) -> Result<(), CodecError>;
-
-    /// The membership that is encoded by all of `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// When the bytes are not the encoding of a membership.
-    fn decode_membership(bytes: Bytes) -> Result<Membership<C>, CodecError>;
-
-    /// Appends the encoding of the answer to a command to `out`. State machines store the answers to writes in
-    /// [sessions](crate::Sessions).
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be encoded.
-    fn encode_response(response: &C::Response, out: &mut Vec<u8>) -> Result<(), CodecError>;
-
-    /// The answer that is encoded by all of `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// When the bytes are not the encoding of an answer.
-    fn decode_response(bytes: Bytes) -> Result<C::Response, CodecError>;
-
-    /// Appends the encoding of the name of a node to `out`.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be encoded.
-    fn encode_node_id(id: &C::NodeId, out: &mut Vec<u8>) -> Result<(), CodecError>;
-
-    /// The name of a node that is encoded by all of `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// When the bytes are not the encoding of a name.
-    fn decode_node_id(bytes: Bytes) -> Result<C::NodeId, CodecError>;
-}
-
-/// Bytes could not be read, or a value could not be written.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct CodecError(pub String);
-
-impl CodecError {
-    /// An error with the text of another one.
-    pub fn new(error: impl Display) -> Self {
-        Self(error.to_string())
-    }
-}
 
 /// The records of one allocation of entries, once somebody has asked for them.
 pub(super) type Cache = OnceLock<Records>;
@@ -280,6 +198,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+    use crate::membership::Membership;
     use crate::session::SessionId;
     use crate::testing::U64;
 

@@ -43,6 +43,7 @@ impl<C: TypeConfig> Raft<C> {
     ///   right and call this again.
     /// * [`InitializeError::Incomplete`] when the cluster has begun, and some nodes do not vote after ten seconds.
     pub async fn initialize(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Result<(), InitializeError<C>> {
+        self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
         let voters: BTreeSet<_> = nodes.keys().copied().collect();
         let cluster = ClusterId::new(self.shared().clock.random_bits());
         match self.ask(Input::Initialize { request: UNNAMED, cluster, nodes }).await? {

@@ -33,6 +33,7 @@ impl<C: TypeConfig> Raft<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
+        self.admit_change(&change).await?;
         match self.ask(Input::ChangeMembership { request: UNNAMED, change, expected }).await? {
             Reply::MembershipChanged { log_id } => Ok(log_id),
             Reply::ChangeMembershipFailed(error) => Err(error),

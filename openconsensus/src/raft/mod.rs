@@ -1,10 +1,12 @@
 //! The handle of a node.
 
 mod admin;
+mod deprecated;
 mod leadership;
 mod members;
 mod read;
 mod receive;
+mod schema;
 mod session;
 mod wait;
 mod watch;

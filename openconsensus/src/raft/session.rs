@@ -66,10 +66,11 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn write_in_session(
         &self,
         write: SessionWrite,
-        command: C::Command,
+        mut command: C::Command,
     ) -> Result<C::Response, WriteError<C>> {
         self.check_sessions(true)?;
-        let bytes = self.check_size(&command)?;
+        let bytes = self.admit(&mut command)?;
+        self.require_version(C::command_version(&command)).await?;
         let queued = self.shared().writes.push(command, Some(write), bytes);
         let mut answer = queued.map_err(|why| self.refusal(&why))?;
         poll_fn(|cx| answer.poll(cx)).await

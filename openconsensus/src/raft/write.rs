@@ -26,8 +26,9 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// Every variant says what became of the command and what to do. Only [`WriteError::Unknown`] leaves open whether
     /// it was carried out.
-    pub async fn write(&self, command: C::Command) -> Result<C::Response, WriteError<C>> {
-        let bytes = self.check_size(&command)?;
+    pub async fn write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
+        let bytes = self.admit(&mut command)?;
+        self.require_version(C::command_version(&command)).await?;
         let mut answer = self.shared().writes.push(command, None, bytes).map_err(|why| self.refusal(&why))?;
         poll_fn(|cx| answer.poll(cx)).await
     }
@@ -39,8 +40,9 @@ impl<C: TypeConfig> Raft<C> {
     /// # Errors
     ///
     /// As for [`write`](Self::write), and the two named above.
-    pub async fn try_write(&self, command: C::Command) -> Result<C::Response, WriteError<C>> {
-        let bytes = self.check_size(&command)?;
+    pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
+        let bytes = self.admit(&mut command)?;
+        self.require_version(C::command_version(&command)).await?;
         let queued = self.shared().writes.push_many(vec![command].into(), bytes, Asked::AtOnce);
         let mut answer = queued.map_err(|why| self.refusal(&why))?;
         poll_fn(|cx| answer.poll(cx)).await
@@ -103,8 +105,8 @@ impl<C: TypeConfig> Raft<C> {
         &self,
         commands: impl Into<Commands<C>>,
     ) -> Result<Vec<C::Response>, WriteError<C>> {
-        let commands = commands.into();
-        let bytes = self.check_sizes(&commands)?;
+        let mut commands = commands.into();
+        let bytes = self.admit_all(&mut commands).await?;
         if commands.is_empty() {
             return Ok(Vec::new());
         }
@@ -141,8 +143,8 @@ impl<C: TypeConfig> Raft<C> {
         &self,
         commands: impl Into<Commands<C>>,
     ) -> Result<Vec<C::Response>, WriteError<C>> {
-        let commands = commands.into();
-        let bytes = self.check_sizes(&commands)?;
+        let mut commands = commands.into();
+        let bytes = self.admit_all(&mut commands).await?;
         if commands.is_empty() {
             return Ok(Vec::new());
         }
@@ -187,9 +189,10 @@ impl<C: TypeConfig> Raft<C> {
         config.tuning.append_bytes_max.min(config.uncommitted_bytes_max)
     }
 
-    /// What the command counts with, if it is not too large.
-    pub(super) fn check_size(&self, command: &C::Command) -> Result<u64, WriteError<C>> {
-        size_within(command, self.shared().command_bytes_max())
+    /// Checks the size and encoding of a command, and returns the bytes that it counts for in the queue.
+    pub(super) fn admit(&self, command: &mut C::Command) -> Result<u64, WriteError<C>> {
+        self.shared().admission.admit(command, self.shared().command_bytes_max())?;
+        Ok(write_bytes::<C>(command))
     }
 
     /// Refuses a write in a session where none are kept.
@@ -197,9 +200,14 @@ impl<C: TypeConfig> Raft<C> {
         if in_session && !self.shared().keeps_sessions { Err(WriteError::NoSessions) } else { Ok(()) }
     }
 
-    fn check_sizes(&self, commands: &Commands<C>) -> Result<u64, WriteError<C>> {
-        let limit = self.shared().command_bytes_max();
-        commands.iter().try_fold(0, |sum: u64, command| Ok(sum.saturating_add(size_within(command, limit)?)))
+    async fn admit_all(&self, commands: &mut Commands<C>) -> Result<u64, WriteError<C>> {
+        let (mut bytes, mut version) = (0_u64, 1);
+        for command in commands.iter_mut() {
+            bytes = bytes.saturating_add(self.admit(command)?);
+            version = C::command_version(command).max(version);
+        }
+        self.require_version(version).await?;
+        Ok(bytes)
     }
 
     pub(super) fn refusal(&self, why: &Refused) -> WriteError<C> {
@@ -210,10 +218,4 @@ impl<C: TypeConfig> Raft<C> {
             Refused::Closed => self.shared().reason().into(),
         }
     }
-}
-
-/// What the command counts with, if its own size is within `limit`.
-fn size_within<C: TypeConfig>(command: &C::Command, limit: u64) -> Result<u64, WriteError<C>> {
-    let bytes = C::command_bytes(command);
-    if bytes <= limit { Ok(write_bytes::<C>(command)) } else { Err(WriteError::TooLarge { bytes, limit }) }
 }

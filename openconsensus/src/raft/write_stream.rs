@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use futures::Stream;
+use futures::channel::oneshot;
+use futures::{FutureExt, Stream};
 
-use crate::driver::{Answer, WRITE_OVERHEAD_BYTES};
+use crate::driver::{Answer, Schemas, WRITE_OVERHEAD_BYTES, write_bytes};
 use crate::error::WriteError;
 use crate::type_config::TypeConfig;
 
@@ -54,6 +55,7 @@ impl<C: TypeConfig> Raft<C> {
         WriteStream {
             raft: self.clone(),
             commands: Some(commands.into_iter()),
+            gated: None,
             open: VecDeque::new(),
             open_bytes: 0,
         }
@@ -65,6 +67,8 @@ struct WriteStream<C: TypeConfig, I> {
     raft: Raft<C>,
     /// What has not been looked at; `None` when there is no more.
     commands: Option<I>,
+    /// The next command, while it waits for the schemas of the members.
+    gated: Option<(C::Command, oneshot::Receiver<Schemas<C>>)>,
     /// Commands whose outcomes have not been taken, in order, and what they count with.
     open: VecDeque<(Queued<C>, u64)>,
     open_bytes: u64,
@@ -77,26 +81,47 @@ impl<C: TypeConfig, I> Unpin for WriteStream<C, I> {}
 
 impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
     /// Queues as many commands as may be open.
-    fn queue(&mut self, cx: &Context<'_>) {
+    fn queue(&mut self, cx: &mut Context<'_>) {
         for _ in 0..COMMANDS_PER_POLL_MAX {
             if self.raft.part_bytes_max() <= self.open_bytes {
                 return;
             }
-            let Some(command) = self.commands.as_mut().and_then(Iterator::next) else {
-                self.commands = None;
-                return;
-            };
-            let (queued, bytes) = match self.raft.check_size(&command) {
-                Ok(bytes) => {
+            let Poll::Ready(Some(admitted)) = self.poll_admitted(cx) else { return };
+            let (queued, bytes) = match admitted {
+                Ok(command) => {
+                    let bytes = write_bytes::<C>(&command);
                     let queued = self.raft.shared().writes.push(command, None, bytes);
                     (queued.map_err(|why| self.raft.refusal(&why)), bytes)
                 }
-                Err(too_large) => (Err(too_large), WRITE_OVERHEAD_BYTES),
+                Err(rejection) => (Err(rejection), WRITE_OVERHEAD_BYTES),
             };
             self.open_bytes += bytes;
             self.open.push_back((queued, bytes));
         }
         cx.waker().wake_by_ref();
+    }
+
+    /// The next command, or why it is rejected.
+    fn poll_admitted(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<C::Command, WriteError<C>>>> {
+        let (command, mut schemas) = match self.gated.take() {
+            Some(gated) => gated,
+            None => {
+                let Some(mut command) = self.commands.as_mut().and_then(Iterator::next) else {
+                    self.commands = None;
+                    return Poll::Ready(None);
+                };
+                let admitted = self.raft.admit(&mut command);
+                if admitted.is_err() || !self.raft.is_gated(C::command_version(&command)) {
+                    return Poll::Ready(Some(admitted.map(|_| command)));
+                }
+                (command, self.raft.query_schemas(None))
+            }
+        };
+        let Poll::Ready(known) = schemas.poll_unpin(cx) else {
+            self.gated = Some((command, schemas));
+            return Poll::Pending;
+        };
+        Poll::Ready(Some(self.raft.check_members(C::command_version(&command), known).map(|()| command)))
     }
 }
 
@@ -105,7 +130,9 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> Stream for WriteStream<C, I>
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.queue(cx);
-        let Some((first, bytes)) = self.open.front_mut() else { return Poll::Ready(None) };
+        let Some((first, bytes)) = self.open.front_mut() else {
+            return if self.gated.is_some() { Poll::Pending } else { Poll::Ready(None) };
+        };
         let outcome = match first {
             Ok(answer) => ready!(answer.poll(cx)),
             Err(refusal) => Err(refusal.clone()),

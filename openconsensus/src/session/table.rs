@@ -1,13 +1,12 @@
 //! `Sessions`: what a state machine remembers of sessions, so that it carries out no write twice.
 
+mod rows;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use crate::entries::{CodecError, Entries, EntryCodec};
+use crate::entries::Entries;
 use crate::entry::{Index, LogTime, Payload, Stamp};
 use crate::storage::ApplyBatch;
 use crate::type_config::TypeConfig;
@@ -30,6 +29,8 @@ pub struct Sessions<C: TypeConfig> {
     answers: usize,
     /// A session that is not here and began after an earlier entry is over.
     begun_from: Index,
+    /// The highest schema version among the applied commands. It is kept here because every store persists and snapshots these rows.
+    schema_version: u32,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -58,6 +59,8 @@ enum Answer<R> {
     Known(R),
     /// The command is being applied. The answer will be the response at this place of the batch.
     Expected(usize),
+    /// The write was applied, but its response cannot be decoded. Stored bytes are kept for a build that can.
+    Unreadable(Option<Box<[u8]>>),
 }
 
 /// What a state machine stores of its sessions with the effects of a batch: a value under a key.
@@ -79,6 +82,8 @@ pub(crate) struct Judged<C: TypeConfig> {
     removed: BTreeSet<BlockId>,
     /// Where sessions are over, from which entry on others may begin.
     begun_from: Option<Index>,
+    /// The schema version in use, if the batch raises it.
+    schema_version: Option<u32>,
 }
 
 /// A session and the number of one of its blocks.
@@ -107,15 +112,15 @@ const BLOCK_WRITES: u64 = 16;
 /// [`Sessions::OPEN_WRITES_MAX`], whatever the types of the application are.
 pub(super) const OPEN_WRITES_MAX: usize = 25_000;
 
-/// The first byte of each value.
-const FORMAT: u8 = 1;
-
-/// The key of what does not belong to one session. In the keys of blocks, the last number is not 0.
-const BEGUN_FROM: [u8; 24] = [0; 24];
-
 impl<C: TypeConfig> Default for Sessions<C> {
     fn default() -> Self {
-        Self { sessions: BTreeMap::new(), by_use: BTreeSet::new(), answers: 0, begun_from: 0 }
+        Self {
+            sessions: BTreeMap::new(),
+            by_use: BTreeSet::new(),
+            answers: 0,
+            begun_from: 0,
+            schema_version: 1,
+        }
     }
 }
 
@@ -130,57 +135,14 @@ impl<C: TypeConfig> Sessions<C> {
     /// So many writes of one session may be open. Further ones are refused.
     pub const OPEN_WRITES_MAX: usize = OPEN_WRITES_MAX;
 
-    /// The sessions whose rows a state machine has stored, in any order.
-    ///
-    /// # Errors
-    ///
-    /// One of `rows`, or `InvalidData` when a row is damaged or of a later version.
-    pub fn load<K: EntryCodec<C>>(
-        rows: impl IntoIterator<Item = io::Result<([u8; 24], Bytes)>>,
-    ) -> io::Result<Self> {
-        let mut sessions = Self::default();
-        for row in rows {
-            let (key, mut value) = row?;
-            if value.first() != Some(&FORMAT) {
-                return Err(damaged("it begins with another version"));
-            }
-            let number = |value: &mut Bytes| match value.split_first_chunk() {
-                Some((number, _)) => {
-                    let number = u64::from_le_bytes(*number);
-                    drop(value.split_to(8));
-                    Ok(number)
-                }
-                None => Err(damaged("it is too short")),
-            };
-            drop(value.split_to(1));
-            if key == BEGUN_FROM {
-                sessions.begun_from = number(&mut value)?;
-                continue;
-            }
-            let [after, random, block] =
-                [0, 8, 16].map(|at| u64::from_be_bytes(*key[at..].first_chunk().expect("eight bytes")));
-            let block = block.checked_sub(1).ok_or_else(|| damaged("it has no place"))?;
-            let (used, oldest_open) = (LogTime::from_millis(number(&mut value)?), number(&mut value)?);
-            let mut answers = Vec::new();
-            while !value.is_empty() {
-                let (write, length) = (number(&mut value)?, number(&mut value)?);
-                let length = usize::try_from(length).ok().filter(|length| *length <= value.len());
-                let response = value.split_to(length.ok_or_else(|| damaged("it is too short"))?);
-                answers.push((write, Answer::Known(K::decode_response(response).map_err(damaged)?)));
-            }
-            let session = sessions.sessions.entry(SessionId { after, random }).or_default();
-            session.used = session.used.max(used);
-            session.oldest_open = session.oldest_open.max(oldest_open);
-            session.answers += answers.len();
-            sessions.answers += answers.len();
-            session.blocks.insert(block, Block { used, oldest_open, answers });
-        }
-        sessions.by_use = sessions.sessions.iter().map(|(id, session)| (session.used, *id)).collect();
-        Ok(sessions)
+    pub(crate) fn schema_version(&self) -> u32 {
+        self.schema_version
     }
 
     /// Decides which commands of `entries` are carried out, and makes room for their answers.
-    pub(crate) fn judge(&mut self, entries: &Entries<C>) -> Judged<C> {
+    pub(crate) fn judge(&mut self, entries: &Entries<C>, version: u32) -> Judged<C> {
+        let schema_version = (self.schema_version < version).then_some(version);
+        self.schema_version = self.schema_version.max(version);
         let (mut skipped, mut changes) = (Vec::new(), Changes::default());
         let mut place = 0;
         for entry in entries.iter() {
@@ -200,7 +162,8 @@ impl<C: TypeConfig> Sessions<C> {
         let Changes { stored, removed, has_ended_sessions } = changes;
         let block = |id: BlockId| Some((id, self.sessions.get(&id.0)?.blocks.get(&id.1)?.clone()));
         let stored = stored.into_iter().filter_map(block).collect();
-        Judged { skipped, stored, removed, begun_from: has_ended_sessions.then_some(self.begun_from) }
+        let begun_from = has_ended_sessions.then_some(self.begun_from);
+        Judged { skipped, stored, removed, begun_from, schema_version }
     }
 
     /// Whether the write is carried out. If so, its session expects the response at this place.
@@ -279,7 +242,7 @@ impl<C: TypeConfig> Sessions<C> {
             .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
                 Some((_, write)) => match self.sessions.get(&write.session)?.answer(write.number)? {
                     Answer::Known(response) => Some(response.clone()),
-                    Answer::Expected(_) => None,
+                    Answer::Expected(_) | Answer::Unreadable(_) => None,
                 },
                 None => responses.next(),
             })
@@ -303,6 +266,7 @@ impl<C: TypeConfig> Sessions<C> {
 impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
     fn eq(&self, other: &Self) -> bool {
         (self.begun_from, &self.by_use) == (other.begun_from, &other.by_use)
+            && self.schema_version == other.schema_version
             && self.sessions == other.sessions
     }
 }
@@ -327,24 +291,6 @@ impl<R> Default for Block<R> {
     }
 }
 
-impl<C: TypeConfig> Judged<C> {
-    /// What has changed, for the store.
-    pub(crate) fn rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
-        let removed = self.removed.iter().map(|id| SessionRow { key: key(*id), value: None });
-        let mut rows: Vec<_> = removed.collect();
-        if let Some(index) = self.begun_from {
-            let value = [&[FORMAT], &index.to_le_bytes()[..]].concat();
-            rows.push(SessionRow { key: BEGUN_FROM, value: Some(value) });
-        }
-        for (id, block) in &self.stored {
-            let value = block.encode::<C, K>(responses);
-            let value = value.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-            rows.push(SessionRow { key: key(*id), value: Some(value) });
-        }
-        Ok(rows)
-    }
-}
-
 impl<R> Block<R> {
     /// Another write has come, and expects its answer. Those that nobody wants any more are forgotten.
     fn expect(&mut self, used: LogTime, oldest_open: u64, number: u64, place: usize) {
@@ -353,42 +299,6 @@ impl<R> Block<R> {
         let at = self.answers.partition_point(|(write, _)| *write < number);
         self.answers.insert(at, (number, Answer::Expected(place)));
     }
-
-    fn encode<C, K>(&self, responses: &[R]) -> Result<Vec<u8>, CodecError>
-    where
-        C: TypeConfig<Response = R>,
-        K: EntryCodec<C>,
-    {
-        let mut value = Vec::with_capacity(32 + 32 * self.answers.len());
-        value.push(FORMAT);
-        value.extend(self.used.as_millis().to_le_bytes());
-        value.extend(self.oldest_open.to_le_bytes());
-        for (number, answer) in &self.answers {
-            value.extend(number.to_le_bytes());
-            let length_at = value.len();
-            value.extend([0; 8]);
-            let response = match answer {
-                Answer::Known(response) => response,
-                Answer::Expected(place) => &responses[*place],
-            };
-            K::encode_response(response, &mut value)?;
-            let length = (value.len() - length_at - 8) as u64;
-            value[length_at..][..8].copy_from_slice(&length.to_le_bytes());
-        }
-        Ok(value)
-    }
-}
-
-fn key((session, block): BlockId) -> [u8; 24] {
-    let mut key = [0; 24];
-    for (place, number) in key.chunks_exact_mut(8).zip([session.after, session.random, block + 1]) {
-        place.copy_from_slice(&number.to_be_bytes());
-    }
-    key
-}
-
-fn damaged(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("a row of a session cannot be read: {what}"))
 }
 
 #[cfg(test)]

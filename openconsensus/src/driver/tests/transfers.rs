@@ -155,8 +155,15 @@ impl World {
         let receiver = Node::leader_of_three(Config { tuning, ..Config::default() });
         let (runtime, metrics) = (receiver.runtime.clone(), receiver.metrics());
         let config = Config { tuning, ..Config::default() }.validate().unwrap();
-        let (sender, _guard) =
-            Shared::new(2, None, false, config, (*metrics).clone(), Arc::new(runtime.clone()));
+        let (sender, _guard) = Shared::new(
+            2,
+            None,
+            false,
+            Default::default(),
+            config,
+            (*metrics).clone(),
+            Arc::new(runtime.clone()),
+        );
         let line = Line { fates: fates.iter().copied().collect(), always, ..Line::default() };
         let (raft, line) = (Arc::new(Mutex::new(receiver.raft.clone())), Arc::new(Mutex::new(line)));
         let network = Network { receiver: raft, line };

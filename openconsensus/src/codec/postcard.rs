@@ -1,22 +1,21 @@
 //! `PostcardCodec`: what an application puts into the log, as postcard through serde.
 
+use std::fmt::Debug;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::entries::{CodecError, EntryCodec};
+use super::depth::{self, Limits};
+use super::{CodecError, EntryCodec, equivalence};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 
-mod depth;
-
-/// Values may be nested so deep: what is deeper would be made up to overflow the stack.
-const NESTED_LEVELS_MAX: u32 = 128;
-
-/// The default codec: [postcard](https://postcard.jamesmunns.com/wire-format) through serde, for every application whose
-/// types are serde. Compact, fast, and specified in writing; fields are told apart by their order alone, so commands
-/// must be changed with care. Values that are nested more than a hundred levels deep are refused, so an application
-/// must not let such commands in.
+/// The default codec: [postcard](https://postcard.jamesmunns.com/wire-format), which is compact and fast but not self-describing.
+///
+/// Fields and variants are identified by position, so the only compatible change to a type is a new variant at the end of an enum.
+/// Commands that use `serde_json::Value`, `untagged`, `tag`, `flatten`, `skip_serializing_if` or a skipped variant before others are
+/// rejected, as are those nested more than 128 levels deep. New applications should use `MessagePackCodec`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PostcardCodec;
 
@@ -31,7 +30,7 @@ impl PostcardCodec {
         postcard::serialize_with_flavor(value, Appended(out)).map_err(|error| {
             // What was written before the error must not become part of the next value.
             out.truncate(start);
-            CodecError::new(error)
+            explain(error)
         })
     }
 
@@ -42,13 +41,40 @@ impl PostcardCodec {
     /// When the bytes are not the encoding of such a value, or it is nested too deep.
     pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-        let value = depth::deserialize(&mut deserializer, NESTED_LEVELS_MAX).map_err(CodecError::new)?;
+        let value = depth::deserialize(&mut deserializer, Limits::DEFAULT).map_err(explain)?;
         let rest = deserializer.finalize().map_err(CodecError::new)?;
         if !rest.is_empty() {
             return Err(CodecError(format!("{} bytes are left over after the value", rest.len())));
         }
         Ok(value)
     }
+}
+
+/// Names the serde feature that causes an error, where postcard's own text does not.
+fn explain(error: postcard::Error) -> CodecError {
+    CodecError::new(match error {
+        postcard::Error::WontImplement => {
+            "the type needs a self-describing format, as `serde_json::Value`, `untagged` and `tag` do"
+        }
+        postcard::Error::SerializeSeqLengthUnknown => {
+            "a map or sequence has no known length, as with `flatten`; MessagePackCodec supports that"
+        }
+        postcard::Error::SerdeSerCustom => "the value's `Serialize` failed, as it does for a skipped variant",
+        postcard::Error::SerdeDeCustom => "a variant is unknown, or a value is invalid or nested too deep",
+        error => return CodecError::new(error),
+    })
+}
+
+/// Decodes the encoding of `original`, and checks that the value is the same.
+fn read_back<T: Serialize + DeserializeOwned + Debug>(original: &T, bytes: &[u8]) -> Result<T, CodecError> {
+    PostcardCodec::decode(bytes)
+        .and_then(|decoded| equivalence::check(original, &decoded).map(|()| decoded))
+        .map_err(|error| {
+            CodecError(format!(
+                "{error}; postcard stores no names, so `skip_serializing_if` and skipped variants also shift what follows them: \
+                 change the type, or use MessagePackCodec"
+            ))
+        })
 }
 
 impl<C> EntryCodec<C> for PostcardCodec
@@ -69,6 +95,10 @@ where
         Self::decode(&bytes)
     }
 
+    fn read_back_command(original: &C::Command, bytes: Bytes) -> Result<C::Command, CodecError> {
+        read_back(original, &bytes)
+    }
+
     fn encode_membership(membership: &Membership<C>, out: &mut Vec<u8>) -> Result<(), CodecError> {
         Self::encode(membership, out)
     }
@@ -83,6 +113,10 @@ where
 
     fn decode_response(bytes: Bytes) -> Result<C::Response, CodecError> {
         Self::decode(&bytes)
+    }
+
+    fn verify_response(original: &C::Response, bytes: &[u8]) -> Result<(), CodecError> {
+        read_back(original, bytes).map(drop)
     }
 
     fn encode_node_id(id: &C::NodeId, out: &mut Vec<u8>) -> Result<(), CodecError> {

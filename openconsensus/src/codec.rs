@@ -1,0 +1,105 @@
+//! `EntryCodec`: how an application's types become bytes, on disk and on the wire.
+
+#[cfg(any(feature = "msgpack", feature = "postcard"))]
+mod depth;
+#[cfg(feature = "serde")]
+mod equivalence;
+mod guard;
+#[cfg(feature = "msgpack")]
+mod msgpack;
+#[cfg(feature = "postcard")]
+mod postcard;
+#[cfg(test)]
+#[cfg(all(feature = "msgpack", feature = "postcard"))]
+mod tests;
+
+use std::fmt::Display;
+use std::io;
+
+use bytes::Bytes;
+
+use crate::membership::Membership;
+use crate::runtime::{MaybeSend, MaybeSync};
+use crate::type_config::TypeConfig;
+
+#[cfg(feature = "postcard")]
+pub use self::postcard::PostcardCodec;
+pub use guard::CommandGuard;
+#[cfg(feature = "msgpack")]
+pub use msgpack::MessagePackCodec;
+
+/// Encodes and decodes an application's types, for log stores, state machines and networks alike.
+///
+/// Each `encode_*` method appends to `out`, and each `decode_*` method consumes all of `bytes`. Decoders see untrusted input: they
+/// return an error for invalid bytes, never panic, and allocate little more than the input's size.
+pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
+    /// The name and version of the encoding. Codecs with the same name must be interchangeable: bytes that one has encoded are reused
+    /// for the other.
+    const NAME: &'static str;
+
+    /// Encodes a command.
+    fn encode_command(command: &C::Command, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
+    /// Decodes a command. It may keep slices of `bytes`, which then keep the whole batch in memory.
+    fn decode_command(bytes: Bytes) -> Result<C::Command, CodecError>;
+
+    /// Decodes `bytes`, which were just encoded from `original`, and fails if the result is a different command. [`CommandGuard`]
+    /// calls it before a command is appended. The default only decodes.
+    fn read_back_command(original: &C::Command, bytes: Bytes) -> Result<C::Command, CodecError> {
+        let _ = original;
+        Self::decode_command(bytes)
+    }
+
+    /// Encodes a membership.
+    fn encode_membership(membership: &Membership<C>, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
+    /// Decodes a membership.
+    fn decode_membership(bytes: Bytes) -> Result<Membership<C>, CodecError>;
+
+    /// Encodes a response, which [sessions](crate::Sessions) store. The default fails, so a retry after a restart gets
+    /// [`SessionOver`](crate::WriteError::SessionOver) instead of the first response.
+    fn encode_response(response: &C::Response, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        let _ = (response, out);
+        Err(CodecError(format!("codec {} does not implement encode_response", Self::NAME)))
+    }
+
+    /// Decodes a response. The default fails.
+    fn decode_response(bytes: Bytes) -> Result<C::Response, CodecError> {
+        let _ = bytes;
+        Err(CodecError(format!("codec {} does not implement decode_response", Self::NAME)))
+    }
+
+    /// Fails if `bytes`, which were just encoded from `original`, would decode to a different response. Such a response is not stored.
+    /// The default checks nothing.
+    fn verify_response(original: &C::Response, bytes: &[u8]) -> Result<(), CodecError> {
+        let _ = (original, bytes);
+        Ok(())
+    }
+
+    /// Encodes a node id.
+    fn encode_node_id(id: &C::NodeId, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
+    /// Decodes a node id.
+    fn decode_node_id(bytes: Bytes) -> Result<C::NodeId, CodecError>;
+}
+
+/// A value could not be encoded, or bytes could not be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CodecError(pub String);
+
+impl CodecError {
+    /// An error with the text of another one.
+    pub fn new(error: impl Display) -> Self {
+        Self(error.to_string())
+    }
+
+    /// The error for stored bytes whose checksum is valid but which this program cannot decode. Its kind is
+    /// [`Unsupported`](io::ErrorKind::Unsupported), which the node never reports as corruption.
+    pub fn into_unsupported(self) -> io::Error {
+        let text = format!(
+            "{self}; the data is intact, but a newer or different program wrote it: run that program"
+        );
+        io::Error::new(io::ErrorKind::Unsupported, text)
+    }
+}

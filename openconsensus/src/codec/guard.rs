@@ -1,0 +1,87 @@
+//! `CommandGuard`: round-trips a command through an encoding before it is appended.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{CodecError, EntryCodec};
+use crate::membership::Membership;
+use crate::type_config::TypeConfig;
+
+/// Space for variant and field names, so that the encoding buffer rarely grows.
+const SLACK_BYTES: u64 = 64;
+
+type Encode<T> = fn(&T, &mut Vec<u8>) -> Result<(), CodecError>;
+type Decode<T> = fn(Bytes) -> Result<T, CodecError>;
+type ReadBack<T> = fn(&T, Bytes, Decode<T>) -> Result<T, CodecError>;
+
+/// Tells a node how its log store or network encodes commands, so that it rejects those that would not survive.
+///
+/// The node encodes and decodes each command before it queues it, and continues with the decoded value. The leader therefore applies
+/// exactly what its followers decode. Return one from [`RaftLogStorage::command_guard`](crate::RaftLogStorage::command_guard) or
+/// [`RaftNetwork::command_guard`](crate::RaftNetwork::command_guard).
+#[derive(Clone, Copy, Debug)]
+pub struct CommandGuard<C: TypeConfig> {
+    name: &'static str,
+    encode: Encode<C::Command>,
+    decode: Decode<C::Command>,
+    read_back: ReadBack<C::Command>,
+    check_membership: fn(&Membership<C>) -> Result<(), CodecError>,
+}
+
+impl<C: TypeConfig> CommandGuard<C> {
+    /// The guard for the codec `K`.
+    pub fn of<K: EntryCodec<C>>() -> Self {
+        Self {
+            name: K::NAME,
+            encode: K::encode_command,
+            decode: K::decode_command,
+            read_back: |original, bytes, _| K::read_back_command(original, bytes),
+            check_membership: check_membership::<C, K>,
+        }
+    }
+
+    /// The guard for a store or network that uses a serde format directly, without an [`EntryCodec`].
+    #[cfg(feature = "serde")]
+    pub fn of_serde_format(name: &'static str, encode: Encode<C::Command>, decode: Decode<C::Command>) -> Self
+    where
+        C::Command: serde::Serialize,
+    {
+        let read_back: ReadBack<C::Command> = |original, bytes, decode| {
+            let decoded = decode(bytes)?;
+            super::equivalence::check(original, &decoded).map(|()| decoded)
+        };
+        Self { name, encode, decode, read_back, check_membership: |_| Ok(()) }
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Replaces `command` by its decoded encoding, and returns the encoded size.
+    pub(crate) fn round_trip(&self, command: &mut C::Command) -> Result<u64, CodecError> {
+        let capacity = C::command_bytes(command).saturating_add(SLACK_BYTES);
+        let mut bytes = Vec::with_capacity(usize::try_from(capacity).unwrap_or(0));
+        (self.encode)(command, &mut bytes)?;
+        let size = bytes.len() as u64;
+        *command = (self.read_back)(command, bytes.into(), self.decode)?;
+        Ok(size)
+    }
+
+    /// Fails if a membership that lists this node could not be read back.
+    pub(crate) fn check_node(&self, id: C::NodeId, node: &C::Node) -> Result<(), CodecError> {
+        (self.check_membership)(&Membership::of_voters(BTreeMap::from([(id, node.clone())])))
+    }
+}
+
+fn check_membership<C: TypeConfig, K: EntryCodec<C>>(original: &Membership<C>) -> Result<(), CodecError> {
+    let (mut first, mut second) = (Vec::new(), Vec::new());
+    K::encode_membership(original, &mut first)?;
+    let decoded = K::decode_membership(first.clone().into())?;
+    K::encode_membership(&decoded, &mut second)?;
+    // A hash map changes the bytes but not the value; a skipped field changes the value but not the bytes.
+    if decoded == *original || first == second {
+        return Ok(());
+    }
+    Err(CodecError(format!("`{:?}` is read back as `{:?}`", original.nodes(), decoded.nodes())))
+}

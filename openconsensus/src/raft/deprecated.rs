@@ -1,0 +1,19 @@
+//! Methods of earlier releases.
+
+use crate::entry::Index;
+use crate::error::ReadError;
+use crate::type_config::TypeConfig;
+
+use super::{Freshness, Raft};
+
+impl<C: TypeConfig> Raft<C> {
+    /// A lease read.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read_with`](Self::read_with).
+    #[deprecated(note = "use `read_with(Freshness::LatestByLease)`")]
+    pub async fn read_by_lease(&self) -> Result<Index, ReadError<C>> {
+        self.read_with(Freshness::LatestByLease).await
+    }
+}

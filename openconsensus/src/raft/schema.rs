@@ -1,0 +1,147 @@
+//! Rolling upgrades: which schema version the members support, and the gates that rest on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+
+use crate::driver::{Item, SchemaQuery, Schemas, reached};
+use crate::error::{ChangeMembershipError, Fatal, JoinError, WriteError};
+use crate::membership::MembershipChange;
+use crate::network::NetworkError;
+use crate::schema::Schema;
+use crate::type_config::TypeConfig;
+
+use super::Raft;
+
+impl<C: TypeConfig> Raft<C> {
+    /// The newest [schema](TypeConfig::SCHEMA) version that this node may write now: the one that all members support, learners
+    /// included, or the one [in use](Self::schema_version_in_use) if that is higher. Works on any node.
+    ///
+    /// An unreachable member holds a new version back. The result can fall again, when a node is rolled back, until a command of that
+    /// version is applied. Call it before a write, never in `apply`: nodes may see different values.
+    ///
+    /// # Errors
+    ///
+    /// The node stopped before it could ask the members.
+    #[doc(alias = "cluster_version")]
+    pub async fn schema_version(&self) -> Result<u32, Fatal> {
+        let floor = self.shared().admission.version_floor();
+        if C::SCHEMA.newest() <= floor {
+            return Ok(floor);
+        }
+        let schemas = self.member_schemas().await?;
+        let common = schemas.values().map(|schema| schema.as_ref().map_or(0, Schema::newest)).min();
+        Ok(common.unwrap_or(0).clamp(floor, C::SCHEMA.newest()))
+    }
+
+    /// The highest [version](TypeConfig::command_version) among the commands that this node has applied, or 1. The node cannot be rolled
+    /// back to a build that lacks it. It survives restarts if the state machine stores [sessions](crate::Sessions).
+    pub fn schema_version_in_use(&self) -> u32 {
+        self.shared().admission.version_in_use()
+    }
+
+    /// The schema of each member, or why it is unknown. It shows which nodes an upgrade is waiting for.
+    ///
+    /// # Errors
+    ///
+    /// The node has stopped.
+    pub async fn member_schemas(&self) -> Result<BTreeMap<C::NodeId, Result<Schema, NetworkError>>, Fatal> {
+        self.query_schemas(None).await.map_err(|_| self.shared().reason())
+    }
+
+    /// Queries `candidates`, or else the members. The receiver is cancelled if the node stops.
+    pub(super) fn query_schemas(
+        &self,
+        candidates: Option<BTreeMap<C::NodeId, C::Node>>,
+    ) -> oneshot::Receiver<Schemas<C>> {
+        let (reply, schemas) = oneshot::channel();
+        let _ = self.push(Item::Schemas(Box::new(SchemaQuery { candidates, reply })));
+        schemas
+    }
+
+    /// Whether the members must be asked before a command of this version is written.
+    pub(super) fn is_gated(&self, version: u32) -> bool {
+        1 < version && self.shared().admission.version_floor() < version
+    }
+
+    /// Fails unless a command of this version may be written.
+    pub(super) async fn require_version(&self, version: u32) -> Result<(), WriteError<C>> {
+        if !self.is_gated(version) {
+            return Ok(());
+        }
+        self.check_members(version, self.query_schemas(None).await)
+    }
+
+    pub(super) fn check_members(
+        &self,
+        version: u32,
+        schemas: Result<Schemas<C>, oneshot::Canceled>,
+    ) -> Result<(), WriteError<C>> {
+        let schemas = schemas.map_err(|_| self.shared().reason())?;
+        if schemas.is_empty() {
+            // This node has no membership yet.
+            return Err(WriteError::NotLeader { leader: None });
+        }
+        let obstacle = |(id, schema): (_, Result<Schema, NetworkError>)| match schema {
+            Ok(schema) => (schema.newest() < version).then(|| format!("node {id} has schema {schema}")),
+            Err(error) => Some(format!("the schema of node {id} is unknown ({error})")),
+        };
+        let obstacles: Vec<_> = schemas.into_iter().filter_map(obstacle).collect();
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        let reason = format!("{}: upgrade, start or remove each such node", obstacles.join(", and "));
+        Err(WriteError::SchemaUnsupported { version, reason })
+    }
+
+    /// Rejects nodes that cannot be encoded, and new members that lack the schema version in use.
+    pub(super) async fn admit_change(
+        &self,
+        change: &MembershipChange<C>,
+    ) -> Result<(), ChangeMembershipError<C>> {
+        let nodes = match change {
+            MembershipChange::AddLearners(nodes)
+            | MembershipChange::UpdateNodes(nodes)
+            | MembershipChange::Set { nodes, .. } => nodes,
+            MembershipChange::Promote(_)
+            | MembershipChange::Demote(_)
+            | MembershipChange::Remove(_)
+            | MembershipChange::SetVoters(_) => return Ok(()),
+        };
+        self.shared().admission.admit_nodes(nodes).map_err(ChangeMembershipError::Join)?;
+        let in_use = self.schema_version_in_use();
+        // The network rejects a peer below the oldest version.
+        if in_use <= C::SCHEMA.oldest() {
+            return Ok(());
+        }
+        for (id, schema) in self.candidate_schemas(nodes).await? {
+            let error = match schema {
+                Ok(schema) if in_use <= schema.newest() => continue,
+                Ok(schema) => {
+                    let reason =
+                        format!("it has schema {schema}, and the cluster uses version {in_use}: upgrade it");
+                    JoinError::Refused { id, reason }
+                }
+                Err(NetworkError::Refused(reason)) => JoinError::Refused { id, reason: reason.to_string() },
+                Err(error) => JoinError::Silent { nodes: [id].into(), reason: Some(error.to_string()) },
+            };
+            return Err(ChangeMembershipError::Join(error));
+        }
+        Ok(())
+    }
+
+    /// Retries for a while, because a candidate may still be starting.
+    async fn candidate_schemas(&self, nodes: &BTreeMap<C::NodeId, C::Node>) -> Result<Schemas<C>, Fatal> {
+        let (clock, config) = (&*self.shared().clock, self.shared().config().clone());
+        let deadline = clock.now() + Duration::from_millis(2 * config.election_timeout_ms_max());
+        loop {
+            let schemas =
+                self.query_schemas(Some(nodes.clone())).await.map_err(|_| self.shared().reason())?;
+            if schemas.values().all(Result::is_ok) || deadline <= clock.now() {
+                return Ok(schemas);
+            }
+            reached(clock, clock.now() + Duration::from_millis(config.heartbeat_interval_ms())).await;
+        }
+    }
+}

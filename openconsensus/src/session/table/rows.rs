@@ -1,0 +1,193 @@
+//! The stored form of the session table.
+//!
+//! A key is three big-endian numbers: the two of the session id, and the block number plus one. A value is a format byte followed by
+//! little-endian 64-bit numbers. A block has its last use and its oldest open write, then for each write its number, the length of its
+//! response, and the response.
+//!
+//! Format 2 adds the schema version row and the [`NOT_STORED`] length. Rows that need neither are written in format 1, so that a
+//! rollback stays possible.
+
+use std::io;
+use std::sync::Once;
+
+use bytes::{Buf, Bytes};
+
+use crate::codec::{CodecError, EntryCodec};
+use crate::entry::LogTime;
+use crate::session::SessionId;
+use crate::type_config::TypeConfig;
+
+use super::{Answer, Block, BlockId, Judged, SessionRow, Sessions};
+
+const FORMAT_1: u8 = 1;
+const FORMAT_2: u8 = 2;
+
+/// The length of a response that the codec could not store.
+const NOT_STORED: u64 = u64::MAX;
+
+// Rows that belong to no session: their last number is 0.
+const BEGUN_FROM: [u8; 24] = [0; 24];
+const SCHEMA_VERSION: [u8; 24] = {
+    let mut key = [0; 24];
+    key[15] = 1;
+    key
+};
+
+impl<C: TypeConfig> Sessions<C> {
+    /// Loads the rows that a state machine has stored, in any order.
+    ///
+    /// A response that `K` cannot decode is no error. Its write stays deduplicated, and a retry of it gets
+    /// [`SessionOver`](crate::WriteError::SessionOver).
+    ///
+    /// # Errors
+    ///
+    /// An error of `rows`; `InvalidData` if a row is corrupt; `Unsupported` if a row has a newer format, or the state has a newer
+    /// [schema](TypeConfig::SCHEMA) version than this program.
+    pub fn load<K: EntryCodec<C>>(
+        rows: impl IntoIterator<Item = io::Result<([u8; 24], Bytes)>>,
+    ) -> io::Result<Self> {
+        let mut sessions = Self::default();
+        for row in rows {
+            let (key, mut value) = row?;
+            match value.try_get_u8() {
+                Ok(FORMAT_1 | FORMAT_2) => {}
+                Ok(0) | Err(_) => return Err(corrupt("it has no format")),
+                Ok(format) => {
+                    let text =
+                        format!("a session row has format {format}, and this program reads up to {FORMAT_2}");
+                    return Err(CodecError(text).into_unsupported());
+                }
+            }
+            match key {
+                BEGUN_FROM => sessions.begun_from = number(&mut value)?,
+                SCHEMA_VERSION => {
+                    sessions.schema_version = u32::try_from(number(&mut value)?).unwrap_or(u32::MAX);
+                    C::SCHEMA.check_reads(sessions.schema_version).map_err(CodecError::into_unsupported)?;
+                }
+                key => sessions.insert(block_id(key)?, decode_block::<C, K>(value)?),
+            }
+        }
+        sessions.by_use = sessions.sessions.iter().map(|(id, session)| (session.used, *id)).collect();
+        Ok(sessions)
+    }
+
+    fn insert(&mut self, (id, number): BlockId, block: Block<C::Response>) {
+        let session = self.sessions.entry(id).or_default();
+        session.used = session.used.max(block.used);
+        session.oldest_open = session.oldest_open.max(block.oldest_open);
+        session.answers += block.answers.len();
+        self.answers += block.answers.len();
+        session.blocks.insert(number, block);
+    }
+}
+
+impl<C: TypeConfig> Judged<C> {
+    /// The rows that the batch changes.
+    pub(crate) fn rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> Vec<SessionRow> {
+        let single = |key, format: u8, number: u64| SessionRow {
+            key,
+            value: Some([&[format], &number.to_le_bytes()[..]].concat()),
+        };
+        let mut rows: Vec<_> =
+            self.removed.iter().map(|id| SessionRow { key: key(*id), value: None }).collect();
+        rows.extend(self.begun_from.map(|index| single(BEGUN_FROM, FORMAT_1, index)));
+        rows.extend(self.schema_version.map(|version| single(SCHEMA_VERSION, FORMAT_2, version.into())));
+        for (id, block) in &self.stored {
+            rows.push(SessionRow { key: key(*id), value: Some(encode_block::<C, K>(block, responses)) });
+        }
+        rows
+    }
+}
+
+/// Cannot fail: the commands are committed, so an error here would stop every node at every start.
+fn encode_block<C: TypeConfig, K: EntryCodec<C>>(
+    block: &Block<C::Response>,
+    responses: &[C::Response],
+) -> Vec<u8> {
+    let mut value = Vec::with_capacity(32 + 32 * block.answers.len());
+    value.push(FORMAT_1);
+    value.extend(block.used.as_millis().to_le_bytes());
+    value.extend(block.oldest_open.to_le_bytes());
+    for (number, answer) in &block.answers {
+        value.extend(number.to_le_bytes());
+        value.extend(NOT_STORED.to_le_bytes());
+        let start = value.len();
+        let is_stored = match answer {
+            Answer::Known(response) => append_response::<C, K>(response, &mut value),
+            Answer::Expected(place) => append_response::<C, K>(&responses[*place], &mut value),
+            Answer::Unreadable(bytes) => {
+                bytes.as_ref().inspect(|bytes| value.extend_from_slice(bytes)).is_some()
+            }
+        };
+        if is_stored {
+            let length = (value.len() - start) as u64;
+            value[start - 8..start].copy_from_slice(&length.to_le_bytes());
+        } else {
+            value.truncate(start);
+            value[0] = FORMAT_2;
+        }
+    }
+    value
+}
+
+/// Returns whether the appended bytes represent `response`.
+fn append_response<C: TypeConfig, K: EntryCodec<C>>(response: &C::Response, out: &mut Vec<u8>) -> bool {
+    let start = out.len();
+    let mut result = K::encode_response(response, out);
+    if C::VERIFY_COMMANDS {
+        result = result.and_then(|()| K::verify_response(response, &out[start..]));
+    }
+    result.inspect_err(warn_once).is_ok()
+}
+
+fn decode_block<C: TypeConfig, K: EntryCodec<C>>(mut value: Bytes) -> io::Result<Block<C::Response>> {
+    let (used, oldest_open) = (LogTime::from_millis(number(&mut value)?), number(&mut value)?);
+    let mut answers = Vec::new();
+    while !value.is_empty() {
+        let write = number(&mut value)?;
+        let answer = match number(&mut value)? {
+            NOT_STORED => Answer::Unreadable(None),
+            length if length <= value.len() as u64 => {
+                let bytes = value.split_to(length as usize);
+                let response = K::decode_response(bytes.clone()).inspect_err(warn_once);
+                response.map_or_else(|_| Answer::Unreadable(Some(bytes[..].into())), Answer::Known)
+            }
+            _ => return Err(corrupt("it is truncated")),
+        };
+        answers.push((write, answer));
+    }
+    Ok(Block { used, oldest_open, answers })
+}
+
+/// The cause is the response type, so every write would repeat the warning.
+fn warn_once(error: &CodecError) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            name: "raft.session.unreadable", %error,
+            "a session's response cannot be read back: after a restart, a retry of its write gets SessionOver"
+        );
+    });
+}
+
+fn number(value: &mut Bytes) -> io::Result<u64> {
+    value.try_get_u64_le().map_err(|_| corrupt("it is truncated"))
+}
+
+fn key((session, block): BlockId) -> [u8; 24] {
+    let mut key = [0; 24];
+    for (place, number) in key.chunks_exact_mut(8).zip([session.after, session.random, block + 1]) {
+        place.copy_from_slice(&number.to_be_bytes());
+    }
+    key
+}
+
+fn block_id(key: [u8; 24]) -> io::Result<BlockId> {
+    let [after, random, block] = [0, 8, 16].map(|at| (&key[at..]).get_u64());
+    let block = block.checked_sub(1).ok_or_else(|| corrupt("its key has no block number"))?;
+    Ok((SessionId { after, random }, block))
+}
+
+fn corrupt(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("a session row is corrupt: {what}"))
+}
