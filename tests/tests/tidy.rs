@@ -457,7 +457,11 @@ fn nothing_is_left_unfinished() {
     const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!", "#[ignore", "should_panic"];
     fn rule(source: &Source, found: &mut Findings) {
         if source.is_rust() {
-            for (line, text) in source.lines(&source.code) {
+            for ((line, text), original) in source.lines(&source.code).zip(source.text.split('\n')) {
+                // A test that needs something from the machine says what, and is reported as ignored by default.
+                if original.trim_start().starts_with("#[ignore = \"needs ") {
+                    continue;
+                }
                 for word in UNFINISHED.iter().filter(|word| text.contains(**word)) {
                     found.add(source, line, format!("`{word}`"));
                 }
@@ -473,7 +477,13 @@ fn nothing_is_left_unfinished() {
             ("memstore/tests/a.rs", "//! A.\n#[test]\n#[ignore = \"slow\"]\nfn f() {}\n"),
             ("memstore/tests/a.rs", "//! A.\n#[test]\n#[should_panic]\nfn f() {}\n"),
         ],
-        &[("memstore/src/a.rs", "//! No todo!() here.\nfn f() { print(\"dbg!\") }\n")],
+        &[
+            ("memstore/src/a.rs", "//! No todo!() here.\nfn f() { print(\"dbg!\") }\n"),
+            (
+                "memstore/tests/a.rs",
+                "//! A.\n#[test]\n#[ignore = \"needs permission to mount\"]\nfn f() {}\n",
+            ),
+        ],
     );
 }
 
@@ -642,7 +652,12 @@ fn the_readme_has_two_commands() {
                 );
             }
         }
-        if source.path == ".ci/run" && !source.text.lines().any(|line| line.ends_with(README_COMMANDS[1])) {
+        if source.path == ".ci/run"
+            && !source
+                .text
+                .lines()
+                .any(|line| line.trim_end_matches(" -- --include-ignored").ends_with(README_COMMANDS[1]))
+        {
             found.add(source, 1, format!("does not run `{}` as the README says it", README_COMMANDS[1]));
         }
     }
