@@ -44,11 +44,11 @@ pub enum OpenError {
         /// What was found instead.
         what: String,
     },
-    /// The file has a format, or tables, that this version of the program does not know. Use the version that wrote
-    /// it, or replace the node, under a new id.
+    /// The file is intact, but this program cannot read it: it has another format version, codec, table or command type. Run the
+    /// version of the program that wrote it.
     #[error(
-        "{} has {found}, but this program knows {supported}: use the version of the program that wrote it, or replace \
-         the node, under a new id and with an empty folder", file.display()
+        "{} has {found}, but this program knows {supported}: the data is unchanged; use the version of the program that wrote it",
+        file.display()
     )]
     UnsupportedFormat {
         /// The file.
@@ -70,6 +70,17 @@ pub enum OpenError {
         /// What is wrong with it.
         what: String,
     },
+    /// The file is intact, and has an older format that the crate `openconsensus-migrate` converts.
+    #[error(
+        "{} has version {version} of its format and needs migration: the data is unchanged; convert the data directory with the \
+         crate `openconsensus-migrate`", file.display()
+    )]
+    NeedsMigration {
+        /// The file.
+        file: PathBuf,
+        /// Its format version.
+        version: u32,
+    },
 }
 
 impl From<OpenError> for io::Error {
@@ -78,7 +89,9 @@ impl From<OpenError> for io::Error {
             OpenError::Io { error, .. } => error.kind(),
             OpenError::Locked { .. } => io::ErrorKind::ResourceBusy,
             OpenError::WrongIdentity { .. } | OpenError::Foreign { .. } => io::ErrorKind::InvalidInput,
-            OpenError::UnsupportedFormat { .. } => io::ErrorKind::Unsupported,
+            OpenError::UnsupportedFormat { .. } | OpenError::NeedsMigration { .. } => {
+                io::ErrorKind::Unsupported
+            }
             OpenError::Damaged { .. } => io::ErrorKind::InvalidData,
         };
         Self::new(kind, error)
@@ -107,6 +120,12 @@ impl About<'_> {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 OpenError::Damaged { file, what: error.to_string() }
             }
+            // Without a payload it comes from the operating system, and says nothing about the data.
+            io::ErrorKind::Unsupported if error.get_ref().is_some() => OpenError::UnsupportedFormat {
+                file,
+                found: format!("data of another program version ({error})"),
+                supported: "no way to decode it".into(),
+            },
             _ => OpenError::Io { file, error },
         }
     }

@@ -61,6 +61,8 @@ struct Looking {
     found: Mutex<Found>,
     /// Set when the file could not be made: it is not tried again.
     cannot_fill: AtomicBool,
+    /// Whether the file may be created or removed. Locked for each check, so that checks never overlap.
+    is_active: Mutex<bool>,
 }
 
 #[derive(Clone, Copy)]
@@ -82,7 +84,19 @@ impl Reserve {
     ///
     /// The folder cannot be looked at or written to, or there is no thread left.
     pub fn open(dir: &Path, bytes: u64) -> io::Result<Self> {
-        let mut reserve = Self::open_with(dir, bytes.min(disk_bytes(dir)? / 4), free_bytes)?;
+        let reserve = Self::open_deferred(dir, bytes)?;
+        reserve.activate()?;
+        Ok(reserve)
+    }
+
+    /// As [`open`](Self::open), but neither creates nor removes the file until [`activate`](Self::activate). Open the stores in between:
+    /// if they are rejected, the directory stays unchanged. On a nearly full disk an existing reserve still shrinks.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Self::open).
+    pub fn open_deferred(dir: &Path, bytes: u64) -> io::Result<Self> {
+        let mut reserve = Self::inactive(dir, bytes.min(disk_bytes(dir)? / 4), free_bytes)?;
         if 0 < bytes {
             reserve.thread = Some(spawn(reserve.looking.clone())?);
         }
@@ -100,6 +114,27 @@ impl Reserve {
         bytes: u64,
         free_bytes: impl Fn(&Path) -> io::Result<u64> + Send + Sync + 'static,
     ) -> io::Result<Self> {
+        let reserve = Self::inactive(dir, bytes, free_bytes)?;
+        reserve.activate()?;
+        Ok(reserve)
+    }
+
+    /// Completes [`open_deferred`](Self::open_deferred).
+    ///
+    /// # Errors
+    ///
+    /// The directory cannot be read or written.
+    pub fn activate(&self) -> io::Result<()> {
+        *self.looking.is_active.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        // On a nearly full disk there is nothing to create, and a second check would release the rest of the reserve early.
+        if self.room() == Room::Enough { self.look() } else { Ok(()) }
+    }
+
+    fn inactive(
+        dir: &Path,
+        bytes: u64,
+        free_bytes: impl Fn(&Path) -> io::Result<u64> + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         // What has filled the disk before is over.
         let found = Found { room: Room::Enough, free_bytes: 0, held_bytes: 0, calm_looks: CALM_LOOKS };
         let looking = Looking {
@@ -108,6 +143,7 @@ impl Reserve {
             free_bytes: Box::new(free_bytes),
             found: Mutex::new(found),
             cannot_fill: false.into(),
+            is_active: false.into(),
         };
         let reserve = Self { looking: Arc::new(looking), thread: None };
         reserve.look()?;
@@ -198,7 +234,11 @@ impl Looking {
 
     fn look(&self) -> io::Result<()> {
         let path = self.dir.join(NAME);
+        let is_active = self.is_active.lock().unwrap_or_else(PoisonError::into_inner);
         if self.bytes == 0 {
+            if !*is_active {
+                return Ok(());
+            }
             return match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 Ok(()) | Err(_) => Ok(()),
@@ -216,7 +256,7 @@ impl Looking {
         let room = if is_whole && low <= free {
             Room::Enough
         } else if 2 * self.bytes <= free + held_before {
-            if !self.cannot_fill.load(Ordering::Relaxed) {
+            if *is_active && !self.cannot_fill.load(Ordering::Relaxed) {
                 self.fill(&path);
             }
             Room::Enough
@@ -357,6 +397,18 @@ mod tests {
             disk.taken.store(taken, Ordering::SeqCst);
             let reserve = disk.open();
             assert_eq!((reserve.room(), disk.held()), (Room::Low, held));
+        }
+    }
+
+    #[test]
+    fn a_deferred_reserve_creates_or_removes_its_file_only_when_activated() {
+        let dir = tempfile::tempdir().unwrap();
+        for (bytes, is_wanted) in [(1 << 20, true), (0, false)] {
+            let reserve = Reserve::open_deferred(dir.path(), bytes).unwrap();
+            reserve.look().unwrap();
+            assert_ne!(dir.path().join(NAME).exists(), is_wanted);
+            reserve.activate().unwrap();
+            assert_eq!(dir.path().join(NAME).exists(), is_wanted);
         }
     }
 

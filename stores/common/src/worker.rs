@@ -149,6 +149,11 @@ impl<W: Work> Handle<W> {
         self.queue(move |slot, _| Some(f(&mut slot.work)))
     }
 
+    /// Fails the worker with an error that another thread has found. Calls that are queued afterwards return it.
+    pub fn fail(&self, error: io::Error) {
+        drop(self.call(move |_| Err::<(), _>(error)));
+    }
+
     /// Resolves with the first error that is remembered, be it of a call or of the work between calls, and when the thread
     /// has panicked or ended.
     pub fn failed(&self) -> impl Future<Output = io::Error> + Send + 'static {
