@@ -81,7 +81,7 @@ pub trait Application<C: TypeConfig>: Send + 'static {
 }
 
 /// Tables of ours begin with this; no table of an application may.
-pub(crate) const RESERVED: &str = "openconsensus.";
+const RESERVED: &str = "openconsensus.";
 
 /// The transaction of a batch, and of those around it. It opens only the tables that [`Application::tables`] declared:
 /// others would be missing in snapshots.

@@ -7,19 +7,21 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::stream;
-use openconsensus::{Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus::{EntryCodec, PostcardCodec, Snapshot, SnapshotMeta, snapshot_stream};
 
-use crate::codec::StoredConfig;
+use crate::codec::Codec;
+use crate::config::{SendConfig, StoredConfig};
 use crate::snapshot::format::{FrameReader, Header};
 use crate::state_machine::SnapshotFrames;
 
 /// A file with all bytes that [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) gave, one after the other, from a node
 /// whose state machine is a [`RedbStateMachine`](crate::RedbStateMachine).
 #[derive(Debug)]
-pub struct Backup<C: StoredConfig> {
+pub struct Backup<C: SendConfig> {
     path: PathBuf,
     header: Header<C>,
     size_bytes: u64,
+    codec: &'static Codec<C>,
 }
 
 impl<C: StoredConfig> Backup<C> {
@@ -29,11 +31,18 @@ impl<C: StoredConfig> Backup<C> {
     ///
     /// The file cannot be read, is no backup, is not whole or is damaged. The text says which.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
-        let path = path.as_ref().to_path_buf();
-        let (header, _, mut frames) = begin(&path)?;
+        Self::open_with_codec(path, PostcardCodec)
+    }
+}
+
+impl<C: SendConfig> Backup<C> {
+    /// As [`open`](Self::open), for a cluster that uses the given codec.
+    pub fn open_with_codec<K: EntryCodec<C>>(path: impl AsRef<Path>, _codec: K) -> io::Result<Self> {
+        let (path, codec) = (path.as_ref().to_path_buf(), Codec::of::<K>());
+        let (header, _, mut frames) = begin(&path, codec)?;
         while frames.next()?.is_some() {}
         let size_bytes = path.metadata()?.len();
-        Ok(Self { path, header, size_bytes })
+        Ok(Self { path, header, size_bytes, codec })
     }
 
     /// The name of the cluster that it is of. Only stores of a cluster with this name take it.
@@ -52,13 +61,16 @@ impl<C: StoredConfig> Backup<C> {
     ///
     /// The file cannot be opened again.
     pub fn snapshot(&self) -> io::Result<Snapshot<C>> {
-        let (_, header, frames) = begin::<C>(&self.path)?;
+        let (_, header, frames) = begin(&self.path, self.codec)?;
         let frames = SnapshotFrames { path: self.path.clone(), header: Some(header), frames };
         let data = snapshot_stream(stream::try_unfold(frames, |frames| ready(frames.next())));
         Ok(Snapshot { meta: self.meta(), data })
     }
 }
 
-fn begin<C: StoredConfig>(path: &Path) -> io::Result<(Header<C>, Bytes, FrameReader<BufReader<File>>)> {
-    FrameReader::begin(BufReader::new(File::open(path)?))
+fn begin<C: SendConfig>(
+    path: &Path,
+    codec: &Codec<C>,
+) -> io::Result<(Header<C>, Bytes, FrameReader<BufReader<File>>)> {
+    FrameReader::begin(BufReader::new(File::open(path)?), codec)
 }

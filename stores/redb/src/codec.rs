@@ -1,140 +1,191 @@
-//! How values become bytes: postcard through serde, each record sealed by a checksum.
+//! `Codec`: an `EntryCodec` chosen at run time, and the records that contain application types.
 
 use std::io;
 
-use openconsensus::{Entry, Index, LogId, LogTime, Payload, Term, TypeConfig};
+use bytes::Bytes;
+use openconsensus::{
+    AppliedState, ApplyBatch, CodecError, Entry, EntryCodec, HardState, Index, LogId, LogTime, Membership,
+    MembershipAt, Payload, SessionCommand, SessionRow, Sessions, Term,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::invalid_data;
+use crate::config::SendConfig;
+use crate::error::{invalid_data, unsupported};
+use crate::record::{decode, encode, seal, take, unseal};
 
-/// A [`TypeConfig`] whose types can be stored: they are serialized with serde, as postcard, and may be sent to the
-/// store's own thread. Holds for every type configuration that fulfils the bounds.
-pub trait StoredConfig:
-    TypeConfig<
-        Command: Serialize + DeserializeOwned + Send + Sync,
-        Response: Serialize + DeserializeOwned + Send + Sync,
-        NodeId: Serialize + DeserializeOwned + Send + Sync,
-        Node: Serialize + DeserializeOwned + Send + Sync,
-    > + Send
-    + Sync
-{
+/// The format version of databases and snapshots that use the codec [`POSTCARD`]. They do not record its name.
+pub(crate) const VERSION_POSTCARD: u32 = 3;
+/// The format version of databases and snapshots that use any other codec. They record its name.
+pub(crate) const VERSION_NAMED_CODEC: u32 = 4;
+pub(crate) const POSTCARD: &str = "postcard/2";
+
+/// The most that follows an embedded value: varints of 64 and of 128 bits.
+const TAIL_BYTES_MAX: usize = 10 + 19;
+
+type Rows<'a> = dyn Iterator<Item = io::Result<([u8; 24], Bytes)>> + 'a;
+type EncodeRows<C, R> = fn(&ApplyBatch<C>, &[R]) -> io::Result<Vec<SessionRow>>;
+
+/// The functions of an [`EntryCodec`]. Pointers keep the codec out of the types of stores and readers.
+pub(crate) struct Codec<C: SendConfig> {
+    pub(crate) name: &'static str,
+    pub(crate) session_rows: EncodeRows<C, C::Response>,
+    pub(crate) load_sessions: fn(&mut Rows<'_>) -> io::Result<Sessions<C>>,
+    command: ValueCodec<C::Command>,
+    membership: ValueCodec<Membership<C>>,
+    node_id: ValueCodec<C::NodeId>,
 }
 
-impl<C> StoredConfig for C
-where
-    C: TypeConfig + Send + Sync,
-    C::Command: Serialize + DeserializeOwned + Send + Sync,
-    C::Response: Serialize + DeserializeOwned + Send + Sync,
-    C::NodeId: Serialize + DeserializeOwned + Send + Sync,
-    C::Node: Serialize + DeserializeOwned + Send + Sync,
-{
-}
-
-/// Bytes of the checksum at the start of every record.
-const SEAL_BYTES: usize = 4;
-
-/// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum covers `key` too, so that a
-/// record that turns up under another key is not taken for good.
-pub(crate) fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
-    buffer.clear();
-    buffer.extend_from_slice(&[0; SEAL_BYTES]);
-    let result = write(buffer);
-    let sum = checksum(key, &buffer[SEAL_BYTES..]);
-    buffer[..SEAL_BYTES].copy_from_slice(&sum.to_le_bytes());
-    result
-}
-
-/// The body of a record that [`seal`] made under `key`.
-pub(crate) fn unseal<'a>(record: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
-    let Some((sum, body)) = record.split_first_chunk::<SEAL_BYTES>() else {
-        return Err(invalid_data(format!("a record of {} bytes is too short to be one", record.len())));
-    };
-    if u32::from_le_bytes(*sum) != checksum(key, body) {
-        return Err(invalid_data("the checksum of a record is wrong"));
-    }
-    Ok(body)
-}
-
-fn checksum(key: &[u8], body: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(key);
-    hasher.update(body);
-    hasher.finalize()
-}
-
-/// Appends `value` as postcard.
-pub(crate) fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
-    // `to_extend` takes the buffer and gives it back: nothing is copied.
-    let taken = std::mem::take(buffer);
-    *buffer = postcard::to_extend(value, taken).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be encoded: {error}"))
-    })?;
-    Ok(())
-}
-
-/// Reads a value that fills `bytes` to the last.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(invalid_data(format!("{} bytes too many in a record", rest.len()))),
-        Err(error) => Err(invalid_data(format!("a record cannot be decoded: {error}"))),
-    }
-}
-
-/// A value sealed under `key`.
-pub(crate) fn encode_record<T: Serialize>(key: &str, value: &T) -> io::Result<Vec<u8>> {
-    let mut record = Vec::new();
-    seal(&mut record, key.as_bytes(), |buffer| encode(buffer, value))?;
-    Ok(record)
-}
-
-/// The value of a record that [`encode_record`] made under `key`.
-pub(crate) fn decode_record<T: DeserializeOwned>(key: &str, record: &[u8]) -> io::Result<T> {
-    decode(unseal(record, key.as_bytes())?)
-}
-
-/// Fills `buffer` with the record of an entry: checksum, term, time, kind, payload.
-pub(crate) fn encode_entry<C: StoredConfig>(buffer: &mut Vec<u8>, entry: &Entry<C>) -> io::Result<()> {
-    let LogId { term, index } = entry.log_id;
-    seal(buffer, &index.to_le_bytes(), |buffer| {
-        buffer.extend_from_slice(&term.to_le_bytes());
-        buffer.extend_from_slice(&entry.time.as_millis().to_le_bytes());
-        match &entry.payload {
-            Payload::Blank => buffer.push(0),
-            Payload::Command(command) => {
-                buffer.push(1);
-                encode(buffer, command)?;
-            }
-            Payload::Membership(membership) => {
-                buffer.push(2);
-                encode(buffer, membership)?;
-            }
-            Payload::InSession(in_session) => {
-                buffer.push(3);
-                encode(buffer, in_session)?;
+impl<C: SendConfig> Codec<C> {
+    pub(crate) fn of<K: EntryCodec<C>>() -> &'static Self {
+        &const {
+            Self {
+                name: K::NAME,
+                session_rows: ApplyBatch::session_rows::<K>,
+                load_sessions: |rows| Sessions::load::<K>(rows),
+                command: ValueCodec { encode: K::encode_command, decode: K::decode_command },
+                membership: ValueCodec { encode: K::encode_membership, decode: K::decode_membership },
+                node_id: ValueCodec { encode: K::encode_node_id, decode: K::decode_node_id },
             }
         }
-        Ok(())
-    })
+    }
+
+    /// Appends `applied` as the last field of a record.
+    pub(crate) fn encode_applied(&self, out: &mut Vec<u8>, applied: &AppliedState<C>) -> io::Result<()> {
+        encode(out, &(applied.last_applied, applied.time, applied.membership.log_id))?;
+        self.membership.encode(out, &applied.membership.membership)
+    }
+
+    pub(crate) fn decode_applied(&self, mut bytes: &[u8]) -> io::Result<AppliedState<C>> {
+        let (last_applied, time, log_id) = take(&mut bytes)?;
+        let membership = MembershipAt { log_id, membership: self.membership.decode(bytes)? };
+        Ok(AppliedState { last_applied, time, membership })
+    }
+
+    pub(crate) fn encode_hard_state(&self, out: &mut Vec<u8>, state: &HardState<C>) -> io::Result<()> {
+        encode(out, &(state.term, state.voted_for.is_some()))?;
+        let tail = (state.commit, state.store);
+        match &state.voted_for {
+            Some(id) => self.embed(out, |out| self.node_id.encode(out, id), &tail),
+            None => encode(out, &tail),
+        }
+    }
+
+    pub(crate) fn decode_hard_state(&self, mut bytes: &[u8]) -> io::Result<HardState<C>> {
+        let (term, has_voted) = take(&mut bytes)?;
+        let (voted_for, (commit, store)) = match has_voted {
+            true => self.extract(bytes, |id| self.node_id.decode(id).map(Some))?,
+            false => (None, decode(bytes)?),
+        };
+        Ok(HardState { term, voted_for, commit, store })
+    }
+
+    /// Appends a value in this codec, and then `tail`, which ends the record. Except in postcard, the value has a length prefix.
+    pub(crate) fn embed(
+        &self,
+        out: &mut Vec<u8>,
+        write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
+        tail: &impl Serialize,
+    ) -> io::Result<()> {
+        let mut value = Vec::new();
+        write(&mut value)?;
+        if self.name != POSTCARD {
+            encode(out, &value.len())?;
+        }
+        out.append(&mut value);
+        encode(out, tail)
+    }
+
+    /// The inverse of [`embed`](Self::embed).
+    pub(crate) fn extract<V, T: DeserializeOwned>(
+        &self,
+        mut bytes: &[u8],
+        read: impl Fn(&[u8]) -> io::Result<V>,
+    ) -> io::Result<(V, T)> {
+        if self.name != POSTCARD {
+            return Ok((read(take(&mut bytes)?)?, decode(bytes)?));
+        }
+        // A codec decodes only exact slices. Postcard is prefix-free, so at most one split succeeds.
+        (bytes.len().saturating_sub(TAIL_BYTES_MAX)..bytes.len())
+            .find_map(|at| Some((read(&bytes[..at]).ok()?, decode(&bytes[at..]).ok()?)))
+            .ok_or_else(|| unsupported("its node types differ from this program's"))
+    }
+
+    /// Fills `buffer` with the record of an entry: checksum, term, time, kind, payload.
+    pub(crate) fn encode_entry(&self, buffer: &mut Vec<u8>, entry: &Entry<C>) -> io::Result<()> {
+        let LogId { term, index } = entry.log_id;
+        seal(buffer, &index.to_le_bytes(), |buffer| {
+            buffer.extend_from_slice(&term.to_le_bytes());
+            buffer.extend_from_slice(&entry.time.as_millis().to_le_bytes());
+            match &entry.payload {
+                Payload::Blank => buffer.push(0),
+                Payload::Command(command) => {
+                    buffer.push(1);
+                    self.command.encode(buffer, command)?;
+                }
+                Payload::Membership(membership) => {
+                    buffer.push(2);
+                    self.membership.encode(buffer, membership)?;
+                }
+                Payload::InSession(in_session) => {
+                    buffer.push(3);
+                    encode(buffer, &in_session.write)?;
+                    self.command.encode(buffer, &in_session.command)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    pub(crate) fn decode_entry(&self, index: Index, record: &[u8]) -> io::Result<Entry<C>> {
+        let (term, time, rest) = split_entry(index, record)?;
+        let payload = self
+            .decode_payload(rest)
+            .map_err(|error| unsupported(format!("cannot decode entry {index}: {error}")))?;
+        Ok(Entry { log_id: LogId::new(term, index), time, payload })
+    }
+
+    fn decode_payload(&self, bytes: &[u8]) -> io::Result<Payload<C>> {
+        Ok(match bytes.split_first() {
+            Some((0, [])) => Payload::Blank,
+            Some((1, command)) => Payload::Command(self.command.decode(command)?),
+            Some((2, membership)) => Payload::Membership(self.membership.decode(membership)?),
+            Some((3, mut rest)) => {
+                let write = take(&mut rest)?;
+                Payload::InSession(Box::new(SessionCommand { write, command: self.command.decode(rest)? }))
+            }
+            _ => return Err(unsupported("unknown entry kind")),
+        })
+    }
 }
 
-/// The term of the entry at `index`, whose record has been checked to be whole.
+impl<C: SendConfig> std::fmt::Debug for Codec<C> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+struct ValueCodec<T> {
+    encode: fn(&T, &mut Vec<u8>) -> Result<(), CodecError>,
+    decode: fn(Bytes) -> Result<T, CodecError>,
+}
+
+impl<T> ValueCodec<T> {
+    fn encode(&self, out: &mut Vec<u8>, value: &T) -> io::Result<()> {
+        (self.encode)(value, out).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidInput, format!("cannot encode a value: {error}"))
+        })
+    }
+
+    /// The caller has verified the checksum of `bytes`, so a failure is not corruption.
+    fn decode(&self, bytes: &[u8]) -> io::Result<T> {
+        (self.decode)(Bytes::copy_from_slice(bytes)).map_err(|error| unsupported(error.0))
+    }
+}
+
+/// Verifies the record of the entry at `index`, and returns its term.
 pub(crate) fn entry_term(index: Index, record: &[u8]) -> io::Result<Term> {
     Ok(split_entry(index, record)?.0)
-}
-
-/// The entry at `index`.
-pub(crate) fn decode_entry<C: StoredConfig>(index: Index, record: &[u8]) -> io::Result<Entry<C>> {
-    let (term, time, rest) = split_entry(index, record)?;
-    let payload = match rest {
-        [0] => Payload::Blank,
-        [1, command @ ..] => Payload::Command(decode(command)?),
-        [2, membership @ ..] => Payload::Membership(decode(membership)?),
-        [3, in_session @ ..] => Payload::InSession(decode(in_session)?),
-        _ => return Err(invalid_data(format!("entry {index} is of an unknown kind"))),
-    };
-    Ok(Entry { log_id: LogId::new(term, index), time, payload })
 }
 
 fn split_entry(index: Index, record: &[u8]) -> io::Result<(Term, LogTime, &[u8])> {
@@ -151,9 +202,29 @@ fn split_entry(index: Index, record: &[u8]) -> io::Result<(Term, LogTime, &[u8])
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use openconsensus_memstore::kv::{Command, Kv};
+
+    pub(crate) fn postcard() -> &'static Codec<Kv> {
+        Codec::of::<openconsensus::PostcardCodec>()
+    }
+
+    #[test]
+    fn a_postcard_hard_state_has_the_bytes_that_serde_derives() {
+        let numbers = [0, 1, 127, 128, 1 << 14, u64::MAX];
+        for voted_for in numbers.map(Some).into_iter().chain([None]) {
+            for commit in numbers {
+                for store in [0, 128, u128::MAX].map(openconsensus::StoreId::new) {
+                    let state = HardState::<Kv> { term: 300, voted_for, commit, store };
+                    let mut bytes = Vec::new();
+                    postcard().encode_hard_state(&mut bytes, &state).unwrap();
+                    assert_eq!(bytes, postcard::to_stdvec(&state).unwrap());
+                    assert_eq!(postcard().decode_hard_state(&bytes).unwrap(), state);
+                }
+            }
+        }
+    }
 
     fn entry() -> Entry<Kv> {
         let command = Command::Put { key: "k".into(), value: vec![7] };
@@ -164,28 +235,28 @@ mod tests {
     #[test]
     fn an_entry_is_laid_out_as_documented() {
         let mut record = Vec::new();
-        encode_entry(&mut record, &entry()).unwrap();
+        postcard().encode_entry(&mut record, &entry()).unwrap();
         // Term 3, time 5, kind 1, then postcard: variant 0 (`Put`), a string of 1 byte, a list of 1 byte.
         assert_eq!(record[4..], [3, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, b'k', 1, 7]);
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&[2, 1, 0, 0, 0, 0, 0, 0]);
         hasher.update(&record[4..]);
         assert_eq!(record[..4], hasher.finalize().to_le_bytes());
-        assert_eq!(decode_entry::<Kv>(0x0102, &record).unwrap(), entry());
+        assert_eq!(postcard().decode_entry(0x0102, &record).unwrap(), entry());
     }
 
     #[test]
     fn a_record_with_any_bit_changed_or_any_byte_missing_is_refused() {
         let mut record = Vec::new();
-        encode_entry(&mut record, &entry()).unwrap();
+        postcard().encode_entry(&mut record, &entry()).unwrap();
         for bit in 0..record.len() * 8 {
             let mut wrong = record.clone();
             wrong[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode_entry::<Kv>(0x0102, &wrong).is_err(), "bit {bit}");
+            assert!(postcard().decode_entry(0x0102, &wrong).is_err(), "bit {bit}");
         }
         for len in 0..record.len() {
-            assert!(decode_entry::<Kv>(0x0102, &record[..len]).is_err(), "cut to {len} bytes");
+            assert!(postcard().decode_entry(0x0102, &record[..len]).is_err(), "cut to {len} bytes");
         }
-        assert!(decode_entry::<Kv>(0x0103, &record).is_err(), "under another index");
+        assert!(postcard().decode_entry(0x0103, &record).is_err(), "under another index");
     }
 }

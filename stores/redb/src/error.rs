@@ -9,6 +9,11 @@ pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
 /// Any error that may be sent to another thread: what an application returns with `?`, be it of redb or of its own.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
+/// The error for intact bytes that this program cannot decode.
+pub(crate) fn unsupported(what: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, what.into())
+}
+
 /// Makes [`OpenError`]s of errors of redb.
 pub(crate) trait AboutRedb {
     /// What `error` means for whoever opens the file.
@@ -25,6 +30,14 @@ impl AboutRedb for About<'_> {
                 found: format!("version {found} of redb's file format"),
                 supported: "version 3 of it".into(),
             },
+            // redb reports a newer version of its own format as corruption, and has no variant for it.
+            redb::Error::Corrupted(what) if what.starts_with("Expected file format version") => {
+                OpenError::UnsupportedFormat {
+                    file,
+                    found: format!("an unknown version of redb's file format ({what})"),
+                    supported: "version 3 of it".into(),
+                }
+            }
             error @ redb::Error::TableDoesNotExist(_) => self.damaged(error.to_string()),
             error @ (redb::Error::TableTypeMismatch { .. } | redb::Error::TypeDefinitionChanged { .. }) => {
                 OpenError::UnsupportedFormat {

@@ -141,6 +141,7 @@
 mod application;
 mod backup;
 mod codec;
+mod config;
 mod database;
 mod error;
 pub mod kv;
@@ -148,17 +149,21 @@ mod log;
 mod open;
 mod options;
 mod reader;
+mod record;
 mod snapshot;
 mod state_machine;
 mod survivor;
-mod unchanged;
+mod verified;
 
 pub use application::{Application, StateTable, Transaction};
 pub use backup::Backup;
-pub use codec::StoredConfig;
+pub use config::{SendConfig, StoredConfig};
 pub use error::BoxError;
 pub use log::{RedbLog, RedbLogReader};
-pub use open::{Stores, open, open_in_redb, open_with};
+pub use open::{
+    Stores, open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec,
+    open_with_codec_and_options,
+};
 pub use openconsensus_store_common::{Identity, OpenError};
 pub use options::Options;
 pub use reader::{StateReader, StateView};
@@ -166,3 +171,4 @@ pub use reader::{StateReader, StateView};
 pub use redb;
 pub use state_machine::RedbStateMachine;
 pub use survivor::Survivor;
+pub use verified::{Integrity, VerifiedDatabase};

@@ -7,19 +7,23 @@ use std::future::Future;
 use std::io;
 use std::path::Path;
 
-use openconsensus::{Entries, HardState, Index, LogId, LogState, MaybeSend, RaftLogStorage};
+use openconsensus::{
+    Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, PostcardCodec, RaftLogStorage,
+};
 use redb::StorageBackend;
 
-use crate::codec::StoredConfig;
+use crate::codec::Codec;
+use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
-use crate::error::{About, OpenError, catch_damage};
+use crate::error::{About, OpenError};
 use crate::options::Options;
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::Worker;
 
 pub use reader::RedbLogReader;
 
-pub(crate) use file::LogFile;
+pub(crate) use file::CheckedLog;
+use file::LogFile;
 use reader::LogReading;
 
 /// A durable log storage in one redb file.
@@ -30,10 +34,11 @@ use reader::LogReading;
 ///
 /// Dropping it waits for the call that is under way and closes the file, also when readers are left: they return an
 /// error from then on.
-pub struct RedbLog<C: StoredConfig> {
+pub struct RedbLog<C: SendConfig> {
     writer: Worker<LogFile<C>>,
     reading: Worker<LogReading>,
     state: LogState<C>,
+    codec: &'static Codec<C>,
 }
 
 impl<C: StoredConfig> RedbLog<C> {
@@ -56,7 +61,7 @@ impl<C: StoredConfig> RedbLog<C> {
         identity: &Identity,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        Self::open_at(Place::File(path.as_ref().into()), identity, options)
+        Self::open_with_codec(path, identity, PostcardCodec, options)
     }
 
     /// Opens or makes the log on a storage of one's own: a simulated disk, say. `name` stands for it in errors.
@@ -66,20 +71,48 @@ impl<C: StoredConfig> RedbLog<C> {
         identity: &Identity,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        Self::open_at(Place::backend(name.as_ref(), backend), identity, options)
+        Self::open_on_with_codec(name, backend, identity, PostcardCodec, options)
+    }
+}
+
+impl<C: SendConfig> RedbLog<C> {
+    /// As [`open_with`](Self::open_with), with any codec. The log records the codec, and opens with no other.
+    pub fn open_with_codec<K: EntryCodec<C>>(
+        path: impl AsRef<Path>,
+        identity: &Identity,
+        _codec: K,
+        options: &Options,
+    ) -> Result<Self, OpenError> {
+        let place = Place::File(path.as_ref().into());
+        Self::start(CheckedLog::open(place, identity, Codec::of::<K>(), options.log_cache_bytes)?)
     }
 
-    fn open_at(place: Place, identity: &Identity, options: &Options) -> Result<Self, OpenError> {
-        let path = place.path().to_path_buf();
+    /// As [`open_on`](Self::open_on), with any codec.
+    pub fn open_on_with_codec<K: EntryCodec<C>>(
+        name: impl AsRef<Path>,
+        backend: impl StorageBackend,
+        identity: &Identity,
+        _codec: K,
+        options: &Options,
+    ) -> Result<Self, OpenError> {
+        let place = Place::backend(name.as_ref(), backend);
+        Self::start(CheckedLog::open(place, identity, Codec::of::<K>(), options.log_cache_bytes)?)
+    }
+
+    pub(crate) fn start(checked: CheckedLog<C>) -> Result<Self, OpenError> {
+        let path = checked.path.clone();
         let about = About(&path);
-        let file = catch_damage(&path, || LogFile::open(place, identity, options.log_cache_bytes))?;
+        let file = checked.accept()?;
+        let (codec, integrity) = (file.codec, file.integrity.clone());
         let state = file.state();
         let reading = LogReading::new(file.database());
         let name = path.display().to_string();
         let reading =
             Worker::spawn("redb log reader", name.as_str(), reading).map_err(|error| about.io(error))?;
         let writer = Worker::spawn("redb log", name.as_str(), file).map_err(|error| about.io(error))?;
-        Ok(Self { writer, reading, state })
+        let handle = writer.handle().clone();
+        integrity.on_corruption(move |error| handle.fail(error));
+        Ok(Self { writer, reading, state, codec })
     }
 
     /// What was found when the log was opened.
@@ -88,11 +121,11 @@ impl<C: StoredConfig> RedbLog<C> {
     }
 }
 
-impl<C: StoredConfig> RaftLogStorage<C> for RedbLog<C> {
+impl<C: SendConfig> RaftLogStorage<C> for RedbLog<C> {
     type Reader = RedbLogReader<C>;
 
     fn reader(&self) -> RedbLogReader<C> {
-        RedbLogReader::new(self.reading.handle().clone())
+        RedbLogReader::new(self.reading.handle().clone(), self.codec)
     }
 
     // Each method queues its call at once and returns the answer to it: nothing depends on the first poll.
@@ -122,7 +155,7 @@ impl<C: StoredConfig> RaftLogStorage<C> for RedbLog<C> {
     }
 }
 
-impl<C: StoredConfig> std::fmt::Debug for RedbLog<C> {
+impl<C: SendConfig> std::fmt::Debug for RedbLog<C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RedbLog").field("opened", &self.state).finish_non_exhaustive()
     }

@@ -1,27 +1,50 @@
-//! `open`: the log and the state machine of a node, in one folder.
+//! Opens the log and the state machine of a node in one directory.
 
 use std::path::Path;
 
-use openconsensus::{LogState, PostcardCodec};
+use openconsensus::{EntryCodec, LogState, PostcardCodec};
+use openconsensus_store_common::{Identity, files};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use crate::application::Application;
-use crate::codec::StoredConfig;
+use crate::codec::Codec;
+use crate::config::{SendConfig, StoredConfig};
+use crate::database::Place;
 use crate::error::{About, OpenError};
-use crate::log::RedbLog;
+use crate::log::{CheckedLog, RedbLog};
 use crate::options::Options;
-use crate::state_machine::RedbStateMachine;
-use openconsensus_store_common::Identity;
-use openconsensus_store_common::files;
+use crate::state_machine::{CheckedState, RedbStateMachine};
 
-/// What a node stores: its log, and its state machine.
-pub type Stores<C, A> = (WalLog<C, PostcardCodec>, RedbStateMachine<C, A>);
+/// The log and the state machine of a node.
+pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>);
 
-/// Opens what a node stores in the folder `dir`, or makes it when there is nothing: a write-ahead log in `log/`, the state in
-/// `state.redb`, and `snapshots/`. All limits have their defaults.
+/// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the state in `state.redb`, and `snapshots/`. Blocks
+/// while it verifies them.
 ///
-/// Log and state must belong to `identity`, and to each other: a state that has applied what the log never had, or a log
-/// purged beyond the state, is an error, as is one of them missing.
+/// `codec` encodes commands, responses, node ids and memberships. The stores record its name, and open with no other codec.
+///
+/// # Errors
+///
+/// See [`OpenError`]. Log and state must belong to `identity` and to each other: it is an error if one is missing, if the state has
+/// applied entries that the log never had, or if the log is purged beyond the state. Both are checked before either is written, so
+/// rejected stores stay unchanged.
+pub fn open_with_codec<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
+    dir: impl AsRef<Path>,
+    identity: &Identity,
+    application: A,
+    codec: K,
+) -> Result<Stores<C, A, K>, OpenError> {
+    open_with_codec_and_options(
+        dir,
+        identity,
+        application,
+        codec,
+        &WalOptions::default(),
+        &Options::default(),
+    )
+}
+
+/// As [`open_with_codec`], with [`PostcardCodec`].
 ///
 /// # Errors
 ///
@@ -31,10 +54,10 @@ pub fn open<C: StoredConfig, A: Application<C>>(
     identity: &Identity,
     application: A,
 ) -> Result<Stores<C, A>, OpenError> {
-    open_with(dir, identity, application, &WalOptions::default(), &Options::default())
+    open_with_codec(dir, identity, application, PostcardCodec)
 }
 
-/// As [`open`], with limits of one's own for the log and for the state.
+/// As [`open`], with options for the log and the state.
 ///
 /// # Errors
 ///
@@ -46,20 +69,31 @@ pub fn open_with<C: StoredConfig, A: Application<C>>(
     wal: &WalOptions,
     options: &Options,
 ) -> Result<Stores<C, A>, OpenError> {
-    let path = dir.as_ref().join("log");
-    let is_there = inspect::exists(&path).map_err(|error| About(&path).io(error))?;
-    refuse_other_log(
-        &dir.as_ref().join("log.redb"),
-        |other| Ok(files::len(other)?.is_some()),
-        "open_in_redb",
-    )?;
-    let open = |path: &Path| WalLog::open(path, identity, wal);
-    let parts = (dir.as_ref(), &*path, is_there);
-    open_both(parts, identity, application, options, open, WalLog::opened_state)
+    open_with_codec_and_options(dir, identity, application, PostcardCodec, wal, options)
 }
 
-/// As [`open`], with the log in a redb database too: `log.redb`. It writes more slowly than a write-ahead log, and needs one file
-/// instead of a folder.
+/// As [`open_with_codec`], with options for the log and the state.
+///
+/// # Errors
+///
+/// See [`OpenError`].
+pub fn open_with_codec_and_options<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
+    dir: impl AsRef<Path>,
+    identity: &Identity,
+    application: A,
+    _codec: K,
+    wal: &WalOptions,
+    options: &Options,
+) -> Result<Stores<C, A, K>, OpenError> {
+    let dir = dir.as_ref();
+    open_both(dir, LogKind::Wal, identity, application, Codec::of::<K>(), options, |path, check| {
+        let log = WalLog::open(path, identity, wal)?;
+        check(log.opened_state())?;
+        Ok(log)
+    })
+}
+
+/// As [`open`], with the log in the redb database `log.redb`. That is a single file, but slower than the write-ahead log.
 ///
 /// # Errors
 ///
@@ -70,48 +104,68 @@ pub fn open_in_redb<C: StoredConfig, A: Application<C>>(
     application: A,
     options: &Options,
 ) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
-    let path = dir.as_ref().join("log.redb");
-    let is_there = files::len(&path)?.is_some();
-    let has_segments = |other: &Path| inspect::exists(other).map_err(|error| About(other).io(error));
-    refuse_other_log(&dir.as_ref().join("log"), has_segments, "open")?;
-    let open = |path: &Path| RedbLog::open_with(path, identity, options);
-    let parts = (dir.as_ref(), &*path, is_there);
-    open_both(parts, identity, application, options, open, RedbLog::opened_state)
+    open_in_redb_with_codec(dir, identity, application, PostcardCodec, options)
 }
 
-/// An empty log beside the real one would forget what the node has acknowledged, and its votes.
-fn refuse_other_log(
-    path: &Path,
-    is_there: impl FnOnce(&Path) -> Result<bool, OpenError>,
-    call: &str,
-) -> Result<(), OpenError> {
-    if !is_there(path)? {
-        return Ok(());
-    }
-    let what = format!("it is the log of this node, which `{call}` opens");
-    Err(OpenError::Foreign { file: path.to_owned(), what })
-}
-
-/// Opens the state in a folder, then the log that belongs to it. `log_path` is where that is, or is to be.
-fn open_both<C: StoredConfig, A: Application<C>, L>(
-    (dir, log_path, is_log_there): (&Path, &Path, bool),
+/// As [`open_in_redb`], with any codec.
+///
+/// # Errors
+///
+/// See [`OpenError`].
+pub fn open_in_redb_with_codec<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
+    dir: impl AsRef<Path>,
     identity: &Identity,
     application: A,
+    _codec: K,
     options: &Options,
-    open_log: impl FnOnce(&Path) -> Result<L, OpenError>,
-    opened_state: impl FnOnce(&L) -> &LogState<C>,
+) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
+    let (dir, codec) = (dir.as_ref(), Codec::of::<K>());
+    open_both(dir, LogKind::Redb, identity, application, codec, options, |path, check| {
+        let log = CheckedLog::open(Place::File(path.into()), identity, codec, options.log_cache_bytes)?;
+        check(&log.state())?;
+        RedbLog::start(log)
+    })
+}
+
+enum LogKind {
+    Wal,
+    Redb,
+}
+
+/// Checks that a log belongs to the state.
+type CheckLog<'a, C> = dyn Fn(&LogState<C>) -> Result<(), OpenError> + 'a;
+
+/// Checks the state, opens the log, and only then opens the state for writing.
+fn open_both<C: SendConfig, A: Application<C>, L>(
+    dir: &Path,
+    kind: LogKind,
+    identity: &Identity,
+    application: A,
+    codec: &'static Codec<C>,
+    options: &Options,
+    open_log: impl FnOnce(&Path, &CheckLog<'_, C>) -> Result<L, OpenError>,
 ) -> Result<(L, RedbStateMachine<C, A>), OpenError> {
-    let state_path = dir.join("state.redb");
-    if is_log_there && files::len(&state_path)?.is_none() {
+    let [state_path, wal, redb] = ["state.redb", "log", "log.redb"].map(|name| dir.join(name));
+    let has_wal = inspect::exists(&wal).map_err(|error| About(&wal).io(error))?;
+    let has_redb = files::len(&redb)?.is_some();
+    if (has_wal || has_redb) && files::len(&state_path)?.is_none() {
         return Err(About(&state_path).damaged("the file is missing, though the log is there"));
     }
-    // The state is made first: a crash between the two leaves a state without a log, in which nothing has happened.
-    let state_machine =
-        RedbStateMachine::open_with(&state_path, dir.join("snapshots"), identity, application, options)?;
+    // The state is created first: a crash between the two leaves an empty state without a log.
+    let place = Place::File(state_path.clone());
+    let state = CheckedState::open(place, &dir.join("snapshots"), identity, application, codec, options)?;
+    // With a second, empty log the node would forget its vote and the entries that it has acknowledged.
+    let other_log =
+        |path, call| About(path).foreign(format!("it is the log of this node, which `{call}` opens"));
+    let (log_path, is_log_there) = match kind {
+        LogKind::Wal if has_redb => return Err(other_log(&redb, "open_in_redb")),
+        LogKind::Redb if has_wal => return Err(other_log(&wal, "open")),
+        LogKind::Wal => (&wal, has_wal),
+        LogKind::Redb => (&redb, has_redb),
+    };
     if !is_log_there {
-        state_machine.check_log(log_path, None)?;
+        state.opened.check_log(&state_path, log_path, None)?;
     }
-    let log = open_log(log_path)?;
-    state_machine.check_log(log_path, Some(opened_state(&log)))?;
-    Ok((log, state_machine))
+    let log = open_log(log_path, &|found| state.opened.check_log(&state_path, log_path, Some(found)))?;
+    Ok((log, RedbStateMachine::start(state)?))
 }

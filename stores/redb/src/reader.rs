@@ -1,7 +1,6 @@
 //! Reads the state beside the state machine that changes it.
 
 use std::io;
-use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,10 +11,11 @@ use openconsensus::{AppliedState, LogId};
 use openconsensus_store_common::worker::Call;
 use redb::{Database, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition, Value};
 
-use crate::codec::StoredConfig;
-use crate::database;
+use crate::codec::Codec;
+use crate::config::SendConfig;
 use crate::error::io_error;
-use crate::state_machine::APPLIED;
+use crate::state_machine::get_applied;
+use crate::verified::Integrity;
 
 /// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine) while it goes on applying. Cheap to clone.
 ///
@@ -25,20 +25,27 @@ use crate::state_machine::APPLIED;
 /// from the disk by the calling thread.
 ///
 /// It does not keep the state machine alive: when the node has stopped, reads are errors.
-pub struct StateReader<C: StoredConfig> {
+pub struct StateReader<C: SendConfig> {
     database: Weak<Database>,
     /// Whether something was applied that is not committed.
     unseen: Arc<AtomicBool>,
     show: Arc<Show>,
-    config: PhantomData<fn() -> C>,
+    integrity: Integrity,
+    codec: &'static Codec<C>,
 }
 
 /// Lets the state machine commit what it has applied.
 pub(crate) type Show = dyn Fn() -> Call<()> + Send + Sync;
 
-impl<C: StoredConfig> StateReader<C> {
-    pub(crate) fn new(database: Weak<Database>, unseen: Arc<AtomicBool>, show: Arc<Show>) -> Self {
-        Self { database, unseen, show, config: PhantomData }
+impl<C: SendConfig> StateReader<C> {
+    pub(crate) fn new(
+        database: Weak<Database>,
+        unseen: Arc<AtomicBool>,
+        show: Arc<Show>,
+        integrity: Integrity,
+        codec: &'static Codec<C>,
+    ) -> Self {
+        Self { database, unseen, show, integrity, codec }
     }
 
     /// The whole state as it is now. It does not change while it is held, and keeps the space of what it shows from
@@ -61,10 +68,11 @@ impl<C: StoredConfig> StateReader<C> {
     }
 
     fn shown(&self) -> io::Result<StateView<C>> {
+        self.integrity.check()?;
         let database = self.database.upgrade();
         let database = database.ok_or_else(|| io::Error::other("the state machine is closed"))?;
         let transaction = database.begin_read().map_err(io_error)?;
-        Ok(StateView { transaction, config: PhantomData })
+        Ok(StateView { transaction, codec: self.codec })
     }
 }
 
@@ -88,30 +96,31 @@ fn wait<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-impl<C: StoredConfig> Clone for StateReader<C> {
+impl<C: SendConfig> Clone for StateReader<C> {
     fn clone(&self) -> Self {
         Self {
             database: self.database.clone(),
             unseen: self.unseen.clone(),
             show: self.show.clone(),
-            config: PhantomData,
+            integrity: self.integrity.clone(),
+            codec: self.codec,
         }
     }
 }
 
-impl<C: StoredConfig> std::fmt::Debug for StateReader<C> {
+impl<C: SendConfig> std::fmt::Debug for StateReader<C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StateReader").finish_non_exhaustive()
     }
 }
 
 /// The state at one moment.
-pub struct StateView<C: StoredConfig> {
+pub struct StateView<C: SendConfig> {
     transaction: ReadTransaction,
-    config: PhantomData<fn() -> C>,
+    codec: &'static Codec<C>,
 }
 
-impl<C: StoredConfig> StateView<C> {
+impl<C: SendConfig> StateView<C> {
     /// Opens a table of the application.
     pub fn open_table<K: Key + 'static, V: Value + 'static>(
         &self,
@@ -122,7 +131,7 @@ impl<C: StoredConfig> StateView<C> {
 
     /// The last entry whose effect is in this state, and the membership at it.
     pub fn applied_state(&self) -> io::Result<AppliedState<C>> {
-        database::required(&self.transaction, APPLIED)
+        get_applied(&self.transaction, self.codec)
     }
 
     /// The last entry whose effect is in this state.
@@ -131,7 +140,7 @@ impl<C: StoredConfig> StateView<C> {
     }
 }
 
-impl<C: StoredConfig> std::fmt::Debug for StateView<C> {
+impl<C: SendConfig> std::fmt::Debug for StateView<C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StateView").finish_non_exhaustive()
     }

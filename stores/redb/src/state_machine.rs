@@ -1,6 +1,8 @@
 //! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a folder of snapshots.
 
+mod checked;
 mod opened;
+mod records;
 mod state;
 mod tables;
 mod transfer;
@@ -14,22 +16,25 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, LogState, MaybeSend, RaftStateMachine, Sessions, Snapshot,
-    SnapshotMeta, SnapshotStream, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, PostcardCodec, RaftStateMachine,
+    Sessions, Snapshot, SnapshotMeta, SnapshotStream, snapshot_stream,
 };
 use redb::StorageBackend;
 
 use crate::application::Application;
-use crate::codec::StoredConfig;
+use crate::codec::Codec;
+use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
 use crate::error::{About, OpenError, catch_damage};
 use crate::options::Options;
 use crate::reader::StateReader;
+use crate::verified::Integrity;
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::{Handle, Work, Worker, run_aside};
 
+pub(crate) use checked::CheckedState;
 pub(crate) use opened::Opened;
-pub(crate) use state::APPLIED;
+pub(crate) use records::get_applied;
 use state::State;
 pub(crate) use transfer::SnapshotFrames;
 
@@ -47,11 +52,12 @@ pub(crate) use transfer::SnapshotFrames;
 ///
 /// All I/O happens on threads of the store. Dropping it waits for the call that is under way, syncs the state and
 /// closes the file, also when readers are left.
-pub struct RedbStateMachine<C: StoredConfig, A: Application<C>> {
+pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     worker: Worker<State<C, A>>,
     sending: Worker<Sending>,
     reader: StateReader<C>,
     opened: Opened<C>,
+    integrity: Integrity,
     name: String,
 }
 
@@ -86,8 +92,7 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
         application: A,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let place = Place::File(path.as_ref().into());
-        Self::open_at(place, snapshots.as_ref(), identity, application, options)
+        Self::open_with_codec(path, snapshots, identity, application, PostcardCodec, options)
     }
 
     /// Opens or makes the state on a storage of one's own: a simulated disk, say. `name` stands for it in errors.
@@ -99,31 +104,56 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
         application: A,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let place = Place::backend(name.as_ref(), backend);
-        Self::open_at(place, snapshots.as_ref(), identity, application, options)
+        Self::open_on_with_codec(name, backend, snapshots, identity, application, PostcardCodec, options)
     }
+}
 
-    fn open_at(
-        place: Place,
-        snapshots: &Path,
+impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
+    /// As [`open_with`](Self::open_with), with any codec for memberships and session responses. The state and its snapshots record
+    /// the codec, and open with no other.
+    pub fn open_with_codec<K: EntryCodec<C>>(
+        path: impl AsRef<Path>,
+        snapshots: impl AsRef<Path>,
         identity: &Identity,
         application: A,
+        _codec: K,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let path = place.path().to_path_buf();
+        let (place, codec) = (Place::File(path.as_ref().into()), Codec::of::<K>());
+        Self::start(CheckedState::open(place, snapshots.as_ref(), identity, application, codec, options)?)
+    }
+
+    /// As [`open_on`](Self::open_on), with any codec.
+    pub fn open_on_with_codec<K: EntryCodec<C>>(
+        name: impl AsRef<Path>,
+        backend: impl StorageBackend,
+        snapshots: impl AsRef<Path>,
+        identity: &Identity,
+        application: A,
+        _codec: K,
+        options: &Options,
+    ) -> Result<Self, OpenError> {
+        let (place, codec) = (Place::backend(name.as_ref(), backend), Codec::of::<K>());
+        Self::start(CheckedState::open(place, snapshots.as_ref(), identity, application, codec, options)?)
+    }
+
+    pub(crate) fn start(checked: CheckedState<C, A>) -> Result<Self, OpenError> {
+        let path = checked.path.clone();
         let about = About(&path);
-        let open = || State::open(place, snapshots, identity, application, options);
-        let state = catch_damage(&path, open)?;
+        let (opened, codec, integrity) =
+            (checked.opened.clone(), checked.codec, checked.verified.integrity());
+        let state = catch_damage(&path, || State::accept(checked))?;
         let (database, unseen) = (Arc::downgrade(state.database()), state.unseen().clone());
-        let opened = state.opened();
         let name = path.display().to_string();
         let worker = Worker::spawn("redb state", name.as_str(), state).map_err(|error| about.io(error))?;
         let sending =
             Worker::spawn("redb sending", name.as_str(), Sending).map_err(|error| about.io(error))?;
         let handle = worker.handle().clone();
         let show = Arc::new(move || handle.call(|state| state.show()));
-        let reader = StateReader::new(database, unseen, show);
-        Ok(Self { worker, sending, reader, opened, name })
+        let reader = StateReader::new(database, unseen, show, integrity.clone(), codec);
+        let handle = worker.handle().clone();
+        integrity.on_corruption(move |error| handle.fail(error));
+        Ok(Self { worker, sending, reader, opened, integrity, name })
     }
 
     /// Reads the state beside the state machine. To be taken before the state machine is given to
@@ -146,7 +176,7 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
     }
 }
 
-impl<C: StoredConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<C, A> {
+impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<C, A> {
     // Each method queues its call at once, so that calls are carried out in the order in which they were made.
 
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend {
@@ -158,7 +188,16 @@ impl<C: StoredConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachin
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
-        Box::pin(self.worker.handle().failed())
+        let (failed, integrity, name) =
+            (self.worker.handle().failed(), self.integrity.clone(), self.name.clone());
+        Box::pin(async move {
+            let error = failed.await;
+            // When a reader finds corruption, a concurrent write may fail first, without naming the cause.
+            integrity
+                .check()
+                .err()
+                .map_or(error, |cause| io::Error::new(cause.kind(), format!("{name}: {cause}")))
+        })
     }
 
     fn apply(
@@ -225,7 +264,7 @@ fn half_way(error: io::Error) -> io::Error {
     io::Error::other(format!("while the state was replaced: {error}"))
 }
 
-impl<C: StoredConfig, A: Application<C>> std::fmt::Debug for RedbStateMachine<C, A> {
+impl<C: SendConfig, A: Application<C>> std::fmt::Debug for RedbStateMachine<C, A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RedbStateMachine").field("file", &self.name).finish_non_exhaustive()
     }

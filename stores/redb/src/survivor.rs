@@ -10,12 +10,12 @@ use openconsensus::{
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_owned, walk};
 
-use crate::codec::StoredConfig;
+use crate::codec::Codec;
+use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
-use crate::error::{About, OpenError, catch_damage};
-use crate::log::LogFile;
+use crate::error::{About, OpenError};
+use crate::log::CheckedLog;
 use crate::state_machine::Opened;
-use crate::unchanged::Unchanged;
 use openconsensus_store_common::{Identity, files};
 
 /// How much of a log that is only looked at is kept in memory.
@@ -26,7 +26,7 @@ const CACHE_BYTES: usize = 32 << 20;
 /// [`recover_cluster`](openconsensus::recover_cluster) should make a new cluster.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Survivor<C: StoredConfig> {
+pub struct Survivor<C: SendConfig> {
     /// Its folder.
     pub folder: PathBuf,
     /// Whose folder it is.
@@ -48,17 +48,27 @@ impl<C: StoredConfig> Survivor<C> {
     ///
     /// The node runs, the state is damaged or missing, or something cannot be read. See [`OpenError`].
     pub fn look(folder: impl Into<PathBuf>) -> Result<Self, OpenError> {
-        let folder = folder.into();
+        Self::look_with_codec(folder, PostcardCodec)
+    }
+}
+
+impl<C: SendConfig> Survivor<C> {
+    /// As [`look`](Self::look), for a node that uses the given codec.
+    pub fn look_with_codec<K: EntryCodec<C>>(
+        folder: impl Into<PathBuf>,
+        _codec: K,
+    ) -> Result<Self, OpenError> {
+        let (folder, codec) = (folder.into(), Codec::of::<K>());
         let [state, wal, redb] = ["state.redb", "log", "log.redb"].map(|name| folder.join(name));
-        let (identity, opened) = Opened::<C>::look(&state)?;
+        let (identity, opened) = Opened::inspect(&state, codec)?;
         let applied = opened.applied.last_applied;
         let has_wal = inspect::exists(&wal).map_err(|error| About(&wal).io(error))?;
         let (path, found) = match (has_wal, files::len(&redb)?.is_some()) {
             (true, true) => {
                 return Err(About(&redb).foreign("a node has one log, and there is another one in `log/`"));
             }
-            (false, true) => (&redb, look_at_redb(&redb, &identity)),
-            (true, false) => (&wal, look_at_wal(&wal, &identity)),
+            (false, true) => (&redb, look_at_redb(&redb, &identity, codec)),
+            (true, false) => (&wal, look_at_wal::<C, K>(&wal, &identity)),
             (false, false) => (&wal, Err(About(&wal).damaged("the log is missing"))),
         };
         let found = found.and_then(|found| opened.check_log(&state, path, Some(&found.0)).map(|()| found));
@@ -68,6 +78,7 @@ impl<C: StoredConfig> Survivor<C> {
             Err(
                 error @ (OpenError::Io { .. }
                 | OpenError::Locked { .. }
+                | OpenError::NeedsMigration { .. }
                 | OpenError::UnsupportedFormat { .. }),
             ) => {
                 return Err(error);
@@ -116,7 +127,7 @@ impl<C: StoredConfig> Survivor<C> {
 }
 
 /// An empty log that begins behind a state.
-fn begun_behind<C: StoredConfig>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
+fn begun_behind<C: SendConfig>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
     let HardState { term, commit, .. } = hard_state;
     let hard_state =
         HardState { term: term.max(applied.term), commit: commit.max(applied.index), ..hard_state };
@@ -126,9 +137,12 @@ fn begun_behind<C: StoredConfig>(applied: LogId, hard_state: HardState<C>) -> Lo
 /// What a log has, and the cluster that its last membership names.
 type Found<C> = (LogState<C>, Option<ClusterId>);
 
-fn look_at_wal<C: StoredConfig>(path: &Path, identity: &Identity) -> Result<Found<C>, OpenError> {
+fn look_at_wal<C: SendConfig, K: EntryCodec<C>>(
+    path: &Path,
+    identity: &Identity,
+) -> Result<Found<C>, OpenError> {
     let disk = ReadOnly::new(path);
-    let found = verify_owned(&disk, identity, <PostcardCodec as EntryCodec<C>>::NAME)?;
+    let found = verify_owned(&disk, identity, K::NAME)?;
     let groups = found.map(|found| found.groups).unwrap_or_default();
     let log = groups.first().map_or_else(LogState::default, |group| LogState {
         hard_state: HardState { term: group.term, voted_for: None, commit: group.commit, store: group.store },
@@ -143,7 +157,7 @@ fn look_at_wal<C: StoredConfig>(path: &Path, identity: &Identity) -> Result<Foun
             && !memberships.is_empty()
         {
             // It was checked: what cannot be decoded is no membership of ours.
-            let entries = Entries::<C>::decode::<PostcardCodec>(first.index, Bytes::copy_from_slice(records));
+            let entries = Entries::<C>::decode::<K>(first.index, Bytes::copy_from_slice(records));
             cluster = entries.ok().and_then(|entries| last_cluster(&entries)).or(cluster);
         }
         ControlFlow::Continue(())
@@ -153,15 +167,15 @@ fn look_at_wal<C: StoredConfig>(path: &Path, identity: &Identity) -> Result<Foun
 }
 
 /// The cluster that the last membership among `entries` names.
-fn last_cluster<C: StoredConfig>(entries: &Entries<C>) -> Option<ClusterId> {
+fn last_cluster<C: SendConfig>(entries: &Entries<C>) -> Option<ClusterId> {
     entries.iter().rev().find_map(|entry| Some(entry.payload.membership()?.cluster()))
 }
 
-fn look_at_redb<C: StoredConfig>(path: &Path, identity: &Identity) -> Result<Found<C>, OpenError> {
-    let about = About(path);
-    catch_damage(path, || {
-        let file = Unchanged::open(path).map_err(|error| about.io(error))?;
-        let log = LogFile::<C>::open(Place::backend(path, file), identity, CACHE_BYTES)?;
-        Ok((log.state(), log.last_cluster().map_err(|error| about.io(error))?))
-    })
+fn look_at_redb<C: SendConfig>(
+    path: &Path,
+    identity: &Identity,
+    codec: &'static Codec<C>,
+) -> Result<Found<C>, OpenError> {
+    let log = CheckedLog::open(Place::File(path.into()), identity, codec, CACHE_BYTES)?;
+    Ok((log.state(), log.last_cluster().map_err(|error| About(path).io(error))?))
 }

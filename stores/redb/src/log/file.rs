@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +12,12 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{StoredConfig, decode_entry, encode_entry, entry_term};
-use crate::database::{self, Kind, Opening, Place};
-use crate::error::{About, AboutRedb, OpenError, invalid_data, io_error};
+use crate::codec::{Codec, entry_term};
+use crate::config::SendConfig;
+use crate::database::{self, Opening, Place};
+use crate::error::{About, AboutRedb, OpenError, catch_damage, invalid_data, io_error};
+use crate::record::decode;
+use crate::verified::{Integrity, VerifiedDatabase};
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::Work;
 
@@ -42,15 +45,98 @@ pub(super) struct Cursors {
 
 impl Cursors {
     pub(super) fn read(transaction: &ReadTransaction) -> io::Result<Self> {
-        database::required(transaction, CURSORS)
+        database::required(transaction, CURSORS, decode)
+    }
+
+    fn state<C: SendConfig>(self, hard_state: HardState<C>) -> LogState<C> {
+        let Self { commit, purged, last } = self;
+        let hard_state = HardState { commit: commit.max(hard_state.commit), ..hard_state };
+        LogState { hard_state, purged, last }
+    }
+}
+
+/// A log that this program can use. Dropping it leaves an existing file unchanged.
+pub(crate) struct CheckedLog<C: SendConfig> {
+    pub(super) path: PathBuf,
+    verified: VerifiedDatabase,
+    codec: &'static Codec<C>,
+    cursors: Cursors,
+    hard_state: HardState<C>,
+    unswept: Option<Index>,
+}
+
+impl<C: SendConfig> CheckedLog<C> {
+    /// Checks pages, format, owner and every entry. Creates the database if there is none.
+    pub(crate) fn open(
+        place: Place,
+        identity: &Identity,
+        codec: &'static Codec<C>,
+        cache_bytes: usize,
+    ) -> Result<Self, OpenError> {
+        let path = place.path().to_path_buf();
+        let about = About(&path);
+        let opening =
+            Opening { kind: "openconsensus log", codec: codec.name, identity, cache_bytes, is_checked: true };
+        catch_damage(&path, || {
+            let verified = opening.open(place, |transaction| {
+                put_hard_state(transaction, codec, &HardState::default())?;
+                database::put(transaction, CURSORS, &Cursors::default())?;
+                transaction.open_table(ENTRIES).map_err(io_error)?;
+                Ok(())
+            })?;
+            let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
+            let hard_state =
+                database::required(&transaction, HARD_STATE, |bytes| codec.decode_hard_state(bytes));
+            let hard_state = hard_state.map_err(|error| about.io(error))?;
+            let cursors = Cursors::read(&transaction).map_err(|error| about.io(error))?;
+            let unswept = check(&transaction, codec, cursors, &path)?;
+            Ok(Self { path: path.clone(), verified, codec, cursors, hard_state, unswept })
+        })
+    }
+
+    pub(crate) fn state(&self) -> LogState<C> {
+        self.cursors.state(self.hard_state)
+    }
+
+    /// The cluster that the last membership in the log names.
+    pub(crate) fn last_cluster(&self) -> io::Result<Option<ClusterId>> {
+        let transaction = self.verified.database().begin_read().map_err(io_error)?;
+        let table = transaction.open_table(ENTRIES).map_err(io_error)?;
+        for stored in table.range(self.cursors.purged.index + 1..).map_err(io_error)?.rev() {
+            let (index, record) = stored.map_err(io_error)?;
+            if let Some(membership) =
+                self.codec.decode_entry(index.value(), record.value())?.payload.membership()
+            {
+                return Ok(Some(membership.cluster()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Opens the file for writing.
+    pub(super) fn accept(self) -> Result<LogFile<C>, OpenError> {
+        let Self { verified, codec, cursors, hard_state, unswept, .. } = self;
+        let (integrity, database) = (verified.integrity(), Arc::new(verified.accept()?));
+        Ok(LogFile {
+            database,
+            integrity,
+            codec,
+            cursors,
+            hard_state,
+            unswept,
+            is_sealed: true,
+            buffer: Vec::new(),
+        })
     }
 }
 
 /// The log file. Owned by one thread.
 ///
 /// Invariant: `cursors` and `hard_state` are those of the last transaction.
-pub(crate) struct LogFile<C: StoredConfig> {
+pub(crate) struct LogFile<C: SendConfig> {
     database: Arc<Database>,
+    pub(super) integrity: Integrity,
+    pub(super) codec: &'static Codec<C>,
     cursors: Cursors,
     hard_state: HardState<C>,
     /// The first purged entry that may still be stored.
@@ -61,59 +147,18 @@ pub(crate) struct LogFile<C: StoredConfig> {
     buffer: Vec<u8>,
 }
 
-impl<C: StoredConfig> LogFile<C> {
-    pub(crate) fn open(place: Place, identity: &Identity, cache_bytes: usize) -> Result<Self, OpenError> {
-        let kind = Kind { name: "openconsensus log", version: 3 };
-        let path = place.path().to_path_buf();
-        let about = About(&path);
-        let database =
-            Opening { kind, identity, cache_bytes, is_checked: true }.open(place, |transaction| {
-                database::put(transaction, HARD_STATE, &HardState::<C>::default())?;
-                database::put(transaction, CURSORS, &Cursors::default())?;
-                transaction.open_table(ENTRIES).map_err(io_error)?;
-                Ok(())
-            })?;
-        let transaction = database.begin_read().map_err(|error| about.redb(error))?;
-        let hard_state = database::required(&transaction, HARD_STATE).map_err(|error| about.io(error))?;
-        let cursors = Cursors::read(&transaction).map_err(|error| about.io(error))?;
-        let unswept = check::<C>(&transaction, cursors, &path)?;
-        drop(transaction);
-        Ok(Self {
-            database: Arc::new(database),
-            cursors,
-            hard_state,
-            unswept,
-            is_sealed: true,
-            buffer: Vec::new(),
-        })
-    }
-
+impl<C: SendConfig> LogFile<C> {
     pub(super) fn database(&self) -> Arc<Database> {
         self.database.clone()
     }
 
     pub(crate) fn state(&self) -> LogState<C> {
-        let Cursors { commit, purged, last } = self.cursors;
-        let hard_state = HardState { commit: commit.max(self.hard_state.commit), ..self.hard_state };
-        LogState { hard_state, purged, last }
-    }
-
-    /// The cluster that the last membership in the log names.
-    pub(crate) fn last_cluster(&self) -> io::Result<Option<ClusterId>> {
-        let transaction = self.database.begin_read().map_err(io_error)?;
-        let table = transaction.open_table(ENTRIES).map_err(io_error)?;
-        for stored in table.range(self.cursors.purged.index + 1..).map_err(io_error)?.rev() {
-            let (index, record) = stored.map_err(io_error)?;
-            if let Some(membership) = decode_entry::<C>(index.value(), record.value())?.payload.membership() {
-                return Ok(Some(membership.cluster()));
-            }
-        }
-        Ok(None)
+        self.cursors.state(self.hard_state)
     }
 
     pub(super) fn save_hard_state(&mut self, state: HardState<C>) -> io::Result<()> {
         let transaction = self.database.begin_write().map_err(io_error)?;
-        database::put(&transaction, HARD_STATE, &state)?;
+        put_hard_state(&transaction, self.codec, &state)?;
         transaction.commit().map_err(io_error)?;
         self.is_sealed = false;
         self.hard_state = state;
@@ -132,7 +177,7 @@ impl<C: StoredConfig> LogFile<C> {
         let unswept = {
             let mut table = transaction.open_table(ENTRIES).map_err(io_error)?;
             for entry in entries.iter() {
-                encode_entry(&mut self.buffer, entry)?;
+                self.codec.encode_entry(&mut self.buffer, entry)?;
                 table.insert(entry.log_id.index, &*self.buffer).map_err(io_error)?;
             }
             // The sync is paid for anyway, so it takes some purged entries with it.
@@ -209,7 +254,7 @@ impl<C: StoredConfig> LogFile<C> {
     }
 }
 
-impl<C: StoredConfig> Work for LogFile<C> {
+impl<C: SendConfig> Work for LogFile<C> {
     fn idle_after(&self) -> Option<Duration> {
         match self.unswept {
             Some(_) => Some(Duration::ZERO),
@@ -233,6 +278,14 @@ impl<C: StoredConfig> Work for LogFile<C> {
 /// A call that the contract of the trait forbids.
 fn misuse(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what)
+}
+
+fn put_hard_state<C: SendConfig>(
+    transaction: &WriteTransaction,
+    codec: &Codec<C>,
+    state: &HardState<C>,
+) -> io::Result<()> {
+    database::put_with(transaction, HARD_STATE, |out| codec.encode_hard_state(out, state))
 }
 
 fn stored_term(table: &Table<'_, u64, &[u8]>, index: Index) -> io::Result<u64> {
@@ -259,8 +312,9 @@ fn sweep(
 
 /// Checks that the entries are those between the cursors, each whole, with terms that do not fall. Returns the first
 /// purged entry that is still stored.
-fn check<C: StoredConfig>(
+fn check<C: SendConfig>(
     transaction: &ReadTransaction,
+    codec: &Codec<C>,
     cursors: Cursors,
     path: &Path,
 ) -> Result<Option<Index>, OpenError> {
@@ -281,7 +335,7 @@ fn check<C: StoredConfig>(
             )));
         }
         // It is decoded now, so that a damaged entry is found before the node promises anything.
-        let entry = decode_entry::<C>(index, record.value()).map_err(|error| about.io(error))?;
+        let entry = codec.decode_entry(index, record.value()).map_err(|error| about.io(error))?;
         if entry.log_id.term < previous.term {
             return Err(
                 about.damaged(format!("entry {} follows entry {previous}: the term falls", entry.log_id))

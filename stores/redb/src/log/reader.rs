@@ -2,49 +2,49 @@
 
 use std::future::Future;
 use std::io;
-use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
 
 use openconsensus::{Entries, Index, MaybeSend, RaftLogReader};
 use redb::{Database, ReadableDatabase};
 
-use crate::codec::{StoredConfig, decode_entry};
+use crate::codec::Codec;
+use crate::config::SendConfig;
 use crate::error::{invalid_data, io_error};
 use openconsensus_store_common::worker::{Handle, Work};
 
 use super::file::{Cursors, ENTRIES};
 
 /// Reads entries of one [`RedbLog`](crate::RedbLog) beside its writer. Cheap to clone; all clones share one thread.
-pub struct RedbLogReader<C: StoredConfig> {
+pub struct RedbLogReader<C: SendConfig> {
     handle: Handle<LogReading>,
-    // A function of the type, so that the reader is `Send` and `Sync` whatever `C` is.
-    config: PhantomData<fn() -> C>,
+    codec: &'static Codec<C>,
 }
 
-impl<C: StoredConfig> RedbLogReader<C> {
-    pub(super) fn new(handle: Handle<LogReading>) -> Self {
-        Self { handle, config: PhantomData }
+impl<C: SendConfig> RedbLogReader<C> {
+    pub(super) fn new(handle: Handle<LogReading>, codec: &'static Codec<C>) -> Self {
+        Self { handle, codec }
     }
 }
 
-impl<C: StoredConfig> RaftLogReader<C> for RedbLogReader<C> {
+impl<C: SendConfig> RaftLogReader<C> for RedbLogReader<C> {
     fn read(
         &mut self,
         range: Range<Index>,
         bytes_max: u64,
     ) -> impl Future<Output = io::Result<Entries<C>>> + MaybeSend {
-        self.handle.read(move |reading| reading.read(range, bytes_max))
+        let codec = self.codec;
+        self.handle.read(move |reading| reading.read(codec, range, bytes_max))
     }
 }
 
-impl<C: StoredConfig> Clone for RedbLogReader<C> {
+impl<C: SendConfig> Clone for RedbLogReader<C> {
     fn clone(&self) -> Self {
-        Self::new(self.handle.clone())
+        Self::new(self.handle.clone(), self.codec)
     }
 }
 
-impl<C: StoredConfig> std::fmt::Debug for RedbLogReader<C> {
+impl<C: SendConfig> std::fmt::Debug for RedbLogReader<C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RedbLogReader").finish_non_exhaustive()
     }
@@ -60,7 +60,12 @@ impl LogReading {
         Self { database }
     }
 
-    fn read<C: StoredConfig>(&self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
+    fn read<C: SendConfig>(
+        &self,
+        codec: &Codec<C>,
+        range: Range<Index>,
+        bytes_max: u64,
+    ) -> io::Result<Entries<C>> {
         // One transaction sees one moment: a purge or truncation beside it changes nothing here.
         let transaction = self.database.begin_read().map_err(io_error)?;
         let Cursors { purged, last, .. } = Cursors::read(&transaction)?;
@@ -76,7 +81,7 @@ impl LogReading {
             if index.value() != expected {
                 return Err(invalid_data(format!("entry {expected} is missing")));
             }
-            let entry = decode_entry::<C>(expected, record.value())?;
+            let entry = codec.decode_entry(expected, record.value())?;
             bytes = bytes.saturating_add(entry.size_bytes());
             if bytes > bytes_max && !entries.is_empty() {
                 return Ok(entries.into());

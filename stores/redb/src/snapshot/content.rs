@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use redb::{ReadTransaction, WriteTransaction};
 
 use crate::application::StateTable;
-use crate::error::{invalid_data, io_error};
+use crate::error::{invalid_data, io_error, unsupported};
 
 const END: u8 = 0;
 const TABLE: u8 = 1;
@@ -43,7 +43,8 @@ pub(crate) fn dump(
     output.write_all(&[END])
 }
 
-/// Replaces what is in `tables` by the content of a snapshot. A table that the snapshot does not have becomes empty.
+/// Replaces what is in `tables` by the content of a snapshot. A table that the snapshot does not have becomes empty. An
+/// empty table in the snapshot need not be declared.
 pub(crate) fn load(
     tables: &[StateTable],
     transaction: &WriteTransaction,
@@ -56,10 +57,17 @@ pub(crate) fn load(
     while tag == TABLE {
         let mut name = || String::from_utf8(take(input)?).map_err(|error| invalid_data(error.to_string()));
         let (name, key, value) = (name()?, name()?, name()?);
-        let table = find(tables, &name, (key, value))?;
-        table.load(transaction, &mut || {
+        tag = take_tag(input)?;
+        if tag != PAIR {
+            continue;
+        }
+        find(tables, &name, (key, value))?.load(transaction, &mut || {
+            if tag != PAIR {
+                return Ok(None);
+            }
+            let pair = (take(input)?, take(input)?);
             tag = take_tag(input)?;
-            if tag == PAIR { Ok(Some((take(input)?, take(input)?))) } else { Ok(None) }
+            Ok(Some(pair))
         })?;
     }
     if tag != END {
@@ -74,14 +82,16 @@ pub(crate) fn load(
 
 fn find<'a>(tables: &'a [StateTable], name: &str, types: (String, String)) -> io::Result<&'a StateTable> {
     let Some(table) = tables.iter().find(|table| table.name() == name) else {
-        return Err(invalid_data(format!(
-            "the snapshot has a table {name:?} that this application does not declare: it is of a later version"
+        return Err(unsupported(format!(
+            "the snapshot has rows in a table {name:?} that this application does not declare; use the program \
+             version that wrote it"
         )));
     };
     if table.types() != types {
         let (key, value) = types;
-        return Err(invalid_data(format!(
-            "the snapshot has {name}<{key}, {value}>, this application {table:?}"
+        return Err(unsupported(format!(
+            "the snapshot has {name}<{key}, {value}>, but this application declares {table:?}; use the program \
+             version that wrote it"
         )));
     }
     Ok(table)

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::error::OpenError;
+use crate::error::{About, OpenError};
 use openconsensus_store_common::{files, room};
 
 /// How much of a snapshot is written before it is looked again whether there is room for more.
@@ -23,10 +23,14 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Opens the folder, or makes it.
-    pub(crate) fn open(dir: &Path, free_bytes_min: u64) -> Result<Self, OpenError> {
-        files::create_dir(dir)?;
-        Ok(Self { dir: dir.into(), free_bytes_min })
+    pub(crate) fn new(dir: &Path, free_bytes_min: u64) -> Self {
+        Self { dir: dir.into(), free_bytes_min }
+    }
+
+    /// Creates the directory if it is missing, and [cleans](Self::clean) it.
+    pub(crate) fn prepare(&self, current: Option<u64>, kept: usize) -> Result<(), OpenError> {
+        files::create_dir(&self.dir)?;
+        self.clean(current, kept).map_err(|error| About(&self.dir).io(error))
     }
 
     /// An error of the kind `StorageFull` unless there is room for `bytes` more.
@@ -66,6 +70,9 @@ impl Folder {
 
     /// Whether there is a finished snapshot, current or not.
     pub(crate) fn has_snapshot(&self) -> io::Result<bool> {
+        if !self.dir.try_exists()? {
+            return Ok(false);
+        }
         for entry in fs::read_dir(&self.dir)? {
             if entry?.path().extension().is_some_and(|kind| kind == FINISHED) {
                 return Ok(true);
@@ -76,7 +83,7 @@ impl Folder {
 
     /// Removes all snapshots but the `kept` latest up to `current`, the number of the current one, and what was left
     /// unfinished. Other files are not ours, and stay. To be called when nothing is being built or received.
-    pub(crate) fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
+    fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
             if path.extension().is_some_and(|kind| kind == UNFINISHED) {

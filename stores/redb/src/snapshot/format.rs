@@ -7,13 +7,13 @@ use std::io::{self, Read, Write};
 use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use openconsensus::AppliedState;
-use serde::{Deserialize, Serialize};
 
-use crate::codec::{StoredConfig, decode, encode};
-use crate::error::invalid_data;
+use crate::codec::{Codec, POSTCARD, VERSION_NAMED_CODEC, VERSION_POSTCARD};
+use crate::config::SendConfig;
+use crate::error::{invalid_data, unsupported};
+use crate::record::{encode, take};
 
 const MAGIC: [u8; 8] = *b"OCSNAP\r\n";
-pub(crate) const VERSION: u32 = 3;
 
 /// How much of the content a chunk holds.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -22,13 +22,43 @@ const CHUNK_BYTES_MAX: u32 = 1 << 20;
 const HEADER_BYTES_MAX: u32 = 16 << 20;
 
 /// What a snapshot is of.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound(serialize = "C: StoredConfig", deserialize = "C: StoredConfig"))]
-pub(crate) struct Header<C: StoredConfig> {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Header<C: SendConfig> {
     /// The cluster whose state it is.
     pub(crate) cluster: String,
     /// How far the state has come.
     pub(crate) applied: AppliedState<C>,
+}
+
+impl<C: SendConfig> Header<C> {
+    /// Returns the format version and the body.
+    fn encode(&self, codec: &Codec<C>) -> io::Result<(u32, Vec<u8>)> {
+        let (mut version, mut body) = (VERSION_POSTCARD, Vec::new());
+        if codec.name != POSTCARD {
+            version = VERSION_NAMED_CODEC;
+            encode(&mut body, &codec.name)?;
+        }
+        encode(&mut body, &self.cluster)?;
+        codec.encode_applied(&mut body, &self.applied)?;
+        Ok((version, body))
+    }
+
+    fn decode(version: u32, mut body: &[u8], codec: &Codec<C>) -> io::Result<Self> {
+        let found = match version {
+            VERSION_POSTCARD => POSTCARD,
+            VERSION_NAMED_CODEC => take(&mut body)?,
+            _ => {
+                return Err(unsupported(format!(
+                    "it has version {version} of the format, but this program knows versions {VERSION_POSTCARD} and \
+                     {VERSION_NAMED_CODEC}"
+                )));
+            }
+        };
+        if found != codec.name {
+            return Err(unsupported(format!("it uses the codec {found:?}, not {:?}", codec.name)));
+        }
+        Ok(Self { cluster: take(&mut body)?, applied: codec.decode_applied(body)? })
+    }
 }
 
 /// Writes a snapshot file. What is written to it is the content.
@@ -43,11 +73,10 @@ pub(crate) struct ChunkWriter<W> {
 
 impl<W: Write> ChunkWriter<W> {
     /// Writes the header.
-    pub(crate) fn begin<C: StoredConfig>(output: W, header: &Header<C>) -> io::Result<Self> {
-        let mut body = Vec::new();
-        encode(&mut body, header)?;
+    pub(crate) fn begin<C: SendConfig>(output: W, header: &Header<C>, codec: &Codec<C>) -> io::Result<Self> {
+        let (version, body) = header.encode(codec)?;
         let mut bytes = MAGIC.to_vec();
-        bytes.extend_from_slice(&VERSION.to_le_bytes());
+        bytes.extend_from_slice(&version.to_le_bytes());
         bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&body);
         let sum = crc32fast::hash(&bytes);
@@ -126,18 +155,12 @@ pub(crate) struct FrameReader<R> {
 
 impl<R: Read> FrameReader<R> {
     /// Reads the header: what the snapshot is of, and its bytes.
-    pub(crate) fn begin<C: StoredConfig>(input: R) -> io::Result<(Header<C>, Bytes, Self)> {
+    pub(crate) fn begin<C: SendConfig>(input: R, codec: &Codec<C>) -> io::Result<(Header<C>, Bytes, Self)> {
         let mut reader = Self { input, sum: Hasher::new(), content_bytes: 0, is_at_end: false };
         let mut raw = BytesMut::new();
         reader.take(&mut raw, 16)?;
         if raw[..8] != MAGIC {
             return Err(invalid_data("this is not a snapshot"));
-        }
-        let version = u32_at(&raw, 8);
-        if version != VERSION {
-            return Err(invalid_data(format!(
-                "the snapshot has version {version} of the format; this program knows version {VERSION}"
-            )));
         }
         let len = u32_at(&raw, 12);
         if len > HEADER_BYTES_MAX {
@@ -148,7 +171,10 @@ impl<R: Read> FrameReader<R> {
         if crc32fast::hash(body) != u32_at(sum, 0) {
             return Err(invalid_data("the checksum of the header is wrong"));
         }
-        let header = decode(&body[16..])?;
+        // All versions frame the header alike, so its checksum tells a newer version from a flipped bit.
+        let header = Header::decode(u32_at(body, 8), &body[16..], codec).map_err(|error| {
+            unsupported(format!("cannot decode the snapshot: {error}; use the program version that wrote it"))
+        })?;
         Ok((header, raw.freeze(), reader))
     }
 

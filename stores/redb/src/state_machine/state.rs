@@ -3,64 +3,39 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openconsensus::{AppliedState, ApplyBatch, LogId, PostcardCodec, Sessions, SnapshotMeta};
+use openconsensus::{AppliedState, ApplyBatch, Sessions, SnapshotMeta};
 use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
-use serde::{Deserialize, Serialize};
 
 use crate::application::{Application, StateTable, Transaction};
-use crate::codec::StoredConfig;
-use crate::database::{self, Kind, Opening, Place};
+use crate::codec::Codec;
+use crate::config::SendConfig;
 use crate::error::{About, AboutRedb, OpenError, invalid_data, io_error, io_error_from_box};
 use crate::options::Options;
 use crate::snapshot::content;
 use crate::snapshot::folder::{Folder, Unfinished};
 use crate::snapshot::format::{ContentReader, FrameReader, Header};
-use openconsensus_store_common::Identity;
-use openconsensus_store_common::files;
+use crate::verified::Integrity;
 use openconsensus_store_common::worker::Work;
 
-use super::opened::Opened;
-use super::tables::{check_tables, declared_tables, load_sessions, store_sessions};
+use super::checked::CheckedState;
+use super::records::{Current, put_applied};
+use super::tables::{SESSIONS, load_sessions, store_sessions};
 use super::transfer::{Built, Received, SnapshotFrames, View};
 use super::unsynced::{Unsynced, tables_bytes_max};
-
-pub(super) const KIND: Kind = Kind { name: "openconsensus state", version: 3 };
-pub(crate) const APPLIED: &str = "applied_state";
-pub(super) const SNAPSHOT: &str = "snapshot";
-
-/// The record that makes a file the current snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound(serialize = "C: StoredConfig", deserialize = "C: StoredConfig"))]
-pub(super) struct Current<C: StoredConfig> {
-    /// Counts the snapshots of this file, so that no two have one name.
-    number: u64,
-    name: String,
-    applied: AppliedState<C>,
-    size_bytes: u64,
-}
-
-impl<C: StoredConfig> Current<C> {
-    pub(super) fn last(&self) -> LogId {
-        self.applied.last_applied
-    }
-
-    fn meta(&self) -> SnapshotMeta<C> {
-        SnapshotMeta::of(&self.applied, Some(self.size_bytes))
-    }
-}
 
 /// The state of an application. Owned by one thread.
 ///
 /// Invariant: `applied` is that of `open`, or of the last transaction where there is none; `current` is that of the last
 /// transaction, and what it covers is synced. `unseen` is true while `open` holds what was applied, and for ever when that
 /// was lost.
-pub(super) struct State<C: StoredConfig, A> {
+pub(super) struct State<C: SendConfig, A> {
     database: Arc<Database>,
+    integrity: Integrity,
+    codec: &'static Codec<C>,
     /// Batches go on in one transaction until somebody wants to see the state: pages that they change again and again are
     /// copied once, and most of what a commit costs is paid once for all of them.
     open: Option<WriteTransaction>,
@@ -78,66 +53,30 @@ pub(super) struct State<C: StoredConfig, A> {
     unsynced: Unsynced,
 }
 
-impl<C: StoredConfig, A: Application<C>> State<C, A> {
-    pub(super) fn open(
-        place: Place,
-        snapshots: &Path,
-        identity: &Identity,
-        application: A,
-        options: &Options,
-    ) -> Result<Self, OpenError> {
-        let path = place.path().to_path_buf();
-        let about = About(&path);
-        let tables = declared_tables::<C, A>(&application);
-        let folder = Folder::open(snapshots, options.free_bytes_min)?;
-        check_not_lost(&place, &folder)?;
-        let Options { state_cache_bytes: cache_bytes, check_state_at_open: is_checked, .. } = *options;
-        let opening = Opening { kind: KIND, identity, cache_bytes, is_checked };
-        let database = opening.open(place, |transaction| {
-            database::put(transaction, APPLIED, &AppliedState::<C>::default())?;
-            tables.iter().try_for_each(|table| table.create(transaction).map_err(io_error))
-        })?;
-        check_tables(&database, &tables, about)?;
-        let transaction = database.begin_read().map_err(|error| about.redb(error))?;
-        let applied = database::required(&transaction, APPLIED).map_err(|error| about.io(error))?;
-        let current = database::get(&transaction, SNAPSHOT).map_err(|error| about.io(error))?;
-        drop(transaction);
-        let state = Self {
+impl<C: SendConfig, A: Application<C>> State<C, A> {
+    /// Opens a checked state for writing.
+    pub(super) fn accept(checked: CheckedState<C, A>) -> Result<Self, OpenError> {
+        let CheckedState { opened, verified, path, tables, folder, options, .. } = checked;
+        // The record of the current snapshot must be durable before other snapshot files are removed.
+        let (integrity, database) = (verified.integrity(), verified.accept()?);
+        checked.changes.apply(&database, &tables).map_err(|error| About(&path).redb(error))?;
+        folder.prepare(opened.current.as_ref().map(|current| current.number), options.snapshots_kept)?;
+        Ok(Self {
             database: Arc::new(database),
+            integrity,
+            codec: checked.codec,
             open: None,
             session_rows: BTreeMap::new(),
             unseen: Arc::default(),
-            application,
+            application: checked.application,
             tables,
-            applied,
-            current,
+            applied: opened.applied,
+            current: opened.current,
             folder,
-            cluster: identity.cluster.clone(),
-            options: options.clone(),
+            cluster: checked.cluster,
+            options,
             unsynced: Unsynced::nothing(&path),
-        };
-        state.check_snapshot(about)?;
-        let current = state.current.as_ref().map(|current| current.number);
-        state.folder.clean(current, options.snapshots_kept).map_err(|error| About(snapshots).io(error))?;
-        Ok(state)
-    }
-
-    /// A snapshot that is damaged or gone is not needed, as the state has all that it covers: the node replaces it.
-    fn check_snapshot(&self, about: About<'_>) -> Result<(), OpenError> {
-        let Some(current) = &self.current else { return Ok(()) };
-        let (last, applied) = (current.last(), self.applied.last_applied);
-        if applied.index < last.index {
-            return Err(about.damaged(format!("its snapshot goes up to {last}, the state only to {applied}")));
-        }
-        let path = self.folder.path(&current.name);
-        match self.open_current(current) {
-            Ok(_) => Ok(()),
-            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {
-                tracing::error!(%error, file = %path.display(), "the current snapshot is damaged; another one takes its place");
-                Ok(())
-            }
-            Err(error) => Err(About(&path).io(error)),
-        }
+        })
     }
 
     pub(super) fn database(&self) -> &Arc<Database> {
@@ -154,11 +93,6 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
         self.applied.clone()
     }
 
-    pub(super) fn opened(&self) -> Opened<C> {
-        let snapshot = self.current.as_ref().map_or(LogId::ZERO, Current::last);
-        Opened { applied: self.applied.clone(), snapshot }
-    }
-
     pub(super) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         let Some(first) = batch.entries().first() else { return Ok(Vec::new()) };
         let before = self.applied.last_applied;
@@ -171,12 +105,15 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
             None => self.begin_volatile()?,
         };
         let changing = Transaction::new(&transaction, &self.tables);
-        let responses = self.application.apply(&changing, batch).map_err(io_error_from_box)?;
+        let responses = self.application.apply(&changing, batch);
+        // The application may have ignored a failed read.
+        self.integrity.check()?;
+        let responses = responses.map_err(io_error_from_box)?;
         let (count, commands) = (responses.len(), batch.commands_len());
         if count != commands {
             return Err(misuse(format!("the application gave {count} responses to {commands} commands")));
         }
-        let rows = batch.session_rows::<PostcardCodec>(&responses)?;
+        let rows = (self.codec.session_rows)(batch, &responses)?;
         self.session_rows.extend(rows.into_iter().map(|row| (row.key, row.value)));
         self.applied = batch.applied_state().clone();
         self.open = Some(transaction);
@@ -188,7 +125,8 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
     /// The sessions as they are stored now.
     pub(super) fn sessions(&mut self) -> io::Result<Sessions<C>> {
         self.show()?;
-        load_sessions(&self.database.begin_read().map_err(io_error)?)
+        let transaction = self.database.begin_read().map_err(io_error)?;
+        load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec)
     }
 
     fn begin_volatile(&self) -> io::Result<WriteTransaction> {
@@ -207,7 +145,7 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
 
     fn commit_applied(&mut self, transaction: WriteTransaction) -> io::Result<()> {
         store_sessions(&transaction, std::mem::take(&mut self.session_rows))?;
-        database::put(&transaction, APPLIED, &self.applied)?;
+        put_applied(&transaction, self.codec, &self.applied)?;
         transaction.commit().map_err(io_error)?;
         self.unseen.store(false, Ordering::Release);
         Ok(())
@@ -254,6 +192,7 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
         let header = Header { cluster: self.cluster.clone(), applied: self.applied.clone() };
         Ok(View {
             transaction: self.database.begin_read().map_err(io_error)?,
+            codec: self.codec,
             tables: self.tables.clone(),
             unfinished: self.folder.unfinished()?,
             header,
@@ -289,7 +228,7 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
         let applied = header.applied;
         let name = Folder::name(number, applied.last_applied.index);
         let current = Current { number, name, applied, size_bytes };
-        database::put(&transaction, SNAPSHOT, &current)?;
+        current.put(&transaction, self.codec)?;
         if let Err(error) = unfinished.finish(&current.name) {
             return Ok(Err(error));
         }
@@ -305,29 +244,11 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
     /// Opens the current snapshot.
     pub(super) fn open_snapshot(&self) -> io::Result<Option<(SnapshotMeta<C>, SnapshotFrames)>> {
         let Some(current) = &self.current else { return Ok(None) };
-        let frames = self.open_current(current).map_err(|error| {
+        let frames = current.open(&self.folder, self.codec).map_err(|error| {
             let path = self.folder.path(&current.name);
             io::Error::new(error.kind(), format!("{}: {error}", path.display()))
         })?;
         Ok(Some((current.meta(), frames)))
-    }
-
-    fn open_current(&self, current: &Current<C>) -> io::Result<SnapshotFrames> {
-        let path = self.folder.path(&current.name);
-        let file = File::open(&path)?;
-        let len = file.metadata()?.len();
-        if len != current.size_bytes {
-            return Err(invalid_data(format!("it has {len} bytes instead of {}", current.size_bytes)));
-        }
-        let (header, raw, frames) = FrameReader::begin::<C>(BufReader::new(file))?;
-        if header.applied != current.applied {
-            return Err(invalid_data(format!(
-                "it is of entry {}, not of entry {} as the database says",
-                header.applied.last_applied,
-                current.last()
-            )));
-        }
-        Ok(SnapshotFrames { path, header: Some(raw), frames })
     }
 
     /// Begins to receive a snapshot, if there is room for its file and, beside all that there is, for its state.
@@ -357,13 +278,18 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
             return Ok(Err(error));
         }
         let transaction = self.begin_durable()?;
-        let header = match self.load(&transaction, unfinished.file(), meta) {
+        let loaded = self.load(&transaction, unfinished.file(), meta);
+        // A corrupt page of this store is no fault of the snapshot.
+        self.integrity.check()?;
+        let header = match loaded {
             Ok(header) => header,
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(Err(error)),
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Unsupported) => {
+                return Ok(Err(error));
+            }
             Err(error) => return Err(error),
         };
         let applied = header.applied.clone();
-        database::put(&transaction, APPLIED, &applied)?;
+        put_applied(&transaction, self.codec, &applied)?;
         self.replace_current(transaction, unfinished, header, size_bytes)??;
         self.applied = applied;
         Ok(Ok(()))
@@ -377,7 +303,7 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
         meta: &SnapshotMeta<C>,
     ) -> io::Result<Header<C>> {
         file.rewind()?;
-        let (header, _, frames) = FrameReader::begin::<C>(BufReader::new(&*file))?;
+        let (header, _, frames) = FrameReader::begin(BufReader::new(&*file), self.codec)?;
         if header.cluster != self.cluster {
             return Err(invalid_data(format!(
                 "the snapshot is of cluster {:?}, this node of cluster {:?}",
@@ -391,11 +317,12 @@ impl<C: StoredConfig, A: Application<C>> State<C, A> {
             )));
         }
         content::load(&self.tables, transaction, &mut ContentReader::new(frames))?;
+        load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec)?;
         Ok(header)
     }
 }
 
-impl<C: StoredConfig, A: Application<C>> Work for State<C, A> {
+impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
     fn idle_after(&self) -> Option<Duration> {
         (!self.unsynced.is_nothing()).then(|| Duration::from_millis(self.options.state_sync_idle_ms))
     }
@@ -422,14 +349,4 @@ impl<C: StoredConfig, A: Application<C>> Work for State<C, A> {
 /// A call that the contract of the trait forbids, or an application that breaks its own.
 fn misuse(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what)
-}
-
-/// A state that is gone while its snapshots are there must not be taken for a new one.
-fn check_not_lost(place: &Place, folder: &Folder) -> Result<(), OpenError> {
-    let Place::File(path) = place else { return Ok(()) };
-    let about = About(path);
-    if files::len(path)?.is_none() && folder.has_snapshot().map_err(|error| about.io(error))? {
-        return Err(about.damaged("the file is missing, though there are snapshots of it"));
-    }
-    Ok(())
 }

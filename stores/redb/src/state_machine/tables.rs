@@ -5,14 +5,16 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openconsensus::{PostcardCodec, Sessions};
+use openconsensus::Sessions;
 use redb::{
-    Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, TableHandle,
-    WriteTransaction,
+    Database, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle,
+    UntypedTableHandle, WriteTransaction,
 };
 
-use crate::application::{Application, RESERVED, StateTable};
-use crate::codec::StoredConfig;
+use crate::application::{Application, StateTable};
+use crate::codec::Codec;
+use crate::config::SendConfig;
+use crate::database::META;
 use crate::error::{About, AboutRedb, OpenError, io_error};
 
 /// What the state machine stores of sessions. It is part of the state, as the application's own tables are.
@@ -20,7 +22,7 @@ pub(super) const SESSIONS: TableDefinition<'_, &[u8; 24], &[u8]> =
     TableDefinition::new("openconsensus.sessions");
 
 /// All that belong to the state, in the order of their names.
-pub(super) fn declared_tables<C: StoredConfig, A: Application<C>>(application: &A) -> Arc<[StateTable]> {
+pub(super) fn declared_tables<C: SendConfig, A: Application<C>>(application: &A) -> Arc<[StateTable]> {
     let mut tables = application.tables();
     tables.push(StateTable::of(SESSIONS));
     tables.sort_by(|a, b| a.name().cmp(b.name()));
@@ -30,37 +32,57 @@ pub(super) fn declared_tables<C: StoredConfig, A: Application<C>>(application: &
     tables.into()
 }
 
-/// Checks the tables of a file against those that are declared, and makes those that are new.
-pub(super) fn check_tables(
-    database: &Database,
-    tables: &[StateTable],
-    about: About<'_>,
-) -> Result<(), OpenError> {
-    let transaction = database.begin_read().map_err(|error| about.redb(error))?;
-    for stored in transaction.list_tables().map_err(|error| about.redb(error))? {
-        let name = stored.name();
-        if !name.starts_with(RESERVED) && !tables.iter().any(|table| table.name() == name) {
-            return Err(OpenError::UnsupportedFormat {
-                file: about.0.into(),
-                found: format!("a table {name:?}"),
-                supported: format!("only {tables:?}"),
-            });
+/// How the tables of a file differ from the declared ones.
+pub(super) struct TableChanges {
+    /// Empty tables that another version of the application declared.
+    undeclared: Vec<UntypedTableHandle>,
+    is_any_missing: bool,
+}
+
+impl TableChanges {
+    /// Rejects a table of other types, and an undeclared table that has rows: snapshots would omit them.
+    pub(super) fn plan(
+        transaction: &ReadTransaction,
+        tables: &[StateTable],
+        about: About<'_>,
+    ) -> Result<Self, OpenError> {
+        let mut changes = Self { undeclared: Vec::new(), is_any_missing: false };
+        for stored in transaction.list_tables().map_err(|error| about.redb(error))? {
+            let name = stored.name();
+            if name == META.name() || tables.iter().any(|table| table.name() == name) {
+                continue;
+            }
+            let table = transaction.open_untyped_table(stored.clone()).map_err(|error| about.redb(error))?;
+            if !table.is_empty().map_err(|error| about.redb(error))? {
+                return Err(OpenError::UnsupportedFormat {
+                    file: about.0.into(),
+                    found: format!("rows in a table {name:?}"),
+                    supported: format!("only {tables:?}"),
+                });
+            }
+            changes.undeclared.push(stored);
         }
-    }
-    let mut missing = Vec::new();
-    for table in tables {
-        if !table.exists(&transaction).map_err(|error| about.redb(error))? {
-            missing.push(table);
+        for table in tables {
+            changes.is_any_missing |= !table.exists(transaction).map_err(|error| about.redb(error))?;
         }
+        Ok(changes)
     }
-    if missing.is_empty() {
-        return Ok(());
+
+    /// Creates the missing tables. Deletes the undeclared ones, so that a later version can declare them with other types.
+    pub(super) fn apply(self, database: &Database, tables: &[StateTable]) -> Result<(), redb::Error> {
+        if self.undeclared.is_empty() && !self.is_any_missing {
+            return Ok(());
+        }
+        let mut transaction = database.begin_write()?;
+        transaction.set_quick_repair(true);
+        for table in self.undeclared {
+            transaction.delete_table(table)?;
+        }
+        for table in tables {
+            table.create(&transaction)?;
+        }
+        Ok(transaction.commit()?)
     }
-    let transaction = database.begin_write().map_err(|error| about.redb(error))?;
-    for table in missing {
-        table.create(&transaction).map_err(|error| about.redb(error))?;
-    }
-    transaction.commit().map_err(|error| about.redb(error))
 }
 
 /// Stores rows of the sessions, and removes those without a value.
@@ -83,11 +105,13 @@ pub(super) fn store_sessions(
 }
 
 /// The sessions as they are stored.
-pub(super) fn load_sessions<C: StoredConfig>(transaction: &ReadTransaction) -> io::Result<Sessions<C>> {
-    let table = transaction.open_table(SESSIONS).map_err(io_error)?;
-    let rows = table.iter().map_err(io_error)?.map(|row| {
+pub(super) fn load_sessions<C: SendConfig>(
+    table: &impl ReadableTable<&'static [u8; 24], &'static [u8]>,
+    codec: &Codec<C>,
+) -> io::Result<Sessions<C>> {
+    let mut rows = table.iter().map_err(io_error)?.map(|row| {
         let (key, value) = row.map_err(io_error)?;
         Ok((*key.value(), Bytes::copy_from_slice(value.value())))
     });
-    Sessions::load::<PostcardCodec>(rows)
+    (codec.load_sessions)(&mut rows)
 }

@@ -9,24 +9,26 @@ use bytes::Bytes;
 use redb::ReadTransaction;
 
 use crate::application::StateTable;
-use crate::codec::StoredConfig;
+use crate::codec::Codec;
+use crate::config::SendConfig;
 use crate::snapshot::content;
 use crate::snapshot::folder::Unfinished;
 use crate::snapshot::format::{ChunkWriter, FrameReader, Header};
 
 /// The state at one moment, to be written out beside further transactions.
-pub(super) struct View<C: StoredConfig> {
+pub(super) struct View<C: SendConfig> {
     pub(super) transaction: ReadTransaction,
+    pub(super) codec: &'static Codec<C>,
     pub(super) tables: Arc<[StateTable]>,
     pub(super) unfinished: Unfinished,
     pub(super) header: Header<C>,
 }
 
-impl<C: StoredConfig> View<C> {
+impl<C: SendConfig> View<C> {
     /// Writes the snapshot file and syncs it.
     pub(super) fn write(self, is_wanted: &dyn Fn() -> bool) -> io::Result<Built<C>> {
-        let Self { transaction, tables, mut unfinished, header } = self;
-        let mut writer = ChunkWriter::begin(BufWriter::new(&mut unfinished), &header)?;
+        let Self { transaction, codec, tables, mut unfinished, header } = self;
+        let mut writer = ChunkWriter::begin(BufWriter::new(&mut unfinished), &header, codec)?;
         content::dump(&tables, &transaction, &mut writer, is_wanted)?;
         let (output, size_bytes) = writer.finish()?;
         output.into_inner().map_err(io::IntoInnerError::into_error)?.file().sync_all()?;
@@ -35,7 +37,7 @@ impl<C: StoredConfig> View<C> {
 }
 
 /// A snapshot file that is complete and synced, and not yet the current one.
-pub(super) struct Built<C: StoredConfig> {
+pub(super) struct Built<C: SendConfig> {
     pub(super) unfinished: Unfinished,
     pub(super) header: Header<C>,
     pub(super) size_bytes: u64,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use openconsensus::{ApplyBatch, Entry};
 use openconsensus_store_common::room;
 
-use crate::codec::StoredConfig;
+use crate::config::SendConfig;
 use crate::options::Options;
 use crate::snapshot::folder::Folder;
 
@@ -47,7 +47,7 @@ impl Unsynced {
         *self = Self::nothing(&self.path);
     }
 
-    pub(super) fn add<C: StoredConfig>(&mut self, batch: &ApplyBatch<C>) {
+    pub(super) fn add<C: SendConfig>(&mut self, batch: &ApplyBatch<C>) {
         self.entries += batch.entries().len() as u64;
         self.bytes += batch.entries().iter().map(Entry::size_bytes).sum::<u64>();
     }

@@ -7,7 +7,8 @@ use openconsensus_memstore::kv::{Command, Kv};
 use redb::Database;
 
 use super::*;
-use crate::codec::seal;
+use crate::codec::tests::postcard;
+use crate::record::seal;
 use openconsensus_store_common::Identity;
 
 fn identity() -> Identity {
@@ -15,7 +16,7 @@ fn identity() -> Identity {
 }
 
 fn open(path: &Path) -> Result<LogFile<Kv>, OpenError> {
-    LogFile::open(Place::File(path.into()), &identity(), 1 << 20)
+    CheckedLog::open(Place::File(path.into()), &identity(), postcard(), 1 << 20)?.accept()
 }
 
 fn entry(term: u64, index: Index) -> Entry<Kv> {
@@ -43,7 +44,7 @@ fn change(path: &Path, change: impl FnOnce(&WriteTransaction)) {
 
 fn store(transaction: &WriteTransaction, entry: &Entry<Kv>) {
     let mut record = Vec::new();
-    encode_entry(&mut record, entry).unwrap();
+    postcard().encode_entry(&mut record, entry).unwrap();
     transaction.open_table(ENTRIES).unwrap().insert(entry.log_id.index, &*record).unwrap();
 }
 
@@ -103,7 +104,7 @@ fn a_changed_entry_is_damage() {
     assert_damaged(change_value(|record| *record.last_mut().unwrap() ^= 1), "entry 5: the checksum");
     assert_damaged(change_value(|record| record.truncate(3)), "entry 5: a record of 3 bytes is too short");
     assert_damaged(change_value(Vec::clear), "entry 5: a record of 0 bytes is too short");
-    let sealed = |body: &'static [u8]| {
+    let sealed = |body: &[u8]| {
         damaged(move |transaction| {
             let mut record = Vec::new();
             seal(&mut record, &5_u64.to_le_bytes(), |buffer| buffer.extend_from_slice(body));
@@ -111,15 +112,12 @@ fn a_changed_entry_is_damage() {
         })
     };
     assert_damaged(sealed(&[2, 0, 0]), "entry 5 is too short");
-    assert_damaged(
-        sealed(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9]),
-        "entry 5 is of an unknown kind",
-    );
-    assert_damaged(sealed(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 77]), "cannot be decoded");
-    assert_damaged(
-        sealed(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]),
-        "entry 5 is of an unknown kind",
-    );
+    // With a valid checksum, an unknown kind or command is the work of a newer program.
+    for payload in [&[9][..], &[1, 77], &[0, 1]] {
+        let error = sealed(&[&2_u128.to_le_bytes(), payload].concat()).err().unwrap();
+        assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+        assert!(error.to_string().contains("cannot decode entry 5"), "{error}");
+    }
 }
 
 #[test]
@@ -151,11 +149,11 @@ fn a_missing_table_of_entries_is_damage() {
 
 #[test]
 fn a_later_format_version_is_refused_with_both_versions() {
-    let result = damaged(|transaction| database::put_format(transaction, "openconsensus log", 4).unwrap());
+    let result = damaged(|transaction| database::put_format(transaction, "openconsensus log", 5).unwrap());
     match result.map(|log| log.state()) {
         Err(error @ OpenError::UnsupportedFormat { .. }) => {
             let text = error.to_string();
-            assert!(text.contains("version 4 of the format") && text.contains("knows version 3"), "{text}");
+            assert!(text.contains("version 5 of the format") && text.contains("versions 3 and 4"), "{text}");
         }
         other => panic!("{other:?}"),
     }
@@ -238,7 +236,7 @@ fn open_with_each_page_damaged(is_sealed: bool) -> (usize, usize) {
         let mut damaged = killed.clone();
         damaged[page].fill(0);
         std::fs::write(&path, damaged).unwrap();
-        match crate::error::catch_damage(&path, || open(&path)) {
+        match open(&path) {
             Ok(log) => undone += usize::from(log.state().last != LogId::new(1, 9)),
             Err(OpenError::Damaged { .. }) => refused += 1,
             Err(error) => panic!("{error:?}"),

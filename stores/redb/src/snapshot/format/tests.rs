@@ -3,6 +3,7 @@
 use openconsensus_memstore::kv::Kv;
 
 use super::*;
+use crate::codec::tests::postcard;
 
 fn header() -> Header<Kv> {
     let applied = AppliedState { last_applied: openconsensus::LogId::new(3, 70), ..AppliedState::default() };
@@ -14,7 +15,7 @@ fn content() -> Vec<u8> {
 }
 
 fn file(content: &[u8]) -> Vec<u8> {
-    let mut writer = ChunkWriter::begin(Vec::new(), &header()).unwrap();
+    let mut writer = ChunkWriter::begin(Vec::new(), &header(), postcard()).unwrap();
     writer.write_all(content).unwrap();
     let (file, len) = writer.finish().unwrap();
     assert_eq!(len, file.len() as u64);
@@ -22,7 +23,7 @@ fn file(content: &[u8]) -> Vec<u8> {
 }
 
 fn read(file: &[u8]) -> io::Result<(Header<Kv>, Vec<u8>)> {
-    let (header, _, frames) = FrameReader::begin(file)?;
+    let (header, _, frames) = FrameReader::begin(file, postcard())?;
     let mut content = Vec::new();
     ContentReader::new(frames).read_to_end(&mut content)?;
     Ok((header, content))
@@ -40,7 +41,7 @@ fn what_was_written_is_read() {
 #[test]
 fn the_parts_are_the_file() {
     let file = file(&content());
-    let (_, raw, mut frames) = FrameReader::begin::<Kv>(&*file).unwrap();
+    let (_, raw, mut frames) = FrameReader::begin(&*file, postcard()).unwrap();
     let mut joined = raw.to_vec();
     while let Some(frame) = frames.next().unwrap() {
         joined.extend_from_slice(&frame.raw);
@@ -93,7 +94,7 @@ fn bytes_behind_the_end_are_noticed() {
 #[test]
 fn chunks_that_are_whole_but_in_the_wrong_order_are_noticed() {
     let file = file(&content());
-    let (_, header, mut frames) = FrameReader::begin::<Kv>(&*file).unwrap();
+    let (_, header, mut frames) = FrameReader::begin(&*file, postcard()).unwrap();
     let parts: Vec<_> = std::iter::from_fn(|| frames.next().unwrap()).map(|frame| frame.raw).collect();
     let order = [&header, &parts[1], &parts[0], &parts[2], &parts[3]];
     let swapped: Vec<u8> = order.into_iter().flatten().copied().collect();
@@ -103,7 +104,11 @@ fn chunks_that_are_whole_but_in_the_wrong_order_are_noticed() {
 #[test]
 fn a_later_version_is_refused_with_both_versions() {
     let mut file = file(&[]);
-    file[8] = 4;
-    let error = read(&file).unwrap_err().to_string();
-    assert!(error.contains("has version 4") && error.contains("knows version 3"), "{error}");
+    file[8] = 5;
+    let checksum = crc32fast::hash(&file[..33]);
+    file[33..37].copy_from_slice(&checksum.to_le_bytes());
+    let error = read(&file).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::Unsupported);
+    let error = error.to_string();
+    assert!(error.contains("has version 5") && error.contains("versions 3 and 4"), "{error}");
 }

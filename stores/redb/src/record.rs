@@ -1,0 +1,66 @@
+//! Checksummed records, and the postcard encoding of the store's own fields.
+
+use std::io;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{invalid_data, unsupported};
+
+/// Bytes of the checksum at the start of every record.
+const SEAL_BYTES: usize = 4;
+
+/// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum covers `key` too, so that a
+/// record that turns up under another key is not taken for good.
+pub(crate) fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+    buffer.clear();
+    buffer.extend_from_slice(&[0; SEAL_BYTES]);
+    let result = write(buffer);
+    let sum = checksum(key, &buffer[SEAL_BYTES..]);
+    buffer[..SEAL_BYTES].copy_from_slice(&sum.to_le_bytes());
+    result
+}
+
+/// The body of a record that [`seal`] made under `key`.
+pub(crate) fn unseal<'a>(record: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
+    let Some((sum, body)) = record.split_first_chunk::<SEAL_BYTES>() else {
+        return Err(invalid_data(format!("a record of {} bytes is too short to be one", record.len())));
+    };
+    if u32::from_le_bytes(*sum) != checksum(key, body) {
+        return Err(invalid_data("the checksum of a record is wrong"));
+    }
+    Ok(body)
+}
+
+fn checksum(key: &[u8], body: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(key);
+    hasher.update(body);
+    hasher.finalize()
+}
+
+/// Appends `value` as postcard.
+pub(crate) fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
+    // `to_extend` takes the buffer and gives it back: nothing is copied.
+    let taken = std::mem::take(buffer);
+    *buffer = postcard::to_extend(value, taken).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be encoded: {error}"))
+    })?;
+    Ok(())
+}
+
+/// Takes a value from the front of `bytes`. The caller has verified their checksum, so a failure is not corruption.
+pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<T> {
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|error| unsupported(error.to_string()))?;
+    *bytes = rest;
+    Ok(value)
+}
+
+/// As [`take`], for a value that fills `bytes`.
+pub(crate) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
+    let value = take(&mut bytes)?;
+    match bytes.len() {
+        0 => Ok(value),
+        left => Err(unsupported(format!("{left} bytes follow the last known field"))),
+    }
+}

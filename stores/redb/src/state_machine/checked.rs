@@ -1,0 +1,114 @@
+//! Opens a state in two steps: all checks first, and then the first write.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openconsensus::AppliedState;
+use openconsensus_store_common::{Identity, files};
+use redb::ReadableDatabase;
+
+use crate::application::{Application, StateTable};
+use crate::codec::Codec;
+use crate::config::SendConfig;
+use crate::database::{Opening, Place};
+use crate::error::{About, AboutRedb, OpenError, catch_damage, io_error};
+use crate::options::Options;
+use crate::snapshot::folder::Folder;
+use crate::verified::VerifiedDatabase;
+
+use super::opened::Opened;
+use super::records::{KIND, put_applied};
+use super::tables::{SESSIONS, TableChanges, declared_tables, load_sessions};
+
+/// A state that this program can use. Dropping it leaves existing files unchanged.
+pub(crate) struct CheckedState<C: SendConfig, A> {
+    pub(crate) opened: Opened<C>,
+    pub(super) verified: VerifiedDatabase,
+    pub(super) path: PathBuf,
+    pub(super) application: A,
+    pub(super) codec: &'static Codec<C>,
+    pub(super) tables: Arc<[StateTable]>,
+    pub(super) changes: TableChanges,
+    pub(super) folder: Folder,
+    pub(super) cluster: String,
+    pub(super) options: Options,
+}
+
+impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
+    /// Checks pages, format, owner, tables, sessions and the current snapshot. Creates the database if there is none.
+    pub(crate) fn open(
+        place: Place,
+        snapshots: &Path,
+        identity: &Identity,
+        application: A,
+        codec: &'static Codec<C>,
+        options: &Options,
+    ) -> Result<Self, OpenError> {
+        let path = place.path().to_path_buf();
+        let about = About(&path);
+        catch_damage(&path, || {
+            let tables = declared_tables::<C, A>(&application);
+            let folder = Folder::new(snapshots, options.free_bytes_min);
+            check_not_lost(&place, &folder)?;
+            let Options { state_cache_bytes: cache_bytes, check_state_at_open: is_checked, .. } = *options;
+            let opening = Opening { kind: KIND, codec: codec.name, identity, cache_bytes, is_checked };
+            let verified = opening.open(place, |transaction| {
+                put_applied(transaction, codec, &AppliedState::default())?;
+                tables.iter().try_for_each(|table| table.create(transaction).map_err(io_error))
+            })?;
+            let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
+            let changes = TableChanges::plan(&transaction, &tables, about)?;
+            let opened = Opened::read(&transaction, codec).map_err(|error| about.io(error))?;
+            match transaction.open_table(SESSIONS) {
+                Ok(table) => drop(load_sessions(&table, codec).map_err(|error| about.io(error))?),
+                Err(redb::TableError::TableDoesNotExist(_)) => {}
+                Err(error) => return Err(about.redb(error)),
+            }
+            drop(transaction);
+            let (path, cluster, options) = (path.clone(), identity.cluster.clone(), options.clone());
+            let state = Self {
+                opened,
+                verified,
+                path,
+                application,
+                codec,
+                tables,
+                changes,
+                folder,
+                cluster,
+                options,
+            };
+            state.check_snapshot(about)?;
+            Ok(state)
+        })
+    }
+
+    /// A corrupt or missing snapshot is no error: the state contains all that it covers, so the node builds another.
+    fn check_snapshot(&self, about: About<'_>) -> Result<(), OpenError> {
+        let Some(current) = &self.opened.current else { return Ok(()) };
+        let (last, applied) = (current.last(), self.opened.applied.last_applied);
+        if applied.index < last.index {
+            return Err(about.damaged(format!("its snapshot goes up to {last}, the state only to {applied}")));
+        }
+        let path = self.folder.path(&current.name);
+        match current.open(&self.folder, self.codec) {
+            Ok(_) => Ok(()),
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {
+                tracing::error!(%error, file = %path.display(), "the current snapshot is corrupt or missing; the node builds a new one");
+                Ok(())
+            }
+            Err(error) => Err(About(&path).io(error)),
+        }
+    }
+}
+
+/// A missing state that has snapshots is lost, not new.
+fn check_not_lost(place: &Place, folder: &Folder) -> Result<(), OpenError> {
+    let Place::File(path) = place else { return Ok(()) };
+    let about = About(path);
+    if files::len(path)?.is_none() && folder.has_snapshot().map_err(|error| about.io(error))? {
+        return Err(about.damaged("the file is missing, though there are snapshots of it"));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! The storage backend that redb sees: it records a checksum for each write, and verifies each read.
+
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use redb::{BackendError, StorageBackend};
+
+use super::checksums::Checksums;
+use super::deferred::Deferred;
+use super::integrity::Integrity;
+
+type Locked = Result<bool, BackendError>;
+
+#[derive(Debug)]
+pub(super) struct Backend {
+    storage: Arc<Deferred>,
+    checksums: Checksums,
+    integrity: Integrity,
+}
+
+impl Backend {
+    pub(super) fn new(storage: Arc<Deferred>, integrity: Integrity) -> Self {
+        Self { storage, checksums: Checksums::default(), integrity }
+    }
+}
+
+impl StorageBackend for Backend {
+    fn len(&self) -> io::Result<u64> {
+        self.storage.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        match self.storage.read(offset, out) {
+            Ok(()) => self.checksums.verify(offset, out).map_err(|page| self.integrity.report(page)),
+            // The file was truncated while in use.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && self.storage.is_released() => {
+                Err(self.integrity.report(offset))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.storage.set_len(len)?;
+        self.checksums.truncate(len);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.storage.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.storage.write(offset, data)?;
+        self.checksums.record(offset, data);
+        Ok(())
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.storage.file.close()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked {
+        self.storage.file.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked {
+        self.storage.file.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.storage.file.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.storage.file.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.storage.file.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked {
+        self.storage.file.query_lock_range(start, end)
+    }
+}
