@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use openconsensus::{
-    AppliedState, ApplyBatch, CodecError, Entry, EntryCodec, HardState, Index, LogId, LogTime, Membership,
-    MembershipAt, Payload, SessionCommand, SessionRow, Sessions, Term,
+    AppliedState, ApplyBatch, CodecError, CommandGuard, Entry, EntryCodec, HardState, Index, LogId, LogTime,
+    Membership, MembershipAt, Payload, SessionCommand, SessionRow, Sessions, Term,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,6 +31,7 @@ pub(crate) struct Codec<C: SendConfig> {
     pub(crate) name: &'static str,
     pub(crate) session_rows: EncodeRows<C, C::Response>,
     pub(crate) load_sessions: fn(&mut Rows<'_>) -> io::Result<Sessions<C>>,
+    pub(crate) guard: fn() -> CommandGuard<C>,
     command: ValueCodec<C::Command>,
     membership: ValueCodec<Membership<C>>,
     node_id: ValueCodec<C::NodeId>,
@@ -41,6 +42,7 @@ impl<C: SendConfig> Codec<C> {
         &const {
             Self {
                 name: K::NAME,
+                guard: CommandGuard::of::<K>,
                 session_rows: ApplyBatch::session_rows::<K>,
                 load_sessions: |rows| Sessions::load::<K>(rows),
                 command: ValueCodec { encode: K::encode_command, decode: K::decode_command },

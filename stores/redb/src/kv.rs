@@ -4,7 +4,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 
 use openconsensus::{ApplyBatch, Index, LogId};
-use openconsensus_memstore::kv::{Checksum, Kv, KvMap, Response, apply_command};
+use openconsensus_memstore::kv::{Checksum, Command, Kv, KvMap, Response, apply_command};
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition};
 
 use crate::application::{Application, StateTable, Transaction};
@@ -107,13 +107,41 @@ where
         transaction: &Transaction<'_>,
         batch: &ApplyBatch<Kv>,
     ) -> Result<Vec<Response>, BoxError> {
+        self.watch(transaction, batch, |pairs, command| apply_command(pairs, command))
+    }
+}
+
+impl<F: Fn(&Range<Index>, KeyChanges)> WatchedKv<F> {
+    /// As [`Application::apply`], but calls `apply` instead of [`apply_command`], with the index of each command.
+    ///
+    /// # Errors
+    ///
+    /// The table cannot be opened, or `apply` fails.
+    pub fn apply_with(
+        &self,
+        transaction: &Transaction<'_>,
+        batch: &ApplyBatch<Kv>,
+        mut apply: impl FnMut(&mut dyn KvMap, Index, &Command) -> io::Result<Response>,
+    ) -> Result<Vec<Response>, BoxError> {
+        self.watch(transaction, batch, |pairs, command| {
+            let index = pairs.index;
+            apply(pairs, index, command)
+        })
+    }
+
+    fn watch(
+        &self,
+        transaction: &Transaction<'_>,
+        batch: &ApplyBatch<Kv>,
+        mut apply: impl FnMut(&mut WatchedPairs<'_>, &Command) -> io::Result<Response>,
+    ) -> Result<Vec<Response>, BoxError> {
         let pairs = Pairs(transaction.open_table(PAIRS)?);
         let mut pairs = WatchedPairs { pairs, index: 0, changes: KeyChanges::default() };
         pairs.changes.reserve(batch);
         let mut responses = Vec::with_capacity(batch.commands_len());
         for (stamp, command) in batch.commands() {
             pairs.index = stamp.log_id.index;
-            responses.push(apply_command(&mut pairs, command)?);
+            responses.push(apply(&mut pairs, command)?);
         }
         pairs.changes.values.shrink_to_fit();
         (self.0)(&batch.entries().range(), pairs.changes);

@@ -8,7 +8,8 @@ use std::io;
 use std::path::Path;
 
 use openconsensus::{
-    Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, PostcardCodec, RaftLogStorage,
+    CommandGuard, Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, PostcardCodec,
+    RaftLogStorage,
 };
 use redb::StorageBackend;
 
@@ -126,6 +127,10 @@ impl<C: SendConfig> RaftLogStorage<C> for RedbLog<C> {
 
     fn reader(&self) -> RedbLogReader<C> {
         RedbLogReader::new(self.reading.handle().clone(), self.codec)
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        Some((self.codec.guard)())
     }
 
     // Each method queues its call at once and returns the answer to it: nothing depends on the first poll.
