@@ -16,12 +16,12 @@ use crate::open::{OpenReport, Opened, open};
 use crate::options::WalOptions;
 use crate::queue::{Done, Failure, Progress, Queue, lock};
 use crate::reader::{Reading, WalReader};
-use crate::scan::Owner;
+use crate::scan::{Owner, Scan};
 use crate::shared::{Call, Group, Request, Shared};
 use crate::threads;
 
 /// The group of a log that belongs to one node.
-const ONLY_GROUP: u64 = 0;
+pub(crate) const ONLY_GROUP: u64 = 0;
 
 /// The log of a host: many Raft groups in one folder, with one write and one sync for whatever waits.
 ///
@@ -83,7 +83,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
     ///
     /// See [`OpenError`].
     pub fn open_on<D: Disk>(disk: D, identity: &Identity, options: &WalOptions) -> Result<Self, OpenError> {
-        let running = Running::start(disk, &Owner { identity, codec: K::NAME }, options)?;
+        Self::open_if(disk, identity, options, |_| Ok(()))
+    }
+
+    /// Opens the log if `accept` succeeds. It runs before the first write.
+    pub(crate) fn open_if<D: Disk>(
+        disk: D,
+        identity: &Identity,
+        options: &WalOptions,
+        accept: impl FnOnce(Option<&Scan>) -> Result<(), OpenError>,
+    ) -> Result<Self, OpenError> {
+        let running = Running::start(disk, &Owner { identity, codec: K::NAME }, options, accept)?;
         Ok(Self { running: Arc::new(running), types: PhantomData })
     }
 
@@ -149,14 +159,19 @@ struct Running {
 }
 
 impl Running {
-    fn start<D: Disk>(disk: D, owner: &Owner<'_>, options: &WalOptions) -> Result<Self, OpenError> {
+    fn start<D: Disk>(
+        disk: D,
+        owner: &Owner<'_>,
+        options: &WalOptions,
+        accept: impl FnOnce(Option<&Scan>) -> Result<(), OpenError>,
+    ) -> Result<Self, OpenError> {
         let path = disk.path("");
         let about = About(&path);
         let disk_lock = disk.lock().map_err(|error| match error.kind() {
             io::ErrorKind::ResourceBusy => OpenError::Locked { file: path.clone() },
             _ => about.io(error),
         })?;
-        let Opened { writer, stock, shared, report } = open(Arc::new(disk), owner, options)?;
+        let Opened { writer, stock, shared, report } = open(Arc::new(disk), owner, options, accept)?;
         let reading = Reading::new(shared.clone());
         let reading =
             Worker::spawn("wal reader", shared.name.as_str(), reading).map_err(|error| about.io(error))?;

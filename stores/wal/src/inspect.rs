@@ -8,14 +8,15 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use openconsensus::{Index, LogId, StoreId, Term};
+use openconsensus::{EntryCodec, Index, LogId, StoreId, Term, TypeConfig};
 use openconsensus_store_common::{About, Identity, OpenError};
 
+use crate::decodable;
 use crate::disk::Disk;
 use crate::format::{HEADER_BYTES, SegmentHeader, segment_name, segment_number};
 use crate::frame::{ALIGN, Cursors, Hard, Head, PAGE_BYTES, Said, SegmentId};
 use crate::records::summarize;
-use crate::scan::{Owner, read_header, scan};
+use crate::scan::{Owner, Scan, check_codec, read_header, scan};
 use crate::segment::{Blocks, is_zero};
 
 /// How much is read at once.
@@ -102,10 +103,10 @@ pub fn exists(folder: &Path) -> io::Result<bool> {
 ///
 /// What opening the log would return: with file, offset and what to do, where it is damaged.
 pub fn verify<D: Disk>(disk: &D) -> Result<Option<Verified>, OpenError> {
-    verify_of(disk, None)
+    verify_of(disk, None, |_| Ok(()))
 }
 
-/// As [`verify`], and refuses a log of another node, or in another encoding than the [`EntryCodec`](openconsensus::EntryCodec) of this
+/// As [`verify`], and refuses a log of another node, or in another encoding than the [`EntryCodec`] of this
 /// name.
 ///
 /// # Errors
@@ -116,16 +117,36 @@ pub fn verify_owned<D: Disk>(
     identity: &Identity,
     codec: &str,
 ) -> Result<Option<Verified>, OpenError> {
-    verify_of(disk, Some(&Owner { identity, codec }))
+    verify_of(disk, Some(&Owner { identity, codec }), |_| Ok(()))
 }
 
-fn verify_of<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Option<Verified>, OpenError> {
+/// Like [`verify`], and also decodes every vote and every live entry with `K`.
+///
+/// # Errors
+///
+/// Those of [`verify`], and [`OpenError::UnsupportedFormat`] for an intact log that `K` cannot decode.
+pub fn verify_decodable<C: TypeConfig, K: EntryCodec<C>>(
+    disk: &impl Disk,
+) -> Result<Option<Verified>, OpenError> {
+    let dir = disk.path("");
+    verify_of(disk, None, |scan| {
+        check_codec(&dir, &scan.header, K::NAME)?;
+        decodable::check::<C, K>(&dir, scan)
+    })
+}
+
+fn verify_of<D: Disk>(
+    disk: &D,
+    owner: Option<&Owner<'_>>,
+    check: impl FnOnce(&Scan) -> Result<(), OpenError>,
+) -> Result<Option<Verified>, OpenError> {
     let folder = disk.path("");
     let _lock = disk.lock().map_err(|error| match error.kind() {
         io::ErrorKind::ResourceBusy => OpenError::Locked { file: folder.clone() },
         _ => About(&folder).io(error),
     })?;
     let Some(scan) = scan(disk, owner)? else { return Ok(None) };
+    check(&scan)?;
     let last = scan.segments.last().expect("a log has a segment");
     let groups = scan.groups.iter().map(|(id, group)| GroupContent::new(*id, group.cursors().clone()));
     Ok(Some(Verified {

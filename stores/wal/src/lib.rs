@@ -36,6 +36,7 @@
 #![forbid(unsafe_code)]
 
 mod behind;
+mod decodable;
 pub mod disk;
 mod format;
 mod frame;

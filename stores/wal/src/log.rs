@@ -7,13 +7,14 @@ use std::path::Path;
 
 use futures::future::Either;
 use openconsensus::{
-    Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, RaftLogStorage, StoreId, TypeConfig,
+    Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, RaftLogStorage, TypeConfig,
 };
-use openconsensus_store_common::{Identity, OpenError, invalid_data};
+use openconsensus_store_common::{Identity, OpenError, files};
 
-use crate::disk::Disk;
+use crate::decodable;
+use crate::disk::{Disk, Folder};
 use crate::frame::Hard;
-use crate::host::{HostLog, View};
+use crate::host::{HostLog, ONLY_GROUP, View};
 use crate::open::OpenReport;
 use crate::options::WalOptions;
 use crate::queue::lock;
@@ -58,7 +59,29 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         identity: &Identity,
         options: &WalOptions,
     ) -> Result<Self, OpenError> {
-        HostLog::open(folder, identity, options)?.only_group()
+        files::create_dir(folder.as_ref())?;
+        Self::open_on(Folder::new(folder.as_ref()), identity, options)
+    }
+
+    /// Like [`open`](Self::open), but first decodes every entry and passes the state of the log to `check`. If either
+    /// fails, no segment is created or changed. Reads the live entries a second time.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of `open`.
+    pub fn open_checked(
+        folder: impl AsRef<Path>,
+        identity: &Identity,
+        options: &WalOptions,
+        check: impl FnOnce(&LogState<C>) -> Result<(), OpenError>,
+    ) -> Result<Self, OpenError> {
+        let dir = folder.as_ref();
+        files::create_dir(dir)?;
+        let host = HostLog::open_if(Folder::new(dir), identity, options, |scan| {
+            scan.map_or(Ok(()), |scan| decodable::check::<C, K>(dir, scan))?;
+            check(&decodable::scanned_state::<C, K>(dir, scan, ONLY_GROUP)?)
+        });
+        host?.only_group()
     }
 
     /// As [`open`](Self::open), on a disk of one's own: a simulated one, say.
@@ -67,7 +90,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
     ///
     /// See [`OpenError`].
     pub fn open_on<D: Disk>(disk: D, identity: &Identity, options: &WalOptions) -> Result<Self, OpenError> {
-        HostLog::open_on(disk, identity, options)?.only_group()
+        let dir = disk.path("");
+        let host = HostLog::open_if(disk, identity, options, |scan| {
+            decodable::scanned_state::<C, K>(&dir, scan, ONLY_GROUP).map(drop)
+        });
+        host?.only_group()
     }
 
     pub(crate) fn of(view: View) -> io::Result<Self> {
@@ -89,13 +116,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
 /// What is stored of a group.
 fn state<C: TypeConfig, K: EntryCodec<C>>(group: &Group) -> io::Result<LogState<C>> {
     let cursors = lock(&group.state).cursors().clone();
-    let voted_for = cursors.hard.vote.map(|vote| K::decode_node_id(vote.into())).transpose();
-    let voted_for =
-        voted_for.map_err(|error| invalid_data(format!("the vote cannot be decoded: {error}")))?;
-    let commit = cursors.hard.commit.max(cursors.hint);
-    let hard_state =
-        HardState { term: cursors.hard.term, voted_for, commit, store: StoreId::new(cursors.hard.store) };
-    Ok(LogState { hard_state, purged: cursors.purged, last: cursors.last })
+    decodable::log_state::<C, K>(cursors).map_err(decodable::unsupported)
 }
 
 /// Fails at once.

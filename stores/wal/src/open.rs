@@ -29,6 +29,8 @@ pub struct OpenReport {
     /// What was found of the one write that was under way when the log was left, if something was. Nobody had been told that
     /// it was done.
     pub torn: Option<TornTail>,
+    /// Remains of a torn write were overwritten with zeros.
+    pub was_erased: bool,
     /// How many segments hold the log.
     pub segments: u64,
     /// How many frames were read.
@@ -66,11 +68,13 @@ pub(crate) fn open<D: Disk>(
     disk: Arc<D>,
     owner: &Owner<'_>,
     options: &WalOptions,
+    accept: impl FnOnce(Option<&Scan>) -> Result<(), OpenError>,
 ) -> Result<Opened, OpenError> {
     let begun = Instant::now();
     let folder = disk.path("");
     check(owner, options).map_err(|error| About(&folder).io(error))?;
     let found = scan(&*disk, Some(owner))?;
+    accept(found.as_ref())?;
     remove_leftovers(&*disk)?;
     let is_new = found.is_none();
     let scan = match found {
@@ -89,6 +93,7 @@ pub(crate) fn open<D: Disk>(
         is_new,
         was_closed: scan.end.is_closed(),
         torn: scan.end.is_torn.then_some(TornTail { file, offset: scan.end.offset }),
+        was_erased: !scan.remains.is_empty(),
         segments: scan.segments.len() as u64,
         frames: scan.work.frames,
         read_bytes: scan.work.read_bytes,
@@ -184,10 +189,20 @@ fn tell(folder: &Path, report: &OpenReport) {
             "a write was under way when the log was left: what there was of it behind the offset has been cut"
         );
     }
-    let OpenReport { is_new, was_closed, segments, frames, read_bytes, summed_bytes, time, torn: _ } = report;
+    let OpenReport {
+        is_new,
+        was_closed,
+        was_erased,
+        segments,
+        frames,
+        read_bytes,
+        summed_bytes,
+        time,
+        torn: _,
+    } = report;
     let time_ms = time.as_millis() as u64;
     tracing::info!(
-        name: "wal.open", %folder, is_new, was_closed, segments, frames, read_bytes, summed_bytes, time_ms,
+        name: "wal.open", %folder, is_new, was_closed, was_erased, segments, frames, read_bytes, summed_bytes, time_ms,
         "opened the log"
     );
 }

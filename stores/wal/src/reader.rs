@@ -58,7 +58,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
                     continue 'anew;
                 }
                 truncations = Some(chunk.truncations);
-                let entries = Entries::decode::<K>(next, chunk.records).map_err(invalid_codec)?;
+                let entries =
+                    Entries::decode::<K>(next, chunk.records).map_err(crate::decodable::unsupported)?;
                 next += entries.len() as u64;
                 bytes += entries.size_bytes();
                 let is_last = chunk.is_last || entries.is_empty();
@@ -92,10 +93,6 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
             return Ok(Some(memberships));
         }
     }
-}
-
-fn invalid_codec(error: openconsensus::CodecError) -> io::Error {
-    invalid_data(format!("entries cannot be decoded: {error}"))
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> RaftLogReader<C> for WalReader<C, K> {

@@ -138,13 +138,7 @@ fn open_segment<D: Disk>(
             let (found, expected) = (header.identity, (*identity).clone());
             return Err(OpenError::WrongIdentity { file: path, found, expected });
         }
-        if header.codec != *codec {
-            return Err(OpenError::UnsupportedFormat {
-                file: path,
-                found: format!("entries in the encoding {:?}", header.codec),
-                supported: format!("the encoding {codec:?}"),
-            });
-        }
+        check_codec(&path, &header, codec)?;
     }
     if header.number != number {
         return Err(about.damaged(format!("it is segment {}, under the name of another", header.number)));
@@ -160,6 +154,17 @@ fn open_segment<D: Disk>(
     let (bytes, is_blank) = (header.segment_bytes, header.is_blank);
     let segment = Segment { id: header.id(), file: Arc::new(file), bytes, is_blank };
     Ok((header, segment))
+}
+
+pub(crate) fn check_codec(path: &Path, header: &SegmentHeader, codec: &str) -> Result<(), OpenError> {
+    if header.codec == codec {
+        return Ok(());
+    }
+    Err(OpenError::UnsupportedFormat {
+        file: path.into(),
+        found: format!("entries in the encoding {:?}", header.codec),
+        supported: format!("the encoding {codec:?}"),
+    })
 }
 
 pub(crate) fn read_header(file: &dyn DiskFile, about: About<'_>) -> Result<SegmentHeader, OpenError> {
@@ -228,6 +233,13 @@ impl Walk {
             let follows = self.last < head.sequence && head.synced <= self.last;
             if !is_first && !follows {
                 break;
+            }
+            if head.kind == Kind::Unknown {
+                return Err(OpenError::UnsupportedFormat {
+                    file: path.into(),
+                    found: format!("a frame of an unknown kind (offset {offset})"),
+                    supported: format!("the frames of version {VERSION}"),
+                });
             }
             let damaged = |what: String| about.damaged(format!("{what} (offset {offset})"));
             let said = Said::decode(head.kind, body);

@@ -14,5 +14,7 @@ mod layout;
 mod model;
 mod opening;
 mod process;
+mod real_files;
 mod stale;
+mod unsupported;
 mod workload;

@@ -1,0 +1,67 @@
+//! Checks, without writing, that a codec can decode a log whose checksums are valid.
+
+use std::io;
+use std::path::Path;
+
+use openconsensus::{CodecError, Entries, EntryCodec, HardState, LogState, StoreId, TypeConfig};
+use openconsensus_store_common::{About, OpenError};
+
+use crate::frame::Cursors;
+use crate::reader::{Records, read_run};
+use crate::scan::{BLOCK_BYTES, Scan};
+
+/// The state of a group, with its vote decoded.
+pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(
+    cursors: Cursors,
+) -> Result<LogState<C>, CodecError> {
+    let Cursors { purged, last, hint, hard } = cursors;
+    let voted_for = hard.vote.map(|vote| K::decode_node_id(vote.into())).transpose()?;
+    let (commit, store) = (hard.commit.max(hint), StoreId::new(hard.store));
+    Ok(LogState { hard_state: HardState { term: hard.term, voted_for, commit, store }, purged, last })
+}
+
+/// The state of `group` in the scanned log in `dir`.
+pub(crate) fn scanned_state<C: TypeConfig, K: EntryCodec<C>>(
+    dir: &Path,
+    scan: Option<&Scan>,
+    group: u64,
+) -> Result<LogState<C>, OpenError> {
+    let cursors = scan.and_then(|scan| Some(scan.groups.get(&group)?.cursors().clone()));
+    log_state::<C, K>(cursors.unwrap_or_default()).map_err(|error| undecodable(dir, "a vote", &error))
+}
+
+/// Decodes every vote, and every entry that is neither purged nor truncated.
+pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(dir: &Path, scan: &Scan) -> Result<(), OpenError> {
+    let mut buffer = Vec::new();
+    for (id, group) in &scan.groups {
+        scanned_state::<C, K>(dir, Some(scan), *id)?;
+        let mut live = group.live();
+        while !live.is_empty() {
+            let run = group.runs_from(live.start, 1).pop().expect("the scan found every live entry");
+            let segment = &scan.segments[(run.place.segment - scan.segments[0].id.number) as usize];
+            let file = dir.join(segment.name());
+            let mut records = Records::from(live.start, BLOCK_BYTES as u64);
+            read_run(*id, &run, segment, &mut records, &mut buffer)
+                .map_err(|error| About(&file).io(error))?;
+            if let Err(error) = Entries::<C>::decode::<K>(live.start, records.bytes.into()) {
+                let what = format!("an entry between {} and {}", live.start, records.next - 1);
+                return Err(undecodable(&file, &what, &error));
+            }
+            live.start = records.next;
+        }
+    }
+    Ok(())
+}
+
+fn undecodable(file: &Path, what: &str, error: &CodecError) -> OpenError {
+    OpenError::UnsupportedFormat {
+        file: file.into(),
+        found: format!("{what} that is intact and cannot be decoded ({error})"),
+        supported: "other application types".into(),
+    }
+}
+
+/// The error of an open log for intact bytes that its codec cannot decode.
+pub(crate) fn unsupported(error: CodecError) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, error)
+}
