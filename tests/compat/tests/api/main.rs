@@ -1,0 +1,42 @@
+//! A frozen consumer of the released API. It is type-checked and never run.
+//!
+//! Each included line uses one public item as the release declared it: it calls a function with the declared types, constructs
+//! or exhaustively matches a type, implements a trait, or relies on a trait implementation. A line that stops compiling is a
+//! breaking change: fix the library, not the line.
+
+#![allow(warnings, clippy::all, clippy::use_self, reason = "generated code that uses deprecated items")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{Debug, Display};
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openconsensus as raft;
+use openconsensus_memstore as memstore;
+use openconsensus_network_grpc as grpc;
+use openconsensus_redb as redb_store;
+use openconsensus_store_common as common;
+use openconsensus_tests as harness;
+use openconsensus_wal as wal;
+
+/// An expression of any type.
+const fn any<T>() -> T {
+    panic!("this program is never run")
+}
+
+/// Requires a future to be `Send`.
+fn send<F: Send>(future: F) -> F {
+    future
+}
+
+include!("ab677ea/common.rs");
+include!("ab677ea/grpc.rs");
+include!("ab677ea/harness.rs");
+include!("ab677ea/memstore.rs");
+include!("ab677ea/raft.rs");
+include!("ab677ea/redb_store.rs");
+include!("ab677ea/wal.rs");
+
+// Only the lines that differ from those of ab677ea and do not conflict with them.
+include!("e46b31e.rs");
