@@ -1,1 +1,8 @@
-//! x
+//! `kv` and `shards` as real processes, against the data, interfaces and nodes of earlier releases.
+//!
+//! `.ci/run compat` builds the binaries and names them in `KV`, `SHARDS` and `RELEASED_KV`.
+
+mod data;
+mod interface;
+mod program;
+mod rolling;

@@ -1,0 +1,35 @@
+//! Released protobuf methods, fields and enum values keep their names, types and numbers.
+
+use std::collections::BTreeSet;
+
+const SCHEMAS: [&str; 3] = [
+    include_str!("../../../../network-grpc/proto/openconsensus/v1/raft.proto"),
+    include_str!("../../../../examples/kv/proto/kv.proto"),
+    include_str!("../../../../examples/shards/proto/shards.proto"),
+];
+
+/// Every declaration without its options, prefixed by its scope: `kv.v1.Counters: uint64 truncations = 3`.
+fn declarations(schema: &str) -> Vec<String> {
+    let code = schema.lines().flat_map(|line| line.split("//").next().unwrap().split_whitespace());
+    let code = code.collect::<Vec<_>>().join(" ");
+    let (mut scope, mut found) = (Vec::new(), Vec::new());
+    for statement in code.split_inclusive(['{', '}', ';']) {
+        let text = statement.split(['{', '}', ';', '[']).next().unwrap().trim();
+        if statement.ends_with('{') || text.starts_with("package ") {
+            scope.push(text.rsplit(' ').next().unwrap());
+        } else if statement.ends_with('}') {
+            scope.pop();
+        } else {
+            found.push(format!("{}: {text}", scope.join(".")));
+        }
+    }
+    found
+}
+
+#[test]
+fn released_declarations_are_unchanged() {
+    let current: BTreeSet<String> = SCHEMAS.into_iter().flat_map(declarations).collect();
+    let released = include_str!("../../golden/ab677ea/protobuf.txt").lines();
+    let missing: Vec<_> = released.filter(|line| !current.contains(*line)).collect();
+    assert!(missing.is_empty(), "removed or changed: {missing:#?}");
+}

@@ -1,0 +1,224 @@
+//! Every released command, flag, environment variable, route, JSON key and metric still exists.
+//!
+//! With `RECORD` set to a directory, the tests write what they observe there. So they also run against released binaries,
+//! and skip what a binary's help does not offer; the comparison reports that as missing.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Stdio;
+
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use crate::program::{DEADLINE, Program, addresses, golden, until};
+
+/// The observed names, each as `place: name`.
+#[derive(Default)]
+struct Interface(BTreeSet<String>);
+
+impl Interface {
+    fn add(&mut self, place: &str, name: &str) {
+        self.0.insert(format!("{}: {name}", place.trim()));
+    }
+
+    /// Walks the help of every subcommand.
+    async fn from_help(program: &Program) -> Self {
+        let mut this = Self::default();
+        let mut commands = vec![String::new()];
+        while let Some(command) = commands.pop() {
+            let help = program.run(&format!("{command} -h")).await;
+            let place = format!("help{command}");
+            let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+            let names = listed.map_while(|line| line.split_whitespace().next());
+            commands.extend(names.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
+            for line in help.lines() {
+                for flag in line.split_whitespace().take_while(|word| word.starts_with('-')) {
+                    this.add(&place, flag.trim_end_matches(','));
+                }
+                for (marker, kind) in [("[env: ", "env"), ("[possible values: ", "value")] {
+                    let Some((_, rest)) = line.split_once(marker) else { continue };
+                    for name in rest.split(['=', ']']).next().unwrap().split(", ") {
+                        this.add(&place, &format!("{kind}={name}"));
+                    }
+                }
+            }
+        }
+        this
+    }
+
+    fn offers(&self, command: &str, flag: &str) -> bool {
+        self.0.contains(&format!("help {command}: {flag}"))
+    }
+
+    fn json(&mut self, place: &str, text: &str) {
+        for value in serde_json::Deserializer::from_str(text).into_iter() {
+            self.keys(
+                &format!("json {place}"),
+                "",
+                &value.unwrap_or_else(|error| panic!("{place}: {error}: {text}")),
+            );
+        }
+    }
+
+    fn keys(&mut self, place: &str, path: &str, value: &Value) {
+        for item in value.as_array().into_iter().flatten() {
+            self.keys(place, &format!("{path}[]"), item);
+        }
+        for (key, item) in value.as_object().into_iter().flatten() {
+            let path = format!("{path}.{}", if key.parse::<u64>().is_ok() { "ID" } else { key });
+            self.add(place, &path);
+            self.keys(place, &path, item);
+        }
+    }
+
+    /// Retries, because an election or a membership change may be in progress.
+    async fn command(&mut self, program: &Program, command: &str, args: &str) {
+        if self.offers(command, "--json") {
+            let line = format!("{command} {args} --json");
+            self.json(command, &until(&line, async || program.try_run(&line).await).await);
+        }
+    }
+
+    fn route(&mut self, port: &str, address: &str, path: &str) {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        if head.split(' ').nth(1) == Some("200") {
+            self.add(&format!("route {port}"), path);
+        }
+        if body.starts_with('{') {
+            self.json(path, body);
+        } else if path == "/metrics" {
+            body.lines().for_each(|line| self.metric(line));
+        }
+    }
+
+    fn metric(&mut self, line: &str) {
+        if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
+            self.add(&format!("metric {name}"), kind);
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            for (label, _) in labels.split("\",").filter_map(|pair| pair.split_once('=')) {
+                self.add(&format!("metric {name}"), &format!("label={label}"));
+            }
+        }
+    }
+
+    fn assert_includes(&self, file: &str, releases: &[&str]) {
+        if let Some(directory) = std::env::var_os("RECORD") {
+            let mut file = fs::File::create_new(Path::new(&directory).join(file)).unwrap();
+            self.0.iter().for_each(|line| writeln!(file, "{line}").unwrap());
+            return;
+        }
+        let released: String =
+            releases.iter().map(|release| fs::read_to_string(golden(release).join(file)).unwrap()).collect();
+        let missing: Vec<_> =
+            released.lines().filter(|line| !line.starts_with('#') && !self.0.contains(*line)).collect();
+        assert!(missing.is_empty(), "released, and now missing: {missing:#?}");
+    }
+}
+
+#[tokio::test]
+async fn kv_keeps_its_interface() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("pairs.tsv"), "b\t1\nc\t2\n").unwrap();
+    let kv = Program::from_env("KV", directory.path());
+    let mut seen = Interface::from_help(&kv).await;
+    let [first, second, third, metrics, dashboard] = addresses();
+    let has_dashboard = seen.offers("serve", "--dashboard");
+    let common = "--json --log-segment-bytes 1048576 --election-timeout-ms 2000";
+    let page = if has_dashboard { format!("--dashboard {dashboard}") } else { String::new() };
+    let mut leader = kv
+        .serve("1", &format!("{common} --id 1 --listen {first} --init 1={first} --metrics {metrics} {page}"))
+        .await;
+    let _second = kv.serve("2", &format!("{common} --id 2 --listen {second} --join")).await;
+    let _third = kv.serve("3", &format!("{common} --id 3 --listen {third} --join")).await;
+    seen.json("serve", &leader.ready);
+
+    for (command, args) in [
+        ("put", "a 1"),
+        ("member add", &format!("2={second} --wait 60")),
+        ("member promote", "2"),
+        ("member address", &format!("2={}", second.replace("127.0.0.1", "localhost"))),
+        ("member list", ""),
+        ("put", &format!("a {}", "long".repeat(20))),
+        ("put", "a ff --hex"),
+        ("get", "a"),
+        ("put", "a 2"),
+        ("get", "a"),
+        ("cas", "a --expect 2 --set 3"),
+        ("delete", "a"),
+        ("import", "pairs.tsv"),
+        ("scan", ""),
+        ("bench", "--count 100 --clients 2 --read-share 0.5"),
+        ("snapshot", ""),
+        ("purge", "2"),
+        ("config show", ""),
+        ("config set", "snapshot-after=5000"),
+        ("status", ""),
+    ] {
+        seen.command(&kv, command, &format!("{args} --endpoints {first}")).await;
+    }
+    seen.json("export", &kv.run(&format!("export --format jsonl --prefix c --endpoints {first}")).await);
+    if seen.offers("watch", "--json") {
+        let mut watch = kv
+            .command(&format!("watch a --after 1 --json --endpoints {first}"))
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+        seen.json(
+            "watch",
+            &tokio::time::timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap(),
+        );
+    }
+    for path in ["/", "/metrics", "/health"] {
+        seen.route("metrics", &metrics, path);
+    }
+    if has_dashboard {
+        seen.route("dashboard", &dashboard, "/");
+        seen.route("dashboard", &dashboard, "/cluster.json");
+    }
+    for (command, args) in [
+        ("elections pause", ""),
+        ("elections resume", ""),
+        ("heartbeats pause", ""),
+        ("heartbeats resume", ""),
+        ("transfer", "2"),
+        ("forget-leader", ""),
+        ("transfer", "1"),
+        ("campaign", ""),
+        ("member demote", "2"),
+        ("member replace", &format!("2 3={third}")),
+        ("member remove", if seen.offers("member replace", "--json") { "3" } else { "2" }),
+    ] {
+        seen.command(&kv, command, &format!("{args} --endpoints {first}")).await;
+    }
+    leader.stop().await;
+    seen.command(&kv, "log inspect", "1 --frames").await;
+    seen.command(&kv, "log verify", "1").await;
+    seen.json("demo", &kv.run("demo --json --lines 3000 --clients 16 --kills 1").await);
+    seen.assert_includes("kv.txt", &["ab677ea", "e46b31e"]);
+}
+
+#[tokio::test]
+async fn shards_keeps_its_interface() {
+    let directory = tempfile::tempdir().unwrap();
+    let shards = Program::from_env("SHARDS", directory.path());
+    let mut seen = Interface::from_help(&shards).await;
+    let [address, dashboard] = addresses();
+    let _host = shards.serve("1", &format!("1 --listen {address} --dashboard {dashboard}")).await;
+    let hosts = format!("--hosts {address}");
+    shards.run(&format!("put a 1 {hosts}")).await;
+    shards.run(&format!("split m {hosts}")).await;
+    seen.command(&shards, "status", &hosts).await;
+    seen.command(&shards, "regions", &hosts).await;
+    seen.route("dashboard", &dashboard, "/");
+    seen.route("dashboard", &dashboard, "/store.json");
+    seen.assert_includes("shards.txt", &["ab677ea"]);
+}
