@@ -8,7 +8,9 @@
 //!   no pre-vote to others and does not vote for itself. The promise outlives its role, and terms that it hears of. It
 //!   does not outlive a restart, so a node that has a term begins with a promise to nobody in particular. That is so with every
 //!   node that has run, and with all nodes of a group that was split off, which need no votes to begin. A node without a term
-//!   has no log either, and never votes.
+//!   has no log either, and never votes. Heartbeats do not narrow this start-up promise.
+//! * **Durability.** A response reports the promise only once the term is durable. Otherwise the node could restart in an
+//!   older term, accept a delayed heartbeat of a deposed leader, and make a conflicting promise to that leader.
 //! * **Lease.** The leader remembers when it *sent* each round of heartbeats. That is before any of them arrived, so by
 //!   its own clock the promise in an answer lasts from then on for the time that was promised, divided by how much
 //!   faster the clock of the voter may go, and less by what its own clock may have stood still unnoticed. An answer
@@ -48,19 +50,22 @@ use super::{Engine, Recovered, Role, fingerprint, millis};
 /// What this node has promised: to help elect nobody but `to` until then.
 #[derive(Clone, Debug)]
 pub(super) struct Promise<C: TypeConfig> {
-    /// `None` when it is not known any more.
+    /// `None` until the first heartbeat.
     to: Option<C::NodeId>,
     until: Instant,
+    /// The end of the start-up promise, which also binds against `to`: the previous process may have promised any leader.
+    start_up_until: Option<Instant>,
 }
 
-fingerprint!(Promise<C> { node: to; deadline: until });
+fingerprint!(Promise<C> { node: to; deadline: until, start_up_until });
 
 impl<C: TypeConfig> Promise<C> {
     /// What a node may have promised before it was started.
     pub(super) fn after_start(config: &ValidConfig, recovered: &Recovered<C>, now: Instant) -> Option<Self> {
         config.lease_clock_drift_ppm_max?;
         let has_run = 0 < recovered.hard_state.term;
-        has_run.then(|| Self { to: None, until: now + millis(config.election_timeout_ms) })
+        let until = now + millis(config.election_timeout_ms);
+        has_run.then_some(Self { to: None, until, start_up_until: Some(until) })
     }
 }
 
@@ -71,13 +76,17 @@ impl<C: TypeConfig> Engine<C> {
             return 0;
         }
         let promise_ms = self.config.election_timeout_ms;
-        self.promise = Some(Promise { to: Some(leader), until: now + millis(promise_ms) });
-        promise_ms
+        let start_up_until = self.promise.as_ref().and_then(|promise| promise.start_up_until);
+        self.promise = Some(Promise { to: Some(leader), until: now + millis(promise_ms), start_up_until });
+        if self.writes.is_done(self.writes.of_hard_state()) { promise_ms } else { 0 }
     }
 
     /// Whether a promise keeps this node from helping to elect `candidate`.
     pub(super) fn is_bound_against(&self, candidate: C::NodeId, now: Instant) -> bool {
-        self.promise.as_ref().is_some_and(|promise| promise.to != Some(candidate) && now < promise.until)
+        self.promise.as_ref().is_some_and(|promise| {
+            let is_starting = promise.start_up_until.is_some_and(|until| now < until);
+            is_starting || promise.to != Some(candidate) && now < promise.until
+        })
     }
 
     /// How much longer this node may answer reads by its lease. `None` when it may not now.

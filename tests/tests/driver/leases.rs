@@ -23,6 +23,9 @@ async fn of_three(sim: &Sim) -> Cluster {
     let app = KvApplication::new(StateKind::Volatile);
     let cluster = SimCluster::of_voters(sim, 3, options(), app).await;
     assert!(matches!(cluster.write(put("key", "old")).await, Outcome::Applied(_)));
+    // The first heartbeats of a term grant no lease: they arrive before the term is durable.
+    let leader = cluster.leader().await;
+    cluster.until(ms(1_000), "a lease", || cluster.metrics(leader).lease_ms).await;
     cluster
 }
 

@@ -160,6 +160,18 @@ fn a_voter_that_was_restarted_is_bound_against_everybody() {
     assert!(would_vote(&mut cluster, 3, 2, VoteKind::Normal));
 }
 
+#[test]
+fn a_heartbeat_neither_narrows_nor_extends_the_start_up_promise() {
+    let mut cluster = led_by_node_1(3);
+    cluster.crash(3);
+    cluster.restart(3);
+    cluster.run(PROMISE_MS - 1);
+    assert_eq!(cluster.metrics(3).leader, Some(1));
+    assert!(!would_vote(&mut cluster, 3, 1, VoteKind::Normal));
+    cluster.skip(1);
+    assert!(would_vote(&mut cluster, 3, 1, VoteKind::Normal));
+}
+
 /// A voter that had never run answered a heartbeat, and crashed before its first term was durable. It started as one that has
 /// never run, so it was not silent, and voted while the leader relied on its promise. Now a store without a log votes for
 /// nobody, so it needs to remember no promise.
