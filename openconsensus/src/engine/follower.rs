@@ -227,6 +227,7 @@ impl<C: TypeConfig> Engine<C> {
         commit: Index,
     ) {
         self.hear_leader(now, from);
+        // `Message::is_possible` has checked that the entries follow `prev` and have no term above that of the message.
         let committed = self.log.committed();
         self.check_history(from, prev);
         let settled = entries.iter().take_while(|entry| entry.log_id.index <= committed);

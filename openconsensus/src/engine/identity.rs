@@ -149,8 +149,13 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_identity_request(&mut self, from: C::NodeId, question: u64) {
-        let who = self.introduction();
-        self.send(from, Body::IdentityResponse { question, who });
+        let response = Body::IdentityResponse { question, who: self.introduction() };
+        if question == 0 {
+            // Unsolicited: it only makes the leader stop counting this node.
+            return self.send(from, response);
+        }
+        // The store id may go into a membership, so it must survive a crash.
+        self.send_after(self.writes.of_hard_state(), from, response);
     }
 
     /// Who this node is.

@@ -3,6 +3,7 @@
 use crate::entry::{Index, Term};
 use crate::type_config::TypeConfig;
 
+use super::timer::Timer;
 use super::{Engine, Role};
 
 /// What a step is compared with.
@@ -64,6 +65,12 @@ impl<C: TypeConfig> Engine<C> {
         );
         assert!(log.last().term <= self.term, "entry {} is from a later term than {}", log.last(), self.term);
         if let Role::Leader(leader) = &self.role {
+            // `on_election_timeout` relies on this instead of checking the role.
+            assert!(
+                !self.timers.is_set(Timer::Election),
+                "the leader of term {} has an election timer",
+                self.term
+            );
             for (peer, progress) in &leader.peers {
                 assert!(
                     progress.matched() < progress.next(),

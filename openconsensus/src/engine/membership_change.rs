@@ -109,6 +109,9 @@ impl<C: TypeConfig> Leader<C> {
             return Err(ChangeMembershipError::NoVoters);
         }
         self.check_quorum_lives(cx, now, &voters)?;
+        if matches!(change, MembershipChange::Set { .. }) && !goal.is_empty() {
+            self.check_quorum_lives(cx, now, &goal)?;
+        }
         let next =
             if goal.is_empty() { current.toward(voters, nodes) } else { current.with_goal(goal, nodes) };
         if next == *current { Err(ChangeMembershipError::Empty) } else { Ok(next) }
@@ -170,15 +173,16 @@ impl<C: TypeConfig> Leader<C> {
         now: Instant,
         voters: &BTreeSet<C::NodeId>,
     ) -> Result<(), ChangeMembershipError<C>> {
+        let current = cx.log.membership().voters();
+        // A learner is promoted only while it responds (`check_caught_up`), so only current voters can be unreachable then.
         let silent = |voters: &BTreeSet<C::NodeId>| -> BTreeSet<C::NodeId> {
-            voters.iter().copied().filter(|id| self.is_silent(cx.config, now, *id)).collect()
+            voters.intersection(current).copied().filter(|id| self.is_silent(cx.config, now, *id)).collect()
         };
         // How many more voters may fall silent before nothing can be committed.
         let spare = |voters: &BTreeSet<C::NodeId>, silent: usize| {
             let majority = voters.len() / 2 + 1;
             (voters.len() - silent).cast_signed() - majority.cast_signed()
         };
-        let current = cx.log.membership().voters();
         let after = silent(voters);
         let spare_after = spare(voters, after.len());
         if spare_after < 0 && spare_after < spare(current, silent(current).len()) {
@@ -259,7 +263,8 @@ impl<C: TypeConfig> Leader<C> {
             cx.append_one(Payload::Membership(left));
         } else if !at.membership.goal().is_empty() && self.transfer.is_none() {
             let (goal, membership) = (at.membership.goal(), &at.membership);
-            if self.have_caught_up(cx, now, goal) {
+            // A voter may have failed while the learners caught up.
+            if self.have_caught_up(cx, now, goal) && self.check_quorum_lives(cx, now, goal).is_ok() {
                 let mut nodes = membership.nodes().clone();
                 nodes.retain(|id, _| !membership.retiring().contains(id));
                 let next = membership.toward(goal.clone(), nodes);

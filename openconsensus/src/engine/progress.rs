@@ -179,6 +179,10 @@ impl Progress {
 
     /// An append up to `last` has been sent in `round`. One without entries does not count if others are under way.
     pub(super) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
+        assert!(
+            !matches!(self.state, ProgressState::Snapshot { .. }),
+            "an append during a snapshot transfer"
+        );
         if self.next <= last || self.inflight.appends.is_empty() {
             let first_in = (self.sent < last && 0 < bytes).then_some(round);
             self.inflight.appends.push_back(Sent { last, bytes, first_in });

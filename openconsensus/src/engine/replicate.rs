@@ -100,6 +100,7 @@ impl<C: TypeConfig> Leader<C> {
         let Some(progress) = self.peers.get_mut(&from) else { return };
         match result {
             AppendResult::Matched { matched } => {
+                // `contradicts_role` has dropped acknowledgements beyond the end of the log.
                 let Matched { obsolete, heard_in } = progress.on_matched(matched, purged);
                 progress.contact =
                     progress.contact.max(heard_in.and_then(|round| self.rounds.begun_at(round)));

@@ -197,9 +197,11 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// The message may have been lost.
+    /// The message may have been lost. The log can grow meanwhile, by the entry that ends a joint membership.
     pub(super) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
-        if let Some(Transfer { target, is_told: true, .. }) = self.transfer {
+        if let Some(Transfer { target, is_told: true, .. }) = self.transfer
+            && self.peers.get(&target).is_some_and(|peer| peer.matched() == cx.log.last().index)
+        {
             self.send_timeout_now(cx, target);
         }
     }

@@ -3,6 +3,7 @@
 mod forwarded_changes;
 mod forwarded_writes;
 mod giving_way;
+mod guards;
 mod identity;
 mod impossible_messages;
 mod known_bugs;
