@@ -7,6 +7,7 @@
 mod cluster;
 mod disk;
 mod driver;
+mod durable;
 mod host;
 mod network;
 pub(crate) mod node;
@@ -19,6 +20,7 @@ use openconsensus::{AppliedState, Entry, LogId, LogTime, Membership, Payload, St
 
 pub use cluster::{Cluster, ELECTION_TIMEOUT_MS, Outcome};
 pub use disk::Disk;
+pub use durable::Durable;
 pub use host::Host;
 pub use network::{Letter, What};
 pub use node::Image;

@@ -120,6 +120,7 @@ impl Layer {
                 (TESTS, "--test=engine", "two_clusters::"),
                 (TESTS, "--test=engine", "links::"),
                 (TESTS, "--test=engine", "giving_way::"),
+                (TESTS, "--test=engine", "guards::"),
             ],
             Self::KnownBugs => &[
                 (TESTS, "--test=engine", "known_bugs::"),

@@ -80,6 +80,7 @@ impl Cluster {
             );
         }
         let node = self.node_mut(id);
+        node.durable().check_reply(&reply).unwrap_or_else(|violation| panic!("{violation}"));
         if let (Reply::InstallFinished(response), Some(arrival)) = (&reply, node.arrivals.remove(&request)) {
             let what = What::SnapshotAnswer { id: arrival.id, response: Some(*response) };
             self.letters.push_back(Letter { from: id, to: arrival.from, what });

@@ -9,7 +9,7 @@ use openconsensus::{
     Term, ValidConfig,
 };
 
-use super::{Disk, Host, Test};
+use super::{Disk, Durable, Host, Test};
 
 /// The state of a state machine: the commands that it has applied, in order.
 #[derive(Clone, Debug, Default)]
@@ -206,6 +206,11 @@ impl Node {
     /// Whether an entry, or the effect of it, would survive a crash.
     pub fn has_durably(&self, id: LogId) -> bool {
         id.index <= self.snapshot_index() || self.disk.covers(id)
+    }
+
+    /// The input of the durability oracle.
+    pub fn durable(&self) -> Durable<'_> {
+        Durable { id: self.id, disk: &self.disk, view: &self.view, snapshot: self.snapshot_index() }
     }
 
     /// Whether it lives and leads in `term`.

@@ -230,24 +230,16 @@ impl Oracle {
     /// A message of node `from` leaves: what it promises must be on the disk of its sender.
     pub fn saw_message(&mut self, nodes: &BTreeMap<u64, Node>, from: u64, to: u64, message: &Message<Test>) {
         let (sender, term) = (&nodes[&from], message.term);
-        let state = sender.disk.hard_state;
-        let has_voted =
-            |candidate| term < state.term || term == state.term && state.voted_for == Some(candidate);
+        sender.durable().check_message(to, message).unwrap_or_else(|violation| panic!("{violation}"));
         match &message.body {
             Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } => {
-                assert!(has_voted(from), "node {from} asks for votes before its own is durable");
                 self.promises_vote(from, term, from);
             }
             Body::VoteResponse { kind: VoteKind::Normal | VoteKind::Transfer, granted: true, .. } => {
-                assert!(has_voted(to), "node {from} votes for {to} before it is durable");
                 self.votes.entry((term, to)).or_default().insert(from);
                 self.promises_vote(from, term, to);
             }
             Body::AppendResponse { result: AppendResult::Matched { matched } } => {
-                let saved = state.term;
-                assert!(term <= saved, "node {from} acknowledges in term {term}, but has saved {saved}");
-                let last = sender.disk.last().index.max(sender.snapshot_index());
-                assert!(*matched <= last, "node {from} acknowledges {matched}, its disk ends at {last}");
                 let leader = nodes.get(&to).filter(|node| node.leads_in(term));
                 if let Some(id) = leader.and_then(|leader| leader.view.id_at(*matched)) {
                     assert!(sender.has_durably(id), "node {from} acknowledges {id}, which its disk has not");

@@ -1,6 +1,6 @@
 //! Snapshots in a simulation: built or not, damaged on the disk, sent; and logs that are purged by hand.
 
-use openconsensus::engine::{Input, Reply};
+use openconsensus::engine::Input;
 use openconsensus::{AnyError, InstallSnapshot};
 
 use super::coverage::Count;
@@ -59,29 +59,5 @@ impl World {
         let is_by_age = is_over(config.tuning.snapshot_after_ms, metrics.snapshot_age_ms.unwrap_or(0));
         self.coverage.add_many(Count::SnapshotsByBytes, u64::from(is_by_bytes));
         self.coverage.add_many(Count::SnapshotsByAge, u64::from(is_by_age && !is_by_bytes));
-    }
-
-    /// An answer about the log or a snapshot must be true when it is given.
-    pub(super) fn check_storage_reply(&mut self, id: u64, reply: &Reply<crate::engines::Test>) {
-        let node = &self.nodes[&id];
-        match reply {
-            Reply::LogPurged { upto } => {
-                let purged = node.disk.purged;
-                assert!(
-                    upto.index <= purged.index,
-                    "node {id} says that its log is purged to {upto}; its disk has purged {purged}"
-                );
-                self.coverage.add(Count::LogsPurged);
-            }
-            Reply::PurgeFailed(_) => self.coverage.add(Count::PurgesRefused),
-            Reply::SnapshotBuilt(meta) => {
-                let (has, last) = (node.snapshot_index(), meta.last);
-                assert!(
-                    last.index <= has,
-                    "node {id} says that it has a snapshot to {last}; it has one to {has}"
-                );
-            }
-            _ => {}
-        }
     }
 }

@@ -319,22 +319,21 @@ impl World {
     pub(super) fn take_reply(&mut self, id: u64, request: RequestId, reply: &Reply<Test>) {
         self.mix(request.0);
         let node = self.nodes.get_mut(&id).expect("the node lives");
+        node.durable().check_reply(reply).unwrap_or_else(|violation| panic!("{violation}"));
         if let Reply::InstallFinished(response) = reply {
             let arrival = node.arrivals.remove(&request).expect("the snapshot came with this request");
-            if let Some(installed) = response.installed {
-                let durable = node.disk.last().index.max(node.snapshot_index());
-                assert!(
-                    installed <= durable,
-                    "node {id} says that it has {installed}, its disk has {durable}"
-                );
-            } else {
+            if response.installed.is_none() {
                 self.coverage.add(Count::SnapshotsRefused);
             }
             let what = What::SnapshotAnswer { id: arrival.id, response: Some(*response) };
             self.letters.push(id, arrival.from, what, self.now_us);
             return;
         }
-        self.check_storage_reply(id, reply);
+        match reply {
+            Reply::LogPurged { .. } => self.coverage.add(Count::LogsPurged),
+            Reply::PurgeFailed(_) => self.coverage.add(Count::PurgesRefused),
+            _ => {}
+        }
         if self.trace.is_some() {
             self.show(Sight::On { node: id, text: format!("answers request {}: {reply:?}", request.0) });
         }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use openconsensus::{AppendResult, Body, Index, LogId, Message, Payload, RoleName, Term, VoteKind};
-use openconsensus_tests::engines::{Disk, Test};
+use openconsensus::{Index, LogId, Payload, RoleName, Term};
+use openconsensus_tests::engines::{Disk, Durable};
 
 use crate::node::Node;
 use crate::state::{Event, Rule, State};
@@ -203,45 +203,19 @@ impl System {
         }
     }
 
-    /// What a message promises must be on the disk of its sender.
-    pub(crate) fn check_message(&self, state: &mut State, id: u64, to: u64, message: &Message<Test>) {
+    /// Applies the durability oracle to a message or reply of node `id`.
+    pub(crate) fn check_durable(
+        &self,
+        state: &mut State,
+        id: u64,
+        check: impl FnOnce(Durable<'_>) -> Result<(), String>,
+    ) {
         let node = state.node(id);
-        let (saved, term) = (node.disk.hard_state, message.term);
-        let has_voted =
-            |candidate| term < saved.term || term == saved.term && saved.voted_for == Some(candidate);
-        let broken = match &message.body {
-            Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } if !has_voted(id) => {
-                Some("asks for votes before its own is durable".to_owned())
-            }
-            Body::VoteResponse { kind: VoteKind::Normal | VoteKind::Transfer, granted: true, .. }
-                if !has_voted(to) =>
-            {
-                Some(format!("votes for {to} before the vote is durable"))
-            }
-            Body::AppendResponse { result: AppendResult::Matched { matched } } => {
-                self.acknowledges_too_much(node, term, *matched)
-            }
-            _ => None,
-        };
-        if let Some(what) = broken
+        let snapshot = node.snapshot.as_ref().map_or(0, |image| image.applied.last_applied.index);
+        if let Err(violation) = check(Durable { id, disk: &node.disk, view: &node.view, snapshot })
             && !self.blind_to.contains(&Rule::DurableBeforeSent)
         {
-            state.violate(Rule::DurableBeforeSent, || format!("node {id} {what}"));
+            state.violate(Rule::DurableBeforeSent, || violation);
         }
-    }
-
-    /// An acknowledgement is of entries that are on the disk, the very ones that the node has in its log, and of a term
-    /// that is on the disk.
-    fn acknowledges_too_much(&self, node: &Node, term: Term, matched: Index) -> Option<String> {
-        if node.disk.hard_state.term < term {
-            return Some(format!(
-                "acknowledges in term {term}, and its disk is in {}",
-                node.disk.hard_state.term
-            ));
-        }
-        // A later term may have replaced the entries; then it is not this acknowledgement that counts.
-        let is_current = term == node.engine.term();
-        let last = node.view.id_at(matched).filter(|_| is_current)?;
-        (!node.has_durably(last)).then(|| format!("acknowledges {last}, which is not on its disk"))
     }
 }

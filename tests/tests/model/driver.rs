@@ -208,12 +208,13 @@ impl System {
                 has_news |= self.take_write(state, id, write);
             }
             for (to, message) in messages {
-                self.check_message(state, id, to, &message);
+                self.check_durable(state, id, |durable| durable.check_message(to, &message));
                 if !self.is_left_out(&message) {
                     self.post(state, id, to, What::Message(message));
                 }
             }
             for (request, reply) in replies {
+                self.check_durable(state, id, |durable| durable.check_reply(&reply));
                 self.take_reply(state, id, request, reply);
             }
             let node = state.node_mut(id);

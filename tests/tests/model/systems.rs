@@ -156,6 +156,20 @@ pub(crate) fn lease_reads(bound: Bound) -> System {
     }
 }
 
+/// A new leader's heartbeat reaches a voter whose term is not durable yet.
+pub(crate) fn leases_on_slow_disks(bound: Bound) -> System {
+    let config = Config { lease_clock_drift_ppm_max: Some(1), ..config() };
+    let crash = |budget| Budget { crashes: 1, ..budget };
+    System {
+        config: config.validate().expect("the configuration of a model is valid"),
+        led_by: None,
+        ways: exchange_all(),
+        first_heartbeats: true,
+        budget: bound.pick([of(1, 0), crash(of(1, 0)), crash(of(2, 0))]),
+        ..System::new("leases on slow disks")
+    }
+}
+
 /// All nodes rest; then some of them are woken, by clients, by a host that is not heard, or by an election, and others sleep on. After
 /// each step everything that is under way is lost, and one node with or without its host.
 pub(crate) fn rest(bound: Bound) -> System {
