@@ -1,12 +1,13 @@
 //! `Tls`: mutual TLS between nodes, and between nodes and their clients.
 //!
-//! Who speaks is decided in three places. rustls looks at the authority, the dates and the list of revoked certificates on
-//! both sides. Whoever connects demands in the handshake that the other side's certificate has the name of the node that is
-//! wanted. Whoever accepts has heard no name by then: [`Proof`] holds the certificate against the first words of each call.
+//! rustls checks the issuer, validity period and revocation on both sides. The connecting side also checks the node's name in the
+//! handshake. The accepting side learns the caller's id later, so [`Proof`] checks it at the start of each call.
 
 mod accept;
 mod files;
 mod names;
+mod sections;
+mod trust;
 
 use std::fmt;
 use std::io;
@@ -29,24 +30,24 @@ pub(crate) use accept::{Proof, Transport, accept};
 pub use files::TlsError;
 pub use names::Subject;
 
-/// Where the certificates are, and how they are used.
+/// The files and settings of mutual TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// The cluster whose nodes and clients speak to each other: the same as in [`GrpcConfig`](crate::GrpcConfig). Letters
-    /// from a to z, digits and hyphens, because it stands in certificates.
+    /// The cluster name, as in [`GrpcConfig`](crate::GrpcConfig). It is part of the names in certificates, so only lowercase ASCII
+    /// letters, digits and hyphens are allowed.
     pub cluster: String,
-    /// A PEM file with the certificate of this node or client, and those between it and the authority, if any.
+    /// A PEM file with the certificate of this node or client, followed by any intermediate certificates.
     pub cert: PathBuf,
-    /// A PEM file with the private key of that certificate.
+    /// A PEM file with the unencrypted private key of that certificate.
     pub key: PathBuf,
-    /// A PEM file with the certificates of the authorities whose word is taken for others, and their lists of revoked
-    /// certificates, if any.
+    /// A file with the trusted CA certificates and any certificate revocation lists (CRLs), in PEM or DER, in any order.
+    /// Explanatory text is ignored; truncated or unrecognised encoded content is an error.
     pub ca: PathBuf,
-    /// Whether connections without TLS are accepted, and made to nodes that do not speak TLS yet. Such connections prove
-    /// nothing: only for the change of a running cluster from plain connections to TLS. Default `false`.
+    /// Whether to accept plaintext connections, and to fall back to plaintext for nodes without TLS. Such connections are not
+    /// authenticated: use this only while migrating a running cluster to TLS. Default `false`.
     pub optional: bool,
-    /// How old a connection may become. What has changed about certificates holds for all connections after that time: a
-    /// revoked certificate, say. 1000 to 2,592,000,000; default 600,000, ten minutes.
+    /// The maximum age of a connection, and so the longest delay before a renewal or revocation affects all connections.
+    /// 1000 to 2,592,000,000; default 600,000 (ten minutes).
     pub connection_age_ms_max: u64,
 }
 
@@ -75,20 +76,33 @@ impl TlsConfig {
         Err(ConfigError {
             name: "connection_age_ms_max",
             value: self.connection_age_ms_max,
-            reason: "connections must live for a while, and a revoked certificate must not be good for ever",
+            reason: "it bounds both the reconnection rate and how long a revoked certificate stays usable",
             allowed: "1000 to 2592000000".into(),
         })
     }
 }
 
-/// Mutual TLS for a [`GrpcServer`](crate::GrpcServer), for the connections of a [`GrpcNetwork`](crate::GrpcNetwork), whose
-/// [`Connector`] it is, and for clients. Cheap to clone.
+/// Mutual TLS for a [`GrpcServer`](crate::GrpcServer), for a [`GrpcNetwork`](crate::GrpcNetwork) (as its [`Connector`]) and for
+/// clients. Cheap to clone.
 ///
-/// A certificate says who its owner is by a DNS name: see [`Subject`]. Neither host names nor addresses matter.
+/// Certificates identify their owners by [`Subject`], not by host name or address.
 ///
-/// The files are looked at before each connection. When they have changed, new connections use what they say now, and those
-/// that are open are replaced before they reach their age. Where the new files do not fit together, say because only one of them
-/// has been written yet, the old ones stay in use and the log says why.
+/// # Reloading
+///
+/// The files are reread for each new connection. Open connections last until [`TlsConfig::connection_age_ms_max`].
+///
+/// | problem | effect | log level |
+/// | --- | --- | --- |
+/// | the certificate or key is unusable, or they do not match | the previous pair stays in use | warning |
+/// | the CA file is missing or empty | its previous content stays in use | warning |
+/// | the CA file is invalid or unreadable, so it may hide a revocation | new TLS connections fail until it is fixed | error |
+///
+/// # Revocation
+///
+/// Append the CRL to [`TlsConfig::ca`]. A certificate is rejected if any CRL in the file, even an expired one, lists it or its
+/// intermediate CA. Each CRL adds a chain verification to every handshake, so remove superseded ones. CRLs are matched to CAs by
+/// subject name, so CAs with CRLs need distinct names.
+#[doc(alias("mTLS", "CRL", "revocation"))]
 #[derive(Clone)]
 pub struct Tls {
     shared: Arc<Shared>,
@@ -114,36 +128,36 @@ impl Tls {
     pub fn new(config: TlsConfig) -> Result<Self, TlsError> {
         config.validate()?;
         names::check_label("cluster", &config.cluster).map_err(TlsError::Name)?;
-        let loaded = Arc::new(Loaded::read(&config, None)?);
+        let loaded = Arc::new(Loaded::read(&config)?);
         let state = Mutex::new(State { loaded, trouble: None });
         Ok(Self { shared: Arc::new(Shared { config, state }) })
     }
 
-    /// What it was made with.
+    /// The configuration.
     pub fn config(&self) -> &TlsConfig {
         &self.shared.config
     }
 
-    /// Whether the certificate of this side names `subject`. A node that asks this when it starts tells its operator of a certificate
-    /// that is another node's; otherwise its peers refuse it, one call after the other.
+    /// Checks that the local certificate names `subject`. Call it at start-up: otherwise a node with another node's certificate
+    /// starts, and its peers reject every call.
     ///
     /// # Errors
     ///
-    /// [`TlsError::Content`], with the names that it has. Use another certificate.
+    /// [`TlsError::Content`], listing the names in the certificate.
     pub fn check_own(&self, subject: Subject<'_>) -> Result<(), TlsError> {
         let loaded = self.state().loaded.clone();
         loaded.check_own(self.config(), subject)
     }
 
-    /// Connects a client of the application's own services to any node of the cluster, and again when the connection broke. The
-    /// address is that of `endpoint`, whose scheme is `http`.
+    /// Connects a client of the application's own services to the node at `endpoint`, whose scheme must be `http`. The channel
+    /// reconnects automatically.
     ///
-    /// A server closes connections that have reached its `connection_age_ms_max`. Make a new channel before that, and let the
-    /// calls on the old one end: then none is lost.
+    /// A server closes connections at its `connection_age_ms_max`. To lose no call, open a new channel before then and let the old
+    /// one drain.
     ///
     /// # Errors
     ///
-    /// There is no connection, because nobody answers or one side refuses the certificate of the other.
+    /// The node is unreachable, or one side rejects the other's certificate.
     pub async fn connect_client(&self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
         let (tls, uri) = (self.clone(), endpoint.uri().clone());
         let dial = move || {
@@ -160,39 +174,34 @@ impl Tls {
         Duration::from_millis(self.config().connection_age_ms_max)
     }
 
-    /// What the files say now, or said when they could be used last.
-    async fn loaded(&self) -> Arc<Loaded> {
+    /// The configuration for a new connection.
+    async fn loaded(&self) -> io::Result<Arc<Loaded>> {
         let tls = self.clone();
-        // Reading may take a while where a disk is in trouble: other connections must go on.
-        let reading = tokio::task::spawn_blocking(move || tls.read_again());
-        match reading.await {
-            Ok(loaded) => loaded,
-            // The runtime ends.
-            Err(_) => self.state().loaded.clone(),
-        }
+        // A slow disk must not block other connections.
+        tokio::task::spawn_blocking(move || tls.reload()).await?.map_err(io::Error::other)
     }
 
-    fn read_again(&self) -> Arc<Loaded> {
+    fn reload(&self) -> Result<Arc<Loaded>, TlsError> {
         let before = self.state().loaded.clone();
-        let read = Loaded::read(self.config(), Some(&before));
+        let reloaded = before.reload(self.config());
+        let trouble =
+            reloaded.as_ref().map_or_else(Some, |(_, warning)| warning.as_ref()).map(TlsError::to_string);
         let mut state = self.state();
-        match read {
-            Ok(loaded) if loaded.is_same(&before) => state.trouble = None,
-            Ok(loaded) => {
-                tracing::info!("the certificates have changed: new connections use them");
-                *state = State { loaded: Arc::new(loaded), trouble: None };
+        match &trouble {
+            _ if trouble == state.trouble => {}
+            Some(text) if reloaded.is_err() => {
+                tracing::error!("new TLS connections fail until the CA file is fixed: {text}");
             }
-            Err(error) => {
-                let text = error.to_string();
-                if state.trouble.as_ref() != Some(&text) {
-                    tracing::warn!(
-                        "the certificates have changed and cannot be used, the old ones stay: {text}"
-                    );
-                }
-                state.trouble = Some(text);
-            }
+            Some(text) => tracing::warn!("cannot reload a TLS file, keeping its previous version: {text}"),
+            None => tracing::info!("the TLS files are valid again"),
         }
-        state.loaded.clone()
+        state.trouble = trouble;
+        let (loaded, _) = reloaded?;
+        if !Arc::ptr_eq(&loaded, &before) {
+            tracing::info!("reloaded the TLS files: new connections use them");
+            state.loaded = loaded.clone();
+        }
+        Ok(loaded)
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
@@ -215,7 +224,7 @@ impl Tls {
     }
 
     async fn open(&self, name: ServerName<'static>, address: &str) -> Result<TlsStream<TcpStream>, Failed> {
-        let loaded = self.loaded().await;
+        let loaded = self.loaded().await.map_err(Failed::Unreachable)?;
         let stream = connect(address).await.map_err(Failed::Unreachable)?;
         let mut stream = loaded.connector().connect(name, stream).await.map_err(Failed::Handshake)?;
         // A server looks at the certificate of this side when the handshake is over for this side. Only what it says then

@@ -66,7 +66,8 @@ async fn shake_hands(
         return Ok(Transport::Plain(stream));
     }
     let caller = stream.peer_addr().ok();
-    let accepted = tls.loaded().await.acceptor().accept(stream).await;
+    let loaded = tls.loaded().await.inspect_err(|error| refused.add(caller, &error.to_string()))?;
+    let accepted = loaded.acceptor().accept(stream).await;
     let stream = accepted.map_err(|error| {
         let explained = tls.explain(&error);
         if files::is_refused_here(&error) {
@@ -90,7 +91,7 @@ impl Proof {
         match &self.tls {
             Some(tls) if !tls.config().optional && !self.has_certificate() => Err(Status::unauthenticated(
                 "this node speaks only TLS, and the connection is not encrypted: give a certificate, its key and the \
-                     authority",
+                     CA file",
             )),
             Some(_) | None => Ok(()),
         }
@@ -110,7 +111,7 @@ impl Proof {
         self.check_encrypted()?;
         let (Some(tls), Some(certificate)) = (&self.tls, self.certificate.get()) else { return Ok(()) };
         names::check_certificate(certificate, subject, &tls.config().cluster)
-            .map_err(|reason| Status::unauthenticated(format!("the caller is refused: {reason}")))
+            .map_err(|reason| Status::unauthenticated(format!("the caller is rejected: {reason}")))
     }
 }
 

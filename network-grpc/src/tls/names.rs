@@ -4,7 +4,7 @@ use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
 
-/// Whom a certificate may name, as one of its DNS names (subject alternative names).
+/// An identity in a certificate, encoded as a DNS subject alternative name (SAN).
 ///
 /// The names of node 3 and of clients of the cluster `orders`:
 ///
@@ -16,24 +16,25 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 /// assert_eq!(Subject::Client.dns_name("orders").unwrap(), "client.orders.openconsensus");
 /// ```
 ///
-/// The certificate of a node has both names of a node; add that of a client where the node or its tools call other nodes as
-/// clients do. It must be valid for servers and for clients, where it says what it is valid for.
+/// A node's certificate needs both node names, and the client name too if it is also used for client calls. If it has an
+/// extended key usage, that must allow both server and client authentication.
+#[doc(alias = "SAN")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject<'a> {
-    /// The node with this id: what its peers ask for.
+    /// The node with this id. Peers verify this name.
     Node(&'a str),
-    /// A node of the cluster, whichever it is: what clients ask for.
+    /// Any node of the cluster. Clients verify this name.
     AnyNode,
-    /// Somebody who may call the application's own services on the nodes.
+    /// A client of the application's own services.
     Client,
 }
 
 impl Subject<'_> {
-    /// The name that stands for it in a certificate.
+    /// The DNS name of this identity.
     ///
     /// # Errors
     ///
-    /// The id or the cluster has characters that no name can have, or is too long. The text says what is allowed.
+    /// The id or cluster name is too long or contains invalid characters.
     pub fn dns_name(self, cluster: &str) -> Result<String, String> {
         check_label("cluster", cluster)?;
         let role = match self {
@@ -70,7 +71,7 @@ pub(super) fn check_label(what: &str, text: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the {what} {text:?} cannot stand in a certificate: allowed are up to 50 letters from a to z, digits and hyphens"
+        "the {what} {text:?} is not valid in a certificate: use up to 50 lowercase ASCII letters, digits and hyphens"
     ))
 }
 
@@ -85,7 +86,7 @@ mod tests {
             [("1.a", "b"), ("A", "b"), ("1", "B"), ("1", "a.b"), ("", "b"), ("1", ""), ("*", "b")]
         {
             let error = Subject::Node(id).dns_name(cluster).unwrap_err();
-            assert!(error.contains("cannot stand in a certificate"), "{error}");
+            assert!(error.contains("is not valid in a certificate"), "{error}");
         }
         assert!(Subject::Node("1").dns_name(&"a".repeat(51)).is_err());
         assert!(Subject::Node("1").dns_name("a-").is_err(), "no part of a name ends with a hyphen");

@@ -1,5 +1,7 @@
 //! Nodes that speak TLS: who is accepted, and what happens when certificates change.
 
+mod revocation;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -172,10 +174,14 @@ async fn a_peer_that_cannot_prove_who_it_is_is_refused_and_told_why() {
 
     let past = |params: &mut CertificateParams| params.not_after = date_time_ymd(2020, 1, 1);
     for (certificate, ca, says) in [
-        (other.node(CLUSTER, 1), other.pem(), "its certificate is of an authority that is not in"),
-        (namesake.node(CLUSTER, 1), namesake.pem(), "its certificate is of an authority that is not in"),
-        (other.node(CLUSTER, 1), with(&other), "it does not know the authority"),
-        (namesake.node(CLUSTER, 1), with(&namesake), "it does not know the authority"),
+        (other.node(CLUSTER, 1), other.pem(), "the peer's certificate was issued by a CA that is not in"),
+        (
+            namesake.node(CLUSTER, 1),
+            namesake.pem(),
+            "the peer's certificate was issued by a CA that is not in",
+        ),
+        (other.node(CLUSTER, 1), with(&other), "unknown CA"),
+        (namesake.node(CLUSTER, 1), with(&namesake), "unknown CA"),
         (authority.sign(CLUSTER, 1, past), authority.pem(), "it has expired"),
         (authority.node(CLUSTER, 4), authority.pem(), "not valid for name \"node-1.test.openconsensus\""),
         (authority.node("bills", 1), authority.pem(), "not valid for name \"node-1.test.openconsensus\""),
@@ -206,7 +212,7 @@ async fn a_client_that_shows_no_certificate_is_refused_and_both_sides_can_tell_w
     assert!(told.contains("CertificateRequired"), "{told}");
     eventually("the refusal to be shown", || two.network.refused_calls().count == 1).await;
     let shown = two.network.refused_calls().last.expect("it was just now").text;
-    assert!(shown.contains("it shows no certificate: it needs one of an authority in"), "{shown}");
+    assert!(shown.contains("the peer sent no certificate: it needs one from a CA in"), "{shown}");
 }
 
 /// The address of node 2 led to another node. That was found out only by what it answered.
@@ -316,10 +322,10 @@ fn files_that_cannot_be_used_are_named() {
     let files = Files::new((cert.clone(), key.clone()), &ca);
     assert!(Tls::new(files.config(CLUSTER)).is_ok());
     for (name, wrong, says) in [
-        ("cert.pem", "", "it has no certificate"),
-        ("key.pem", cert.as_str(), "it has no private key"),
-        ("key.pem", wrong_key.as_str(), "it does not fit to the key"),
-        ("ca.pem", key.as_str(), "it has no certificate"),
+        ("cert.pem", "", "no certificate found"),
+        ("key.pem", cert.as_str(), "no unencrypted private key"),
+        ("key.pem", wrong_key.as_str(), "cannot be used with the key"),
+        ("ca.pem", key.as_str(), "no certificate found"),
     ] {
         let files = Files::new((cert.clone(), key.clone()), &ca);
         files.write(name, wrong);
