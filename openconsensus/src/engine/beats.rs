@@ -8,17 +8,16 @@ use crate::type_config::{GroupId, TypeConfig};
 #[cfg(doc)]
 use super::{Engine, Input};
 
-/// What a host knows of others on which its nodes rely while they rest, and whom it tells that it lives. A driver with many engines
-/// has one of these. It does nothing by itself:
+/// The failure detector between hosts, on which quiesced nodes rely. A Multi-Raft driver keeps one per host:
 ///
-/// * When a node has come to rest, tell [`rests`](Self::rests) for each peer in [`Engine::relies_on`]. Before a node at rest is
-///   stepped, step it with [`Input::LeaderLives`] and the time of [`heard`](Self::heard). When it rests no more, tell
-///   [`wakes`](Self::wakes).
-/// * As often as leaders send heartbeats, call [`tick`](Self::tick), send a [`Rest::Beat`](crate::Rest::Beat) to whom it names, and wake
-///   the nodes that it names.
-/// * When a beat arrives, tell [`receive`](Self::receive), and wake the nodes that it names.
+/// * When a node quiesces, call [`rests`](Self::rests) for each peer in [`Engine::relies_on`]. Before each step of that node, step
+///   with [`Input::LeaderLives`] and the time from [`heard`](Self::heard). When it wakes, call [`wakes`](Self::wakes).
+/// * At each heartbeat interval, call [`tick`](Self::tick). Send a [`Rest::Beat`](crate::Rest::Beat) to the returned hosts, and wake
+///   the returned nodes.
+/// * When a host heartbeat arrives, call [`receive`](Self::receive) and wake the returned nodes.
 ///
-/// If two hosts have 10,000 groups in common, this is one message a tick instead of 10,000.
+/// A host then sends one message per interval to each other host, however many groups they share.
+#[doc(alias = "HostHeartbeat")]
 #[derive(Clone, Debug)]
 pub struct Beats<C: TypeConfig> {
     /// A host that has been silent for so long is taken for dead.
@@ -42,13 +41,13 @@ struct Watched<C: TypeConfig> {
 /// What is to be done after a [`tick`](Beats::tick).
 #[derive(Clone, Debug)]
 pub struct Tick<C: TypeConfig> {
-    /// Hosts that are to be told that this one lives, and how to reach them.
+    /// The hosts to send a heartbeat to, with their addresses.
     pub beats: Vec<(C::NodeId, C::Node)>,
     /// Nodes to wake.
     pub silent: Vec<Silent<C>>,
 }
 
-/// A host on which a node at rest relies is silent or was started anew. Step the node with [`Input::HostSilent`].
+/// A host on which a quiesced node relies is unreachable or has restarted. Step the node with [`Input::HostSilent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Silent<C: TypeConfig> {
     /// The group of the node.
@@ -60,12 +59,12 @@ pub struct Silent<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Beats<C> {
-    /// Nobody is watched yet. Hosts that are silent for `timeout` count as dead: use the shortest election timeout.
+    /// A detector that considers a host dead after `timeout` without a heartbeat. Use the minimum election timeout.
     pub fn new(timeout: Duration, now: Instant) -> Self {
         Self { timeout, ticked_at: now, hosts: BTreeMap::new() }
     }
 
-    /// The node of `group` rests, and relies on a node on `host`, which is reached by `node`.
+    /// The node of `group` has quiesced and relies on `host`, whose address is `node`.
     pub fn rests(&mut self, now: Instant, group: GroupId, host: C::NodeId, node: &C::Node) {
         let begin = || Watched { node: node.clone(), heard_at: now, process: None, groups: BTreeSet::new() };
         let watched = self.hosts.entry(host).or_insert_with(begin);
@@ -73,7 +72,7 @@ impl<C: TypeConfig> Beats<C> {
         watched.groups.insert(group);
     }
 
-    /// The node of `group` rests no more.
+    /// The node of `group` has woken.
     pub fn wakes(&mut self, group: GroupId) {
         self.hosts.retain(|_, watched| {
             watched.groups.remove(&group);
@@ -81,12 +80,12 @@ impl<C: TypeConfig> Beats<C> {
         });
     }
 
-    /// When `host` was heard of last, if somebody relies on it.
+    /// The time of the last contact with `host`, if it is monitored.
     pub fn heard(&self, host: C::NodeId) -> Option<Instant> {
         Some(self.hosts.get(&host)?.heard_at)
     }
 
-    /// `host` says that it lives, as `process`. Returns the nodes to wake: those that relied on the process before it.
+    /// Records a heartbeat of `host`. If `process` shows that it has restarted, returns the nodes to wake.
     pub fn receive(&mut self, now: Instant, host: C::NodeId, process: u64) -> Vec<Silent<C>> {
         let Some(watched) = self.hosts.get_mut(&host) else { return Vec::new() };
         if *watched.process.get_or_insert(process) != process {

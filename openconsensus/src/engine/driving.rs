@@ -1,96 +1,96 @@
-//! Driving an engine yourself: the order of effects, what must be durable when, what to feed back, batching.
+//! How to drive an engine: the order of effects, durability, completions and batching.
 //!
-//! [`Raft`](crate::Raft) drives an engine with tasks, a log storage, a network and a state machine. An application that has an
-//! event loop of its own, or wants many engines in one thread, can do that itself: `examples/embedded` in the repository
-//! is three nodes in one thread, with everything that stands here.
+//! [`Raft`](crate::Raft) is the standard driver. Write your own to use an existing event loop, or to run many engines on one
+//! thread. `examples/embedded` in the repository runs three nodes that way.
 //!
-//! A driver is a loop of three steps:
+//! Each iteration of a driver has three steps:
 //!
-//! 1. Tell the engine **everything that has happened** since the last turn, each by [`Engine::step`] with the time it is now.
-//! 2. Carry out what [`Engine::take_effects`] returns, in the order of its fields.
-//! 3. Wait for the next event, at most until [`Engine::next_deadline`]; then step with [`Input::Timeout`].
+//! 1. Pass **every pending event** to [`Engine::step`], with the current time.
+//! 2. Execute what [`Engine::take_effects`] returns, in field order.
+//! 3. Wait for the next event. At [`Engine::next_deadline`], step with [`Input::Timeout`].
 //!
-//! **Time** is an argument. It may be any clock that does not go back; an engine never asks for it. A step with
-//! [`Input::Timeout`] that comes too early does no harm, so timers need not be cancelled. Give the messages that have arrived
-//! before the timeout of the same turn: a leader that was heard of must not be taken for dead. If your state machine decides by the
-//! time of its commands, step with [`Input::TimeOfDay`] before each timeout: leaders write that time on their entries.
+//! **Time** is an argument, from any monotonic clock. An early [`Input::Timeout`] is harmless, so timers need no cancellation.
+//! Step received messages before the timeout, or a live leader may appear dead. If the state machine uses the timestamps of
+//! commands, step with [`Input::TimeOfDay`] before each timeout.
 //!
-//! **Batching** comes from the first step. However many inputs a turn has, their effects are one write to the log and few messages
-//! for each peer. So take all that has gathered, never wait for more, and bound a turn (by a few thousand inputs, say) so that
-//! heartbeats leave in time. Commands of many clients may go into one [`Input::Write`], and one [`Input::Read`] may stand for all readers
-//! of a turn. While [`Engine::holds_writes`], keep writes back: leadership is being transferred, or so much is not committed yet that no
-//! more should be appended ([`Engine::write_hold`]).
+//! **Batching** follows from step 1: all inputs of an iteration yield one log write and a few messages per peer. Take what is
+//! queued without waiting for more, up to a few thousand inputs so that heartbeats leave on time. One [`Input::Write`] may carry
+//! the commands of many clients, and one [`Input::Read`] may serve all readers of an iteration. Queue writes while
+//! [`Engine::holds_writes`]; [`Engine::write_hold`] gives the reason.
 //!
-//! # The effects, in order
+//! # Effects, in order
 //!
-//! | field | what to do | what to feed back |
+//! | field | action | completion |
 //! | --- | --- | --- |
-//! | [`write`](Effects::write) | hand it to the disk, behind all writes before it | [`Input::Persisted`] when it is durable, or [`Input::StorageFailed`] |
-//! | [`messages`](Effects::messages) | send them now, each to its peer | the peer's driver steps with [`Input::Receive`]; [`Input::Unreachable`] where a peer is known not to be there |
-//! | [`replies`](Effects::replies) | tell those who asked | nothing |
-//! | [`reads`](Effects::reads) | read old entries, as they stood in the log at one moment | [`Input::LogRead`], with as many as there are |
-//! | [`apply`](Effects::apply) | give them to the state machine, behind all before them | [`Input::Applied`] |
-//! | [`snapshots`](Effects::snapshots) | in the same queue as `apply`: see below | [`Input::SnapshotBuilt`], [`Input::SnapshotSent`], [`Input::SnapshotInstalled`], or that it failed |
-//! | [`leadership`](Effects::leadership) | tell whoever watches the leadership of this node | nothing |
-//! | [`state_changed`](Effects::state_changed) | publish [`Engine::metrics`], if somebody looks at them | nothing |
+//! | [`write`](Effects::write) | submit it to the log storage, after all earlier writes | [`Input::Persisted`] or [`Input::StorageFailed`] |
+//! | [`messages`](Effects::messages) | send them now | [`Input::Receive`] at the peer; [`Input::Unreachable`] here if the peer is known to be down |
+//! | [`replies`](Effects::replies) | respond to the callers | none |
+//! | [`reads`](Effects::reads) | read old entries from a consistent view of the log | [`Input::LogRead`], with the entries that exist |
+//! | [`apply`](Effects::apply) | queue the entries for the state machine | [`Input::Applied`] |
+//! | [`snapshots`](Effects::snapshots) | add them to the same queue as `apply` | [`Input::SnapshotBuilt`], [`Input::SnapshotSent`], [`Input::SnapshotInstalled`], or a failure |
+//! | [`leadership`](Effects::leadership) | notify leadership subscribers | none |
+//! | [`state_changed`](Effects::state_changed) | publish [`Engine::metrics`], if needed | none |
 //!
-//! Nothing waits for the disk but what is inside the engine: messages leave while the write that goes with them is still under
-//! way, and a leader's disk works beside its peers (thesis 10.2.1). A disk that is done at once is fine too; then
-//! [`Input::Persisted`] is the next step.
+//! The driver never holds a message back for the disk. The engine itself withholds votes, acknowledgements and lease grants until
+//! the state they depend on is durable, so a leader writes its log in parallel with its followers (thesis 10.2.1). Synchronous
+//! storage works too: step with [`Input::Persisted`] immediately.
 //!
-//! # What must be durable, and when
+//! # Durability
 //!
-//! * A [`LogWrite`] is durable as a whole before [`Input::Persisted`] names it: synced, not only written. Its parts are carried out in the
-//!   order of its fields, writes in the order of their numbers. Completing a write completes all before it, so several
-//!   may be joined into one sync and only the last be named.
-//! * A write that fails, or a sync that fails, is not tried again, because nobody knows what has reached the disk: step with
-//!   [`Input::StorageFailed`], pass on the replies that come of it, drop the engine, and start anew from what the disk holds.
-//! * A snapshot is durable before [`Input::SnapshotBuilt`] or [`Input::SnapshotInstalled`] says that it is there: the log is purged
-//!   behind it.
-//! * The state machine need not be durable. What it has lost is applied again after a restart, from
-//!   [`Recovered::applied`] on. Where it is, the state and [`applied_state`](crate::ApplyBatch::applied_state) are stored in one
-//!   transaction.
+//! * A [`LogWrite`] must be fsynced completely before [`Input::Persisted`] reports it. Execute its parts in field order, and
+//!   writes in id order. For group commit, fsync several writes together and report only the last.
+//! * Never retry a failed write or fsync, because the content of the disk is then unknown. Step with [`Input::StorageFailed`],
+//!   deliver the resulting replies, drop the engine and recover from disk.
+//! * A snapshot must be durable before [`Input::SnapshotBuilt`] or [`Input::SnapshotInstalled`] reports it, because log
+//!   compaction then purges entries up to the snapshot.
+//! * The state machine need not be durable: entries after [`Recovered::applied`] are applied again on restart. A durable one
+//!   must store its state and [`applied_state`](crate::ApplyBatch::applied_state) in one transaction.
 //! * The [commit index](LogWrite::commit) is a hint; losing it costs time, not data.
 //!
-//! # What becomes of a write
+//! # Outcomes of writes and reads
 //!
-//! [`Reply::Appended`] names the entry of the first command. The outcome shows where its index is applied: if the entry there has the
-//! same term, it was carried out; if not, it never will be. [`ApplyBatch`](crate::ApplyBatch) pairs each command with its entry. Until
-//! then nobody can tell, also when leadership has ended; [`Raft`](crate::Raft) answers
-//! [`Unknown`](crate::WriteError::Unknown) after a while. [`Reply::NotLeader`] and [`Reply::Busy`] say that nothing was appended. After [`Reply::ReadReady`] a client is served when its index is applied.
+//! [`Reply::Appended`] gives the log id of the first command. A command has succeeded if the entry applied at its index has that
+//! term; with another term it will never be applied. [`ApplyBatch`](crate::ApplyBatch) pairs commands with their entries. Until
+//! then the outcome is unknown, even if the leader steps down; [`Raft`](crate::Raft) returns
+//! [`Unknown`](crate::WriteError::Unknown) after a timeout. [`Reply::NotLeader`] and [`Reply::Busy`] mean that nothing was appended.
+//!
+//! Serve a read once the index in its [`Reply::ReadReady`] is applied.
 //!
 //! # Snapshots
 //!
-//! They travel beside the messages, because they may be large. For [`SnapshotEffect::Send`], send an
-//! [`InstallSnapshot`](crate::InstallSnapshot) with the term of the effect and the bytes of the current snapshot. The receiver keeps the bytes,
-//! steps with [`Input::InstallSnapshot`], and installs them when its engine returns [`SnapshotEffect::Install`] with the same
-//! request. What it replies in [`Reply::InstallFinished`] goes back and becomes [`Input::SnapshotSent`] at the sender, with `None` when
-//! it never came, or took too long: deadlines of transfers are the driver's. So is what happens when a connection breaks: the engine refuses
-//! any [`SnapshotPart`](crate::SnapshotPart) but the first. After
-//! [`SnapshotEffect::Discard`] nobody waits for a transfer any more; an installation is answered all the same.
-//! [`Input::SnapshotBuildFailed`] and [`Input::SnapshotUnreadable`] tell of a snapshot that could not be built or is damaged, and
-//! [`Input::SnapshotInstalled`] of one that could not be installed: then the state is as before.
+//! Snapshots may be large, so they travel separately from messages:
 //!
-//! # Starting
+//! 1. On [`SnapshotEffect::Send`], send an [`InstallSnapshot`](crate::InstallSnapshot) with the effect's term and recipient, and
+//!    the bytes of the current snapshot.
+//! 2. The receiver keeps the bytes and steps with [`Input::InstallSnapshot`]. It installs them when its engine returns
+//!    [`SnapshotEffect::Install`] for that request.
+//! 3. The receiver's [`Reply::InstallFinished`] becomes the sender's [`Input::SnapshotSent`]. Use `None` if no response arrives.
 //!
-//! Tell [`Engine::new`] what the disk holds ([`Recovered`], [`Recovered::with_log`]). It returns an error where that contradicts
-//! itself. Two things are the driver's: a state that is older than its own snapshot is brought up to it first, and a log that
-//! ends before the snapshot (the crash came between installing it and cutting the log) begins anew behind it.
+//! Transfer timeouts and resumption are the driver's job: the engine rejects every [`SnapshotPart`](crate::SnapshotPart) but the
+//! first. [`SnapshotEffect::Discard`] cancels a transfer; a cancelled installation still needs its completion. Report failures with
+//! [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] and [`Input::SnapshotInstalled`]. A failed installation must leave
+//! the state unchanged.
 //!
-//! # What is left to the driver
+//! # Recovery
 //!
-//! * Limits on what comes in, and how long it waits. Of [`Config`](crate::Config), the engine itself does not look at
+//! Pass the stored state to [`Engine::new`] ([`Recovered`], [`Recovered::with_log`]), which rejects an inconsistent one. The driver
+//! makes two repairs first:
+//!
+//! * If the state machine is older than its snapshot, restore the snapshot.
+//! * If the log ends before the snapshot (a crash between installation and purge), reset the log to start after the snapshot.
+//!
+//! # Other duties of the driver
+//!
+//! * Admission limits and their timeouts. The engine ignores these settings of [`Config`](crate::Config):
 //!   `command_bytes_max`, `receive_bytes_max`, `write_outcome_timeout_ms`, `metrics_interval_ms`,
 //!   `snapshot_progress_timeout_ms`, `snapshot_install_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
-//!   `snapshot_bytes_per_second_max`. A read waits for the state machine as long as the driver likes.
-//! * With leases, whether the clock can be trusted: [`Input::ClockJumped`] tells that it has stopped or jumped. Without
-//!   leases no clock has to be right.
-//! * Who sends a message: a network must not pass on what is meant for another node or cluster.
+//!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine.
+//! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety needs no clock.
+//! * Identifying senders. The network must not deliver messages addressed to another node or cluster.
 //!
-//! # A whole node
+//! # A complete node
 //!
-//! One voter whose disk is done at once. With peers, `messages` would be sent as well, and with snapshots the last field
-//! would be looked at.
+//! A single voter with synchronous storage. A cluster would also handle `messages`, `reads` and `snapshots`.
 //!
 //! ```
 //! use std::time::Instant;
@@ -120,7 +120,7 @@
 //! }
 //!
 //! impl Node {
-//!     /// Carries out everything that there is to do.
+//!     /// Executes effects until there are none.
 //!     fn settle(&mut self, now: Instant) {
 //!         loop {
 //!             let effects = self.engine.take_effects(now);
@@ -130,10 +130,10 @@
 //!             let Effects { write, messages, replies, apply, .. } = effects;
 //!             if let Some(write) = write {
 //!                 self.log.extend(write.append.iter().map(|entry| entry.log_id.to_string()));
-//!                 // Here a real disk would be synced.
+//!                 // Real storage would fsync here.
 //!                 self.engine.step(now, Input::Persisted { write: write.id });
 //!             }
-//!             assert!(messages.is_empty(), "there is nobody to send to");
+//!             assert!(messages.is_empty(), "there are no peers");
 //!             self.replies.extend(replies.into_iter().map(|(_request, reply)| reply));
 //!             if let Some(apply) = apply {
 //!                 let last = apply.entries.last().expect("everything is in memory still");
@@ -152,7 +152,7 @@
 //! node.engine.step(now, Input::Initialize { request, cluster, nodes: [(1, ())].into() });
 //! node.settle(now);
 //! while node.engine.leader() != Some(1) {
-//!     // Instead of waiting for it.
+//!     // Advance virtual time.
 //!     now = node.engine.next_deadline().expect("an election is due");
 //!     node.engine.step(now, Input::Timeout);
 //!     node.settle(now);

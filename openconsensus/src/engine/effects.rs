@@ -15,46 +15,38 @@ use crate::type_config::TypeConfig;
 
 use super::input::RequestId;
 
-/// Names a [`LogWrite`]. Numbers grow by one; completing one completes all before it.
+/// Identifies a [`LogWrite`]. Ids are consecutive; completing one write completes all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
-/// Names a [`LogRead`].
+/// Identifies a [`LogRead`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogReadId(pub u64);
 
-/// Names a [`SnapshotEffect`].
+/// Identifies a [`SnapshotEffect`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId(pub u64);
 
-/// What a driver must do after some steps. The fields are carried out **in the order in which they stand**; that order
-/// is the contract:
+/// The work that a driver must do. Execute the fields **in declaration order**.
 ///
-/// 1. `write` is handed to the log storage. Nothing below waits for it: what depends on it is kept inside the engine
-///    until [`Input::Persisted`](super::Input::Persisted) tells that it is durable.
-/// 2. `messages` leave.
-/// 3. `replies` go to those who asked.
-/// 4. `reads` of old entries begin.
-/// 5. `apply` is handed to the state machine.
-/// 6. `snapshots`: each is handed to the state machine *behind* the entries of this and all earlier `apply`, in one
-///    queue.
-/// 7. `leadership`: those who watch the leadership of this node are told.
-/// 8. `state_changed`: metrics are to be published.
+/// No field waits for `write` to complete. The engine withholds whatever depends on it until
+/// [`Input::Persisted`](super::Input::Persisted).
+#[doc(alias = "Ready")]
 #[derive(Clone, Debug)]
 pub struct Effects<C: TypeConfig> {
     /// What to write to the log storage.
     pub write: Option<LogWrite<C>>,
-    /// Messages, each to its peer. All that stand here may leave now.
+    /// Messages to send now, each with its recipient.
     pub messages: Vec<(C::NodeId, Message<C>)>,
-    /// Answers to requests. All that stand here may leave now.
+    /// Replies to deliver now.
     pub replies: Vec<(RequestId, Reply<C>)>,
-    /// Old entries to read for peers that lag behind what is kept in memory.
+    /// Entries to read from the log storage for lagging peers.
     pub reads: Vec<LogRead>,
-    /// Committed and stable entries to apply.
+    /// Entries to apply. They are committed and locally durable.
     pub apply: Option<Apply<C>>,
-    /// Snapshots to build, send, install or give up.
+    /// Snapshots to build, send, install or cancel. Queue them for the state machine *after* this and all earlier `apply`.
     pub snapshots: Vec<SnapshotEffect<C>>,
-    /// What has become of the leadership of this node, each step of it, also where it began and ended in between.
+    /// Every change of this node's leadership, in order, even if it began and ended since the last call.
     pub leadership: Vec<LeadershipEvent>,
     /// Whether anything that [`Engine::metrics`](super::Engine::metrics) shows may have changed.
     pub state_changed: bool,
@@ -89,17 +81,17 @@ impl<C: TypeConfig> Effects<C> {
     }
 }
 
-/// A write to the log storage. Its parts are carried out **in the order in which they stand**, each durable before the
-/// next, and all of them before the next write. Writes may be joined: adjacent appends into one.
+/// A write to the log storage. Its parts must become durable **in declaration order**, and before the next write.
+/// Adjacent appends may be merged.
 #[derive(Clone, Debug)]
 pub struct LogWrite<C: TypeConfig> {
-    /// Names it in [`Input::Persisted`](super::Input::Persisted).
+    /// The id to report in [`Input::Persisted`](super::Input::Persisted).
     pub id: WriteId,
     /// Save this hard state.
     pub hard_state: Option<HardState<C>>,
     /// Remove the entries at and after this index.
     pub truncate: Option<Index>,
-    /// Purge the log up to and including this entry. It may be behind the last entry: then `append` follows it.
+    /// Purge the log up to and including this entry. If it is at or beyond the last entry, the log becomes empty and continues after it.
     pub purge: Option<LogId>,
     /// Append these entries.
     pub append: Entries<C>,
@@ -107,11 +99,11 @@ pub struct LogWrite<C: TypeConfig> {
     pub commit: Index,
 }
 
-/// Old entries that a peer needs and that are not in memory any more. Answered by
+/// A read of entries that a peer needs and that are no longer in memory. Complete it with
 /// [`Input::LogRead`](super::Input::LogRead).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRead {
-    /// Names it.
+    /// The effect id.
     pub id: LogReadId,
     /// The entries to read.
     pub range: Range<Index>,
@@ -119,11 +111,10 @@ pub struct LogRead {
     pub bytes_max: u64,
 }
 
-/// Committed entries for the state machine: those of `range`. `entries` has either all of them or none. If it has none, read them
-/// from the log storage, piece by piece.
+/// Committed entries for the state machine. If `entries` is empty, read `range` from the log storage in batches.
 #[derive(Clone, Debug)]
 pub struct Apply<C: TypeConfig> {
-    /// What to apply, directly behind what was handed over before.
+    /// The indexes to apply. They directly follow the previous range or installed snapshot.
     pub range: Range<Index>,
     /// All of them, or nothing when they are not in memory.
     pub entries: Entries<C>,
@@ -132,53 +123,49 @@ pub struct Apply<C: TypeConfig> {
 /// Work on snapshots.
 #[derive(Clone, Debug)]
 pub enum SnapshotEffect<C: TypeConfig> {
-    /// Build a snapshot. Answered by [`Input::SnapshotBuilt`](super::Input::SnapshotBuilt) or
+    /// Build a snapshot. Complete with [`Input::SnapshotBuilt`](super::Input::SnapshotBuilt) or
     /// [`Input::SnapshotBuildFailed`](super::Input::SnapshotBuildFailed).
     Build {
-        /// Names it.
+        /// The effect id.
         id: SnapshotId,
     },
-    /// Send the current snapshot to a peer, in term `term`. Answered by
-    /// [`Input::SnapshotSent`](super::Input::SnapshotSent), or by
-    /// [`Input::SnapshotUnreadable`](super::Input::SnapshotUnreadable) when it is damaged or gone.
+    /// Send the current snapshot to a peer. Complete with [`Input::SnapshotSent`](super::Input::SnapshotSent), or with
+    /// [`Input::SnapshotUnreadable`](super::Input::SnapshotUnreadable) if it is corrupt or missing.
     Send {
-        /// Names it.
+        /// The effect id.
         id: SnapshotId,
-        /// To whom.
+        /// The receiving node.
         peer: C::NodeId,
         /// The term to send it in.
         term: Term,
         /// The store that it is for.
         recipient: Recipient,
     },
-    /// Install the snapshot whose stream came with `request`. Answered by
-    /// [`Input::SnapshotInstalled`](super::Input::SnapshotInstalled). The engine is silent to the state machine until
-    /// then.
+    /// Install the snapshot that arrived with `request`. Complete with
+    /// [`Input::SnapshotInstalled`](super::Input::SnapshotInstalled). The engine applies no entries until then.
     Install {
-        /// Names it.
+        /// The effect id.
         id: SnapshotId,
         /// The request that it came with.
         request: RequestId,
         /// What it covers.
         snapshot: InstallSnapshot<C>,
     },
-    /// Give up a `Send` or `Install`: its result is not wanted any more. An installation that can no longer be stopped
-    /// may end as it likes; it is answered all the same.
+    /// Cancel a `Send` or `Install`. An installation may still finish, and needs its completion either way.
     Discard {
-        /// Names it.
+        /// The effect id.
         id: SnapshotId,
     },
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Reply<C: TypeConfig> {
-    /// The commands of a `Write` are in the log of the leader, consecutively from `first` on. What becomes of them is
-    /// seen when entries are applied at these indexes: the same term means that they were, another that they never
-    /// will be.
+    /// The leader has appended the commands of a `Write`, consecutively from `first`. A command has succeeded if the entry
+    /// applied at its index has the same term. With another term it will never be applied.
     Appended {
-        /// The first of them.
+        /// The entry of the first command.
         first: LogId,
     },
     /// The commands of a `Write` were not appended and never will be.
@@ -186,8 +173,8 @@ pub enum Reply<C: TypeConfig> {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// The commands of a `Write` were not appended and never will be: so much is in the log of this leader that is not
-    /// committed or not durable yet. Ask again when [`Engine::holds_writes`](super::Engine::holds_writes) says no more.
+    /// The commands of a `Write` were not appended and never will be: too much of the leader's log is uncommitted or not yet
+    /// durable. Retry once [`Engine::holds_writes`](super::Engine::holds_writes) is false.
     Busy {
         /// Bytes of such entries.
         bytes: u64,
@@ -201,7 +188,7 @@ pub enum Reply<C: TypeConfig> {
         /// The last entry of its log.
         last: Index,
     },
-    /// The commands of a `Write` were passed on to the leader, and it has not answered: whether they were appended is unknown.
+    /// A `Write` was forwarded and the leader did not respond. Its outcome is unknown.
     WriteUnanswered,
     /// A `Read` may be served once this index is applied.
     ReadReady {
@@ -210,43 +197,43 @@ pub enum Reply<C: TypeConfig> {
     },
     /// A `Read` was not confirmed in time.
     ReadFailed {
-        /// Who leads, as far as is known.
+        /// The leader, if known.
         leader: Option<LeaderHint<C>>,
     },
     /// The first membership is in the log, durably.
     Initialized,
-    /// It has not.
+    /// Bootstrapping the cluster failed.
     InitializeFailed(InitializeError<C>),
-    /// The change is committed, its joint phase left.
+    /// The membership change is committed, and any joint consensus has ended.
     MembershipChanged {
-        /// The entry of the membership that is in force now.
+        /// The entry of the resulting membership.
         log_id: LogId,
     },
-    /// It was refused, or its outcome is unknown.
+    /// The membership change was rejected, or its outcome is unknown.
     ChangeMembershipFailed(ChangeMembershipError<C>),
-    /// The target leads.
+    /// The target of the leadership transfer is now the leader.
     Transferred {
         /// The target.
         leader: C::NodeId,
     },
-    /// It does not.
+    /// The leadership transfer failed.
     TransferFailed(TransferError<C>),
-    /// No leader is known now, until one is heard.
+    /// The node knows no leader until one contacts it.
     LeaderForgotten,
     /// The leader was not forgotten.
     ForgetLeaderFailed(ForgetLeaderError),
     /// A snapshot was built.
     SnapshotBuilt(SnapshotMeta<C>),
-    /// It was not.
+    /// No snapshot was built.
     SnapshotFailed(SnapshotError),
     /// The log is purged, durably.
     LogPurged {
-        /// Up to this entry: as far as was asked for, or further.
+        /// The last purged entry: the requested one or a later one.
         upto: LogId,
     },
-    /// It was not.
+    /// The log was not purged.
     PurgeFailed(PurgeError),
-    /// What to answer to the leader that sent a snapshot.
+    /// The response for the leader that sent a snapshot.
     InstallFinished(InstallSnapshotResponse),
 }
 

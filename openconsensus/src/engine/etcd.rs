@@ -1,85 +1,83 @@
-//! For readers who know etcd/raft: what each method and each message of it is here, or why there is none.
+//! The methods and messages of etcd/raft, mapped to this API.
 //!
-//! The idea is the same: a state machine of the algorithm without I/O, and somebody who drives it. What differs most:
-//! time is an argument instead of a count of ticks, a turn of the driver is [`Engine::step`] any number of times and
-//! [`Engine::take_effects`] once, and completions are inputs that name a numbered write, so that there is no
-//! `Advance`. An application has two ways in: the [`Engine`], in the place of `RawNode`, and [`Raft`], which is an engine
-//! with its driver, in the place of `Node` and all that an application has to build around it.
+//! Both are sans-I/O state machines with an external driver. Here time is an argument instead of a tick count, and a driver calls
+//! [`Engine::step`] any number of times per [`Engine::take_effects`]. Completions are inputs, so there is no `Advance`.
+//! [`Engine`] corresponds to `RawNode`. [`Raft`] corresponds to `Node` plus the loop that an application builds around it.
 //!
 //! # The node interface
 //!
 //! | etcd/raft | on an engine | on [`Raft`] |
 //! | --- | --- | --- |
-//! | none: entries have no time | [`Input::TimeOfDay`] | the driver has a clock |
-//! | `Tick` | [`Input::Timeout`], at the latest at [`Engine::next_deadline`]; coming too early does no harm | none: the driver has a timer |
+//! | none: entries have no timestamp | [`Input::TimeOfDay`] | the driver has a clock |
+//! | `Tick` | [`Input::Timeout`], at the latest at [`Engine::next_deadline`]; an early one is harmless | none: the driver has a timer |
 //! | `Campaign` | [`Input::Campaign`]: with pre-votes where they are configured | [`Raft::campaign`] |
 //! | `Propose` | [`Input::Write`], answered by [`Reply::Appended`] or [`Reply::NotLeader`] | [`Raft::write`] and [`Raft::write_many`], which return the response of the state machine |
 //! | `ProposeConfChange` | [`Input::ChangeMembership`] | [`Raft::change_membership`], [`Raft::add_learner`], [`Raft::promote`]; return when the change is done |
 //! | `Step` | [`Input::Receive`] | [`Raft::receive`], called by the network |
-//! | `Ready` | [`Engine::take_effects`] | none: the driver carries effects out |
-//! | `Advance` | none: [`Input::Persisted`], [`Input::Applied`] and [`Input::LogRead`] say what is done, each when it is | none |
-//! | `ApplyConfChange` | none: a membership is in force from the moment it is appended, and the engine reads it from its own log (Raft paper, section 6) | none |
-//! | `TransferLeadership` | [`Input::TransferLeadership`], answered when it is over | [`Raft::transfer_leadership`] |
+//! | `Ready` | [`Engine::take_effects`] | none: the driver executes effects |
+//! | `Advance` | none: [`Input::Persisted`], [`Input::Applied`] and [`Input::LogRead`] report each completion | none |
+//! | `ApplyConfChange` | none: a membership takes effect when it is appended, and the engine reads it from its own log (Raft paper, section 6) | none |
+//! | `TransferLeadership` | [`Input::TransferLeadership`], with a reply when it ends | [`Raft::transfer_leadership`] |
 //! | `ForgetLeader` | [`Input::ForgetLeader`] | [`Raft::forget_leader`] |
 //! | `ReadIndex` | [`Input::Read`], answered by [`Reply::ReadReady`]; [`Input::ReadByLease`] for what `ReadOnlyLeaseBased` does | [`Raft::read`] and [`Raft::read_with`], which return when the state machine may be read |
-//! | `Status` | [`Engine::metrics`], and a method for each number that is cheap to ask for | [`Raft::metrics`], [`Raft::wait`] |
+//! | `Status` | [`Engine::metrics`], and cheap accessors for single values | [`Raft::metrics`], [`Raft::wait`] |
 //! | `ReportUnreachable` | [`Input::Unreachable`] | [`Raft::report_unreachable`], called by the network |
-//! | `ReportSnapshot` | [`Input::SnapshotSent`] | none: what [`RaftNetwork::send_snapshot`] resolves to says it |
+//! | `ReportSnapshot` | [`Input::SnapshotSent`] | none: the result of [`RaftNetwork::send_snapshot`] |
 //! | `Stop` | drop the engine | [`Raft::shutdown`], or dropping the last handle |
 //!
-//! Of `RawNode` besides: `HasReady` is [`Effects::is_empty`] behind a [`take_effects`](Engine::take_effects) that costs nothing
-//! when nothing has happened; `Bootstrap` and `StartNode` with peers are [`Input::Initialize`], to be asked of one node;
-//! `RestartNode` is [`Engine::new`] with what was [`Recovered`].
+//! `RawNode.HasReady` is the negation of [`Effects::is_empty`] after [`take_effects`](Engine::take_effects), which is cheap on an idle
+//! engine. `Bootstrap` and `StartNode` with peers are [`Input::Initialize`], on one node only. `RestartNode` is [`Engine::new`]
+//! with the [`Recovered`] state.
 //!
 //! # Messages
 //!
-//! Where etcd/raft has one type for everything that goes into the state machine, here a [`Body`] is what peers say to each
-//! other, an [`Input`] is what happens on a node, and what the engine wants to be done stands in [`Effects`].
+//! etcd/raft has one message type. Here [`Body`] is a message between peers, [`Input`] a local event, and [`Effects`] the work
+//! for the driver.
 //!
 //! | etcd/raft | here |
 //! | --- | --- |
 //! | `MsgHup` | none: the deadline of an election is inside the engine; [`Input::Campaign`] by hand |
 //! | `MsgBeat` | none: the deadline of the next heartbeats is inside the engine |
-//! | `MsgProp` | [`Input::Write`]; from a follower to its leader [`Body::WriteRequest`], answered by [`Body::WriteResponse`]. Unlike there, a message that comes twice appends nothing twice, and the client is told what became of its commands. A change of the membership is [`Input::ChangeMembership`], and goes the same way as [`Body::ChangeRequest`] and [`Body::ChangeResponse`] |
-//! | `MsgApp` | [`Body::Append`]; [`Body::Commit`] where there is only a commit index to tell, which needs no answer |
+//! | `MsgProp` | [`Input::Write`]; from a follower to its leader [`Body::WriteRequest`], answered by [`Body::WriteResponse`]. Forwarded writes are deduplicated, and the client learns their outcome. A membership change is [`Input::ChangeMembership`], forwarded as [`Body::ChangeRequest`] and [`Body::ChangeResponse`] |
+//! | `MsgApp` | [`Body::Append`]; [`Body::Commit`] carries only the commit index and has no response |
 //! | `MsgAppResp` | [`Body::AppendResponse`] |
-//! | `MsgVote` | [`Body::VoteRequest`] with [`VoteKind::Normal`](crate::VoteKind::Normal), or [`VoteKind::Transfer`](crate::VoteKind::Transfer) for one whom the leader has asked to campaign |
+//! | `MsgVote` | [`Body::VoteRequest`] with [`VoteKind::Normal`](crate::VoteKind::Normal), or [`VoteKind::Transfer`](crate::VoteKind::Transfer) in a leadership transfer |
 //! | `MsgVoteResp` | [`Body::VoteResponse`] |
-//! | `MsgSnap` | [`SnapshotEffect::Send`] and [`Input::InstallSnapshot`]: a stream beside the messages, because it may be large |
+//! | `MsgSnap` | [`SnapshotEffect::Send`] and [`Input::InstallSnapshot`]: a separate stream, because it may be large |
 //! | `MsgHeartbeat` | [`Body::Heartbeat`], whose round also confirms reads and leases |
 //! | `MsgHeartbeatResp` | [`Body::HeartbeatResponse`] |
 //! | `MsgUnreachable` | [`Input::Unreachable`] |
 //! | `MsgSnapStatus` | [`Input::SnapshotSent`] |
-//! | `MsgCheckQuorum` | none: a leader counts when it last heard of a quorum whenever its heartbeats are due |
+//! | `MsgCheckQuorum` | none: a leader checks its quorum at each heartbeat interval |
 //! | `MsgTransferLeader` | [`Input::TransferLeadership`]; from a follower to its leader [`Body::TransferRequest`], answered by [`Body::TransferResponse`] |
-//! | `MsgTimeoutNow` | [`Body::TimeoutNow`]; one who will not take over says so by [`Body::TimeoutNowDeclined`] |
+//! | `MsgTimeoutNow` | [`Body::TimeoutNow`]; the target may decline with [`Body::TimeoutNowDeclined`] |
 //! | `MsgReadIndex` | [`Input::Read`] and [`Input::ReadByLease`]; from a follower to its leader [`Body::ReadRequest`] |
 //! | `MsgReadIndexResp` | [`Body::ReadResponse`], and to the client [`Reply::ReadReady`] |
 //! | `MsgPreVote` | [`Body::VoteRequest`] with [`VoteKind::Pre`](crate::VoteKind::Pre) |
-//! | `MsgPreVoteResp` | [`Body::VoteResponse`] with the same |
+//! | `MsgPreVoteResp` | [`Body::VoteResponse`] of the same kind |
 //! | `MsgStorageAppend` | [`LogWrite`] |
-//! | `MsgStorageAppendResp` | [`Input::Persisted`] with the number of the write; it cannot be taken for another one, as an index and a term can |
+//! | `MsgStorageAppendResp` | [`Input::Persisted`] with a write id, which is unique, unlike an index and term |
 //! | `MsgStorageApply` | [`Apply`] |
 //! | `MsgStorageApplyResp` | [`Input::Applied`] |
 //! | `MsgForgetLeader` | [`Input::ForgetLeader`] |
 //!
 //! # What has no counterpart in etcd/raft
 //!
-//! | here | what it is for | who does it there |
+//! | here | purpose | with etcd/raft |
 //! | --- | --- | --- |
 //! | [`Input::LogRead`] | the engine keeps a bounded tail of the log in memory and asks for older entries | `Storage.Entries`, a call that blocks |
-//! | [`Input::StorageFailed`] | a node whose disk has failed gives up leadership and falls silent | the application, which panics |
-//! | [`Input::BuildSnapshot`], [`Input::SnapshotBuilt`] | the engine says when a snapshot is due and what may be purged behind it | the application, by `CreateSnapshot` and `Compact` |
-//! | [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] | a snapshot that could not be built or is damaged is built again | the application |
-//! | [`Input::PurgeLog`] | purges the log behind the snapshot by hand | the application, by `Compact` |
-//! | [`Input::SnapshotInstalled`] | the state machine has taken a snapshot over, beside everything else | the application, before `Advance` |
-//! | [`Input::PauseElections`], [`Input::PauseHeartbeats`], [`Input::Reconfigure`] | maintenance at run time | nobody |
-//! | [`Input::HandOver`] | a leader that is about to stop has a successor before | the application, by `TransferLeadership` |
-//! | [`Input::ForceCampaign`] | an election against a leader that lives, without pre-votes | nobody |
-//! | [`Input::ClockJumped`] | ends leases that cannot be trusted any more | nobody: `ReadOnlyLeaseBased` trusts the clock |
-//! | [`Body::Rest`], [`Input::Wake`], [`Input::LeaderLives`], [`Input::HostSilent`] | a group with nothing to do sends nothing, and hosts watch each other | the application |
+//! | [`Input::StorageFailed`] | a node whose disk has failed steps down and stops sending | the application, which panics |
+//! | [`Input::BuildSnapshot`], [`Input::SnapshotBuilt`] | the engine schedules snapshots and log compaction | the application, by `CreateSnapshot` and `Compact` |
+//! | [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] | a snapshot that could not be built or is corrupt is rebuilt | the application |
+//! | [`Input::PurgeLog`] | manual log compaction, up to the snapshot | the application, by `Compact` |
+//! | [`Input::SnapshotInstalled`] | the state machine has installed a snapshot, asynchronously | the application, before `Advance` |
+//! | [`Input::PauseElections`], [`Input::PauseHeartbeats`], [`Input::Reconfigure`] | maintenance at run time | not available |
+//! | [`Input::HandOver`] | a leader that is about to stop transfers leadership first | the application, by `TransferLeadership` |
+//! | [`Input::ForceCampaign`] | an election against a live leader, without pre-votes | not available |
+//! | [`Input::ClockJumped`] | ends leases that cannot be trusted any more | not available: `ReadOnlyLeaseBased` trusts the clock |
+//! | [`Body::Rest`], [`Input::Wake`], [`Input::LeaderLives`], [`Input::HostSilent`] | Multi-Raft: idle groups quiesce, and host heartbeats replace theirs | the application |
 //! | [`Body::Removed`] | tells a node that it was removed | the application |
-//! | [`Body::IdentityRequest`], [`Body::IdentityResponse`] | a node is asked who it is before it becomes a member | the application |
+//! | [`Body::IdentityRequest`], [`Body::IdentityResponse`] | checks a node's store and cluster ids before it joins | the application |
 //!
 //! [`Raft`]: crate::Raft
 //! [`Raft::add_learner`]: crate::Raft::add_learner

@@ -15,140 +15,134 @@ use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, Snapshot
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
-/// Names a request of a client; the driver chooses it, and the [`Reply`](super::Reply) repeats it.
+/// Identifies a client request. The driver chooses it, and gets it back with the [`Reply`](super::Reply).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// Everything that can happen. [`etcd`](super::etcd) says what the same is called in etcd/raft.
+/// An event for [`Engine::step`](super::Engine::step). [`etcd`](super::etcd) lists the equivalents in etcd/raft.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Input<C: TypeConfig> {
-    /// Time has passed: look at the deadlines. Coming too early does no harm.
+    /// Fire the timers that are due. An early timeout is harmless.
+    #[doc(alias = "tick")]
     Timeout,
-    /// The time of day, by the clock of this machine. A leader writes the time on its entries, and nothing else depends on it. Step
-    /// with this at the start and before each `Timeout`. A leader counts on from the latest time that it was told before it led, and
-    /// ignores later ones. An engine that is never told the time counts on from the last entry of its log.
+    /// The wall-clock time, used only for the timestamps of entries. Step with it at start-up and before each `Timeout`. A leader
+    /// ignores it, and advances the last value from before its election by the monotonic clock. Without this input, timestamps
+    /// continue from the last entry of the log.
     TimeOfDay {
         /// The time.
         time: LogTime,
     },
-    /// The host of this node's leader was heard of. Step with it before anything else while [`Engine::is_resting`]: it is what a
-    /// heartbeat is otherwise.
-    ///
-    /// [`Engine::is_resting`]: super::Engine::is_resting
+    /// A host heartbeat arrived from the leader's host. It replaces the leader's heartbeats while the node is
+    /// [quiesced](super::Engine::is_resting); step with it before any other input then.
     LeaderLives {
-        /// When it was heard of last.
+        /// When the latest one arrived.
         at: Instant,
     },
-    /// A host has fallen silent, or was started anew, on which this node [relies](super::Engine::relies_on) while it rests. A follower
-    /// wakes, and so does a leader that has no quorum without that host. Does nothing if the node does not rest.
+    /// A host on which this quiesced node [relies](super::Engine::relies_on) is unreachable or has restarted. Wakes a follower, and a
+    /// leader that has no quorum without that host. Ignored unless the node is quiesced.
     HostSilent {
         /// The host.
         host: C::NodeId,
-        /// When it was heard of last.
+        /// When its last heartbeat arrived.
         heard_at: Instant,
     },
-    /// Somebody is about to ask this node for something that its leader may have to do. Wakes the node if it rests.
+    /// Wake the node if it is quiesced, ahead of a request that may need the leader.
     Wake,
-    /// A message of a peer, at any time and as often as the network likes. One that makes no sense, with numbers that
-    /// cannot be or of a node that nobody knows, is refused or ignored. Only where peers contradict each other so that
-    /// one of them must have broken the algorithm (two lead in one term, a leader has another entry than one that is
-    /// committed here, or a snapshot and the entries of one leader differ) the engine panics with a text that says so:
-    /// whatever it did then, data could be lost.
+    /// A message from a peer. It may be delayed, reordered or duplicated. Malformed and misaddressed messages are rejected.
+    ///
+    /// The engine panics if a message proves a safety violation, because continuing could lose data: two leaders in one term, a
+    /// leader that contradicts a committed entry, or a snapshot that contradicts its leader's entries.
     Receive {
         /// Its sender.
         from: C::NodeId,
-        /// What it says.
+        /// The message.
         message: Message<C>,
     },
 
-    /// Clients want commands to be appended, all in one piece. Answered by `Appended`, `NotLeader` or `Busy`.
+    /// Append commands consecutively. Reply: `Appended`, `NotLeader`, `Busy`, `Outdated` or `WriteUnanswered`.
+    #[doc(alias = "propose")]
     Write {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
         /// The commands, at least one.
         commands: Commands<C>,
     },
-    /// A client wants to read. Answered by `ReadReady` or `ReadFailed`.
+    /// A linearizable read. Reply: `ReadReady` or `ReadFailed`.
+    #[doc(alias = "ReadIndex")]
     Read {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
     },
-    /// Like `Read`, but a leader with a valid lease answers at once ([`Config::lease_clock_drift_ppm_max`]). The request
-    /// must have come in before the time of the step.
-    ///
-    /// [`Config::lease_clock_drift_ppm_max`]: crate::Config::lease_clock_drift_ppm_max
+    /// A lease read: like `Read`, but a leader with a valid [lease](crate::Config::lease_clock_drift_ppm_max) replies immediately.
+    /// The time of the step must be taken after the request arrived.
     ReadByLease {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
     },
-    /// Begin a cluster. Answered by `Initialized` or `InitializeFailed`. This node is the first voter, and the others of `nodes`
-    /// vote as soon as they have the log.
+    /// Bootstrap a cluster. This node is the first voter; the other `nodes` become voters once they have caught up.
+    /// Reply: `Initialized` or `InitializeFailed`.
+    #[doc(alias = "bootstrap")]
     Initialize {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
         /// The id of the new cluster. Draw it at random.
         cluster: ClusterId,
         /// The voters.
         nodes: BTreeMap<C::NodeId, C::Node>,
     },
-    /// Change the membership. Answered by `MembershipChanged` or `ChangeMembershipFailed`.
+    /// Change the membership. Reply: `MembershipChanged` or `ChangeMembershipFailed`.
     ChangeMembership {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
         /// What to change.
         change: MembershipChange<C>,
-        /// Refuse unless the membership in force came with this entry.
+        /// Reject the change unless this is the entry of the effective membership.
         expected: Option<LogId>,
     },
-    /// Transfer leadership, to the most up-to-date voter if no target is named. Answered by `Transferred` or
+    /// Transfer leadership, to the most up-to-date voter if no target is named. Reply: `Transferred` or
     /// `TransferFailed`.
     TransferLeadership {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
-        /// Who is to lead.
+        /// The next leader.
         target: Option<C::NodeId>,
     },
-    /// Transfer leadership to the most up-to-date voter if this node leads, because it is about to stop. Answered as
-    /// `TransferLeadership`; a node that does not lead answers `NotLeader` at once and asks nobody.
+    /// Before a graceful shutdown, transfer leadership to the most up-to-date voter. Replies as `TransferLeadership`, but is never
+    /// forwarded: on a follower it fails with `NotLeader`.
     HandOver {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
     },
-    /// Do now what an election timeout does. With [`pre_vote`](crate::Tuning::pre_vote) the node first asks the other
-    /// voters whether it could win, and they say no while they hear a leader. Does nothing on a leader and on a node that
-    /// is not a voter. With leases it does nothing either while a promise to a leader binds this node:
-    /// [`campaigns_refused`](crate::Counters::campaigns_refused) counts that.
+    /// Act as if the election timeout had expired. With [`pre_vote`](crate::Tuning::pre_vote), voters in contact with a leader reject
+    /// the attempt. Ignored on leaders and non-voters, and while a lease binds this node, which
+    /// [`campaigns_refused`](crate::Counters::campaigns_refused) counts.
     Campaign,
-    /// As `Campaign`, but begin the election without asking first. The later term deposes a leader that is well.
+    /// Like `Campaign`, without a pre-vote. The higher term deposes a healthy leader.
     ForceCampaign,
-    /// The clock has stopped for a while, or has jumped: more time has passed than the times of the steps tell. Ends the
-    /// lease of a leader; nothing without leases. Comes before any other input of that time. A sixteenth of
-    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) in all, within twice that timeout, may go
-    /// unnoticed.
+    /// The clock was paused or has jumped, so more time has passed than the steps show. Ends a leader's lease. Step with it before any
+    /// other input of that time. Leases tolerate unreported pauses that total a sixteenth of
+    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) within twice that timeout.
     ClockJumped,
-    /// Start no elections on its own from now on, or start them again. Votes, campaigns that are asked for and transfers
-    /// are not concerned.
+    /// Pause or resume automatic elections. Voting, explicit campaigns and leadership transfers are unaffected.
     PauseElections {
         /// Whether to pause.
         paused: bool,
     },
-    /// Send no periodic heartbeats while leading from now on, or send them again. Reads still have rounds of their own.
+    /// Pause or resume periodic heartbeats. Reads still trigger their own rounds.
     PauseHeartbeats {
         /// Whether to pause.
         paused: bool,
     },
-    /// Go on with other timeouts and limits. What has begun keeps the deadline that it has. Make the configuration with
-    /// [`ValidConfig::change`] from the one that the engine has: the engine panics where that would have refused it, because a
-    /// broken promise can cost a read its guarantee.
+    /// Change timeouts and limits. Pending operations keep their deadlines. Derive the configuration from the current one with
+    /// [`ValidConfig::change`]: the engine panics on a change that it would reject, because that could cause stale lease reads.
     Reconfigure {
         /// All values, not only those that change.
         config: Box<ValidConfig>,
     },
-    /// Forget who leads, so that another may be voted for at once. Answered by `LeaderForgotten` or
-    /// `ForgetLeaderFailed`.
+    /// Forget the leader, so that this node can vote immediately. Reply: `LeaderForgotten` or `ForgetLeaderFailed`.
     ForgetLeader {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
     },
     /// The network cannot reach this peer.
@@ -162,13 +156,13 @@ pub enum Input<C: TypeConfig> {
         /// The write.
         write: WriteId,
     },
-    /// A write failed. The engine gives up leadership and never speaks again.
+    /// A write failed. The engine steps down, asks a successor to campaign if it was the leader, and then sends nothing more.
     StorageFailed,
-    /// Entries that were asked for by [`LogRead`](super::LogRead) have been read.
+    /// A [`LogRead`](super::LogRead) has completed.
     LogRead {
-        /// Names the read.
+        /// The read id.
         read: LogReadId,
-        /// Entries from the start of the range that was asked for; may be fewer, or none.
+        /// A prefix of the requested range, possibly empty.
         entries: Entries<C>,
     },
     /// The state machine has applied everything up to this entry.
@@ -177,59 +171,58 @@ pub enum Input<C: TypeConfig> {
         last: LogId,
     },
 
-    /// Build a snapshot now, unless nothing has been applied since the last one. Answered by `SnapshotBuilt` or
+    /// Build a snapshot now, unless nothing has been applied since the last one. Reply: `SnapshotBuilt` or
     /// `SnapshotFailed`.
     BuildSnapshot {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
     },
     /// The snapshot that [`SnapshotEffect::Build`](super::SnapshotEffect::Build) asked for has been built.
     SnapshotBuilt {
-        /// Names the effect.
+        /// The effect id.
         id: SnapshotId,
         /// What it covers.
         meta: SnapshotMeta<C>,
     },
-    /// It could not be built. The one before it is still there.
+    /// Building a snapshot failed. The previous snapshot is intact.
     SnapshotBuildFailed {
-        /// Names the effect.
+        /// The effect id.
         id: SnapshotId,
         /// Why.
         error: AnyError,
     },
-    /// The current snapshot, which [`SnapshotEffect::Send`](super::SnapshotEffect::Send) wanted to be sent, cannot be
-    /// read here, wholly or in part. It ends the transfer, if that has begun.
+    /// The snapshot for a [`SnapshotEffect::Send`](super::SnapshotEffect::Send) is corrupt or missing. Ends the transfer.
     SnapshotUnreadable {
-        /// Names the effect.
+        /// The effect id.
         id: SnapshotId,
         /// The last entry of the snapshot that was read; `None` when not even that is known.
         last: Option<LogId>,
     },
     /// A transfer that [`SnapshotEffect::Send`](super::SnapshotEffect::Send) asked for has ended.
     SnapshotSent {
-        /// Names the effect.
+        /// The effect id.
         id: SnapshotId,
-        /// What the peer said; `None` when it did not arrive or the deadline passed.
+        /// The peer's response; `None` if it was lost or timed out.
         response: Option<InstallSnapshotResponse>,
     },
-    /// Purge the log up to this entry, whatever is kept for peers that are late. Answered by `LogPurged`, when that is
-    /// durable, or `PurgeFailed`.
+    /// Purge the log up to this entry, even if lagging peers still need it. Reply: `LogPurged` once durable, or `PurgeFailed`.
+    #[doc(alias = "compaction")]
     PurgeLog {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
         /// The last entry to be purged.
         upto: Index,
     },
-    /// A leader begins to send a snapshot. Answered by `InstallFinished`, sooner or later.
+    /// A leader has started to send a snapshot. Reply: `InstallFinished`.
     InstallSnapshot {
-        /// Names the request.
+        /// The request id.
         request: RequestId,
         /// What it covers, and who sends it.
         snapshot: InstallSnapshot<C>,
     },
     /// An installation that [`SnapshotEffect::Install`](super::SnapshotEffect::Install) asked for has ended.
     SnapshotInstalled {
-        /// Names the effect.
+        /// The effect id.
         id: SnapshotId,
         /// Whether the state machine has the state of the snapshot now. If not, its state is as before.
         installed: bool,

@@ -1,23 +1,10 @@
-//! The Raft algorithm: no async, no clock, no I/O, no channels, no randomness but a seed.
+//! The sans-I/O Raft algorithm: no async, clock, I/O or channels, and no randomness except a seed.
 //!
-//! An [`Engine`] is one node. What happens to it goes in by [`Engine::step`], what has to be done comes out by
-//! [`Engine::take_effects`], and [`Engine::next_deadline`] says when to step with [`Input::Timeout`] at the latest. The
-//! same inputs at the same times give the same effects. [`Raft`](crate::Raft) drives one with real tasks and clocks; an
-//! application with an event loop of its own can do that itself, as users of etcd/raft and raft-rs do.
+//! An [`Engine`] is one node. [`Engine::step`] takes its inputs, [`Engine::take_effects`] returns the work to do, and
+//! [`Engine::next_deadline`] says when [`Input::Timeout`] is due. The same inputs at the same times give the same effects.
 //!
-//! [`etcd`] says what everything is called for those who know etcd/raft.
-//!
-//! Methods have fixed verbs: `on_*` handles an input, `send_*` puts messages into the effects, everything else says what
-//! it does.
-//!
-//! # Driving an engine yourself
-//!
-//! 1. Tell the engine everything that has happened since the last turn, each by [`Engine::step`] with the time it is now.
-//! 2. Carry out what [`Engine::take_effects`] returns, in the order of its fields.
-//! 3. Wait for the next event, at most until [`Engine::next_deadline`].
-//!
-//! [`driving`] says what that means: in which order and why, what must be durable when, what to feed back, and a whole
-//! node in sixty lines.
+//! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, as with etcd/raft or
+//! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
 
 mod apply;
 mod beats;
@@ -91,11 +78,11 @@ use timer::{Timer, Timers};
 use transfer::OpenTransfer;
 use writes::{HeldReply, Writes};
 
-/// The Raft algorithm of one node, as a state machine without any I/O.
+/// The Raft algorithm of one node, as a sans-I/O state machine.
 ///
-/// One owner of term, vote, role, log view, commit and membership: there is no other way to change them than
-/// [`step`](Self::step). N steps may be taken before one [`take_effects`](Self::take_effects); that is where batching
-/// comes from.
+/// It owns the term, vote, role, log view, commit index and membership. Several [`step`](Self::step)s before one
+/// [`take_effects`](Self::take_effects) form a batch.
+#[doc(alias("RawNode", "sans-io"))]
 #[derive(Clone, Debug)]
 pub struct Engine<C: TypeConfig> {
     config: ValidConfig,
@@ -156,19 +143,18 @@ fingerprint! { Engine<C> {
     nothing: config, clock, rng, counters, effects, stranger, named_stranger, process
 } }
 
-/// Why an engine wants no more writes for the time being.
+/// Why the driver should queue writes for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteHold {
-    /// Leadership is being transferred, or this node has rested and has not heard its leader since: it will soon be clear where they
-    /// belong.
+    /// A leadership transfer is in progress, or this node has woken from quiescence and awaits its leader.
     Transfer,
-    /// The cluster begins, and those who are to vote are still catching up: a write would be on fewer disks than the operator has
-    /// asked for. One that is stepped in nevertheless is taken.
+    /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
+    /// The engine still accepts writes.
     Founding,
-    /// So much is in the log that is not committed or not durable here, that
-    /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) is reached. It may come from earlier leaders.
+    /// Entries that are uncommitted or not locally durable, including those of earlier leaders, have reached
+    /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
     Uncommitted {
-        /// Bytes of such entries. Where only a part of a batch is settled, each entry of it counts alike.
+        /// Their size. For part of a batch it is estimated from the average entry size.
         bytes: u64,
     },
 }
@@ -184,13 +170,12 @@ enum Role<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// A follower with what was recovered, or the first leader of a group that was [split off](crate::AppliedState::split_off): that leads as soon as
-    /// its first write is done.
+    /// Starts a follower from the recovered state. The first leader of a [split-off](crate::AppliedState::split_off) group
+    /// instead leads as soon as its first write is durable.
     ///
     /// # Errors
     ///
-    /// What in `recovered` contradicts itself. A node with such a store has lost something that it has promised to
-    /// keep; it must not vote.
+    /// `recovered` is inconsistent. The node has lost durable state and must not vote.
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
         let first_hard_state = recovered.first_hard_state();
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
@@ -339,7 +324,7 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.next()
     }
 
-    /// The membership in force: the latest in the log, be it committed or not.
+    /// The effective membership: the latest in the log, committed or not.
     pub fn membership(&self) -> &Membership<C> {
         self.log.membership()
     }

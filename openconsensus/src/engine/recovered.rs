@@ -13,8 +13,8 @@ pub struct Recovered<C: TypeConfig> {
     pub id: C::NodeId,
     /// Seeds the election timeouts; differs from node to node and from start to start.
     pub seed: u64,
-    /// The hard state. Its commit index may be ahead of the log or behind what is applied: it is a hint. The default if the node has
-    /// saved none, also if its group was [split off](AppliedState::split_off).
+    /// The hard state, or the default if none was saved, as in a newly [split-off](AppliedState::split_off) group. Its commit index is
+    /// a hint, and may be beyond the log or lower than the applied index.
     pub hard_state: HardState<C>,
     /// The entry up to which the log is purged.
     pub purged: LogId,
@@ -22,15 +22,15 @@ pub struct Recovered<C: TypeConfig> {
     pub last: LogId,
     /// The time of the entry `last`: that of `applied` if they are the same.
     pub time: LogTime,
-    /// The first entry of each term in the log behind `purged`, in order.
+    /// The first entry of each term after `purged`, in order.
     pub term_starts: Vec<LogId>,
-    /// The memberships in the log behind `applied.last_applied`, in order.
+    /// The memberships in the log after `applied.last_applied`, in order.
     pub memberships: Vec<MembershipAt<C>>,
     /// How far the state machine has come: from `purged` to `last`.
     pub applied: AppliedState<C>,
     /// The entry that the current snapshot ends with, [`LogId::ZERO`] without one.
     pub snapshot: LogId,
-    /// Whether somebody watches the hosts of its peers, so that the node may [rest](crate::engine::Engine::is_resting).
+    /// Whether the driver monitors the hosts of the peers, so that the node may [quiesce](crate::engine::Engine::is_resting).
     pub is_watched: bool,
 }
 
@@ -58,7 +58,7 @@ impl<C: TypeConfig> Recovered<C> {
         self.applied.first_hard_state(id, &LogState { hard_state, purged, last })
     }
 
-    /// With a log that is purged up to `purged` and holds `entries` behind it: everything that must be known of it, for
+    /// With a log that is purged up to `purged` and holds `entries` after it: everything that must be known of it, for
     /// a driver that has its whole log at hand. `applied` must be set before.
     ///
     /// ```

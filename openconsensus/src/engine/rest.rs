@@ -92,13 +92,14 @@ fn is_work<C: TypeConfig>(input: &Input<C>) -> bool {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether this node rests: it relies on hosts that watch each other, and not on heartbeats. A leader may write meanwhile.
+    /// Whether this node is quiesced: it relies on host heartbeats instead of the group's. A quiesced leader can still write.
+    #[doc(alias = "quiesced")]
     pub fn is_resting(&self) -> bool {
         self.activity.rests
     }
 
-    /// The peers whose hosts must be watched while this node rests: the leader of a follower, the followers of a leader. Nobody while it
-    /// does not rest.
+    /// The peers whose hosts the driver must monitor: a follower's leader, or a leader's quiesced followers. Empty unless this node
+    /// is quiesced.
     pub fn relies_on(&self) -> Vec<C::NodeId> {
         match &self.role {
             _ if !self.is_resting() => Vec::new(),

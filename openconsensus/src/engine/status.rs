@@ -44,7 +44,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The membership in force and the entry that it came with.
+    /// The effective membership and its entry.
     pub fn membership_at(&self) -> &MembershipAt<C> {
         self.log.membership_at()
     }
