@@ -1,6 +1,5 @@
 //! Checks, without writing, that a codec can decode a log whose checksums are valid.
 
-use std::io;
 use std::path::Path;
 
 use openconsensus::{CodecError, Entries, EntryCodec, HardState, LogState, StoreId, TypeConfig};
@@ -59,9 +58,4 @@ fn undecodable(file: &Path, what: &str, error: &CodecError) -> OpenError {
         found: format!("{what} that is intact and cannot be decoded ({error})"),
         supported: "other application types".into(),
     }
-}
-
-/// The error of an open log for intact bytes that its codec cannot decode.
-pub(crate) fn unsupported(error: CodecError) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, error)
 }

@@ -268,6 +268,9 @@ pub enum Content<'a> {
     Closed,
     /// The group was removed, with all that was stored of it.
     Removed,
+    /// The log was opened.
+    #[deprecated(note = "never produced: only format 1 has such frames")]
+    Opened,
 }
 
 impl<'a> Content<'a> {

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use futures::future::Either;
 use openconsensus::{
-    Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, RaftLogStorage, TypeConfig,
+    CodecError, CommandGuard, Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend,
+    RaftLogStorage, TypeConfig,
 };
 use openconsensus_store_common::{Identity, OpenError, files};
 
@@ -116,7 +117,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
 /// What is stored of a group.
 fn state<C: TypeConfig, K: EntryCodec<C>>(group: &Group) -> io::Result<LogState<C>> {
     let cursors = lock(&group.state).cursors().clone();
-    decodable::log_state::<C, K>(cursors).map_err(decodable::unsupported)
+    decodable::log_state::<C, K>(cursors).map_err(CodecError::into_unsupported)
 }
 
 /// Fails at once.
@@ -129,6 +130,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
 
     fn reader(&self) -> WalReader<C, K> {
         self.view.reader()
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        Some(CommandGuard::of::<K>())
     }
 
     // Each method queues its call at once and returns the answer to it: nothing depends on the first poll.

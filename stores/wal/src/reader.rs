@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openconsensus::{
-    Entries, Entry, EntryCodec, Index, MaybeSend, MembershipAt, Payload, RaftLogReader, TypeConfig,
+    CodecError, Entries, Entry, EntryCodec, Index, MaybeSend, MembershipAt, Payload, RaftLogReader,
+    TypeConfig,
 };
 use openconsensus_store_common::invalid_data;
 use openconsensus_store_common::worker::{Call, Handle, Work};
@@ -59,7 +60,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
                 }
                 truncations = Some(chunk.truncations);
                 let entries =
-                    Entries::decode::<K>(next, chunk.records).map_err(crate::decodable::unsupported)?;
+                    Entries::decode::<K>(next, chunk.records).map_err(CodecError::into_unsupported)?;
                 next += entries.len() as u64;
                 bytes += entries.size_bytes();
                 let is_last = chunk.is_last || entries.is_empty();

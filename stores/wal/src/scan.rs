@@ -173,6 +173,7 @@ pub(crate) fn read_header(file: &dyn DiskFile, about: About<'_>) -> Result<Segme
     SegmentHeader::decode(bytes).map_err(|reason| match reason {
         NoHeader::Damaged(what) => about.damaged(format!("{what} (offset 0)")),
         NoHeader::Foreign => about.foreign("it does not begin as a segment of a log"),
+        NoHeader::Version(version @ 1) => OpenError::NeedsMigration { file: about.0.into(), version },
         NoHeader::Version(found) => OpenError::UnsupportedFormat {
             file: about.0.into(),
             found: format!("version {found} of the format of logs"),

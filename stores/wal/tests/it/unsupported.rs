@@ -7,7 +7,7 @@ use openconsensus::{
     Entry, HardState, LogId, Payload, PostcardCodec, RaftLogReader, RaftLogStorage, TypeConfig,
 };
 use openconsensus_wal::disk::ReadOnly;
-use openconsensus_wal::{OpenError, WalLog, inspect};
+use openconsensus_wal::{HostLog, OpenError, WalLog, inspect};
 use tempfile::TempDir;
 
 use crate::helpers::{identity, options};
@@ -112,4 +112,11 @@ fn a_log_that_the_caller_rejects_stays_unchanged() {
     });
     assert!(opened.unwrap_err().to_string().contains("5000(t1)"));
     assert!(before == files(&dir), "a file changed");
+}
+
+#[test]
+fn the_log_of_every_group_guards_commands_with_its_codec() {
+    let dir = TempDir::new().unwrap();
+    let host = HostLog::<Older, PostcardCodec>::open(&dir, &identity(), &options(65_536)).unwrap();
+    assert!(block_on(host.group(7)).unwrap().command_guard().is_some());
 }
