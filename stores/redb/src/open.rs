@@ -87,9 +87,7 @@ pub fn open_with_codec_and_options<C: SendConfig, A: Application<C>, K: EntryCod
 ) -> Result<Stores<C, A, K>, OpenError> {
     let dir = dir.as_ref();
     open_both(dir, LogKind::Wal, identity, application, Codec::of::<K>(), options, |path, check| {
-        let log = WalLog::open(path, identity, wal)?;
-        check(log.opened_state())?;
-        Ok(log)
+        WalLog::open_checked(path, identity, wal, check)
     })
 }
 

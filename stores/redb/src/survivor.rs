@@ -8,7 +8,7 @@ use openconsensus::{
     ClusterId, Entries, EntryCodec, HardState, LatestLog, LogId, LogState, PostcardCodec, latest_log,
 };
 use openconsensus_wal::disk::ReadOnly;
-use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_owned, walk};
+use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_decodable, verify_owned, walk};
 
 use crate::codec::Codec;
 use crate::config::{SendConfig, StoredConfig};
@@ -142,7 +142,8 @@ fn look_at_wal<C: SendConfig, K: EntryCodec<C>>(
     identity: &Identity,
 ) -> Result<Found<C>, OpenError> {
     let disk = ReadOnly::new(path);
-    let found = verify_owned(&disk, identity, K::NAME)?;
+    verify_owned(&disk, identity, K::NAME)?;
+    let found = verify_decodable::<C, K>(&disk)?;
     let groups = found.map(|found| found.groups).unwrap_or_default();
     let log = groups.first().map_or_else(LogState::default, |group| LogState {
         hard_state: HardState { term: group.term, voted_for: None, commit: group.commit, store: group.store },
@@ -156,7 +157,7 @@ fn look_at_wal<C: SendConfig, K: EntryCodec<C>>(
         }) = item
             && !memberships.is_empty()
         {
-            // It was checked: what cannot be decoded is no membership of ours.
+            // All live entries decode, so a frame that does not holds truncated or purged ones.
             let entries = Entries::<C>::decode::<K>(first.index, Bytes::copy_from_slice(records));
             cluster = entries.ok().and_then(|entries| last_cluster(&entries)).or(cluster);
         }

@@ -1,6 +1,8 @@
 //! What several tests need.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
 use openconsensus::{
@@ -12,6 +14,8 @@ use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{
     Application, Identity, OpenError, Options, RedbLog, RedbLogReader, RedbStateMachine, StoredConfig,
 };
+use openconsensus_wal::WalOptions;
+use tempfile::TempDir;
 
 pub(crate) fn identity() -> Identity {
     Identity::new("test", 1)
@@ -98,4 +102,35 @@ pub(crate) fn open<C: StoredConfig, A: Application<C>>(
     application: A,
 ) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
     openconsensus_redb::open_in_redb(dir, identity, application, &Options::default())
+}
+
+/// Small segments, none created in the background.
+pub(crate) fn small_wal() -> WalOptions {
+    WalOptions { segment_bytes: 1 << 16, housekeeping_aside: false, ..WalOptions::default() }
+}
+
+/// The content of all files in and below `dir`.
+pub(crate) fn files_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            files.extend(files_of(&path));
+        } else {
+            files.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    files
+}
+
+/// Copies a directory. For open stores, the copy is what a killed process leaves.
+pub(crate) fn copy_of(dir: &Path) -> TempDir {
+    // Two equal reads rule out a concurrent background write.
+    let files = std::iter::repeat_with(|| files_of(dir)).find(|files| *files == files_of(dir)).unwrap();
+    let copy = tempfile::tempdir().unwrap();
+    for (path, bytes) in files {
+        let path = copy.path().join(path.strip_prefix(dir).unwrap());
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    copy
 }

@@ -1,4 +1,4 @@
-//! The files are laid out byte by byte as the documentation of the crate says: written out here by hand, so that a
+//! The files are laid out byte by byte as `FORMAT.md` says: written out here by hand, so that a
 //! change of a derive, a codec or a table cannot change the format unnoticed.
 
 use std::collections::BTreeMap;
@@ -6,10 +6,14 @@ use std::path::Path;
 
 use futures::TryStreamExt;
 use futures::executor::block_on;
-use openconsensus::{ApplyBatch, HardState, LogId, RaftLogStorage, RaftStateMachine, StoreId};
+use openconsensus::{
+    ApplyBatch, EntryCodec, HardState, LogId, MessagePackCodec, RaftLogStorage, RaftStateMachine, StoreId,
+};
+use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
+use openconsensus_redb::{Options, open_in_redb_with_codec};
 
-use crate::helpers::{append, entries, membership_entry, open_log, open_state, put};
+use crate::helpers::{append, entries, identity, membership_entry, open_log, open_state, put};
 
 /// Checksum and body, as a record with this key has them.
 fn sealed(key: &[u8], body: &[u8]) -> Vec<u8> {
@@ -125,4 +129,35 @@ fn the_state_and_its_snapshot_are_as_documented() {
     expected.extend((content.len() as u64).to_le_bytes());
     expected.extend(crc32fast::hash(&expected).to_le_bytes());
     assert_eq!(file, expected);
+}
+
+#[test]
+fn stores_with_a_named_codec_are_as_documented() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, mut state) =
+        open_in_redb_with_codec(&dir, &identity(), KvApplication, MessagePackCodec, &Options::default())
+            .unwrap();
+    let hard_state = HardState { term: 3, voted_for: Some(200), commit: 1, store: StoreId::new(7) };
+    block_on(log.save_hard_state(hard_state)).unwrap();
+    let entry = membership_entry(LogId::new(3, 1));
+    let mut applied = vec![3, 1, 0, 3, 1];
+    MessagePackCodec::encode_membership(entry.payload.membership().unwrap(), &mut applied).unwrap();
+    block_on(state.apply(ApplyBatch::new(&Default::default(), vec![entry].into()))).unwrap();
+    let size = block_on(state.build_snapshot()).unwrap().size_bytes.unwrap();
+    drop((log, state));
+
+    let [log, state] = ["log.redb", "state.redb"].map(|name| meta(&dir.path().join(name)).0);
+    assert_eq!(log["format"], b"openconsensus log\x04\0\0\0");
+    assert_eq!(state["format"], b"openconsensus state\x04\0\0\0");
+    assert_eq!([&log["codec"], &state["codec"]], [&sealed(b"codec", &text("msgpack/1")); 2]);
+    assert_eq!(log["hard_state"], sealed(b"hard_state", &[3, 1, 2, 0xcc, 200, 1, 7]));
+    assert_eq!(state["applied_state"], sealed(b"applied_state", &applied));
+    let name = "00000001-at-1.snapshot";
+    assert_eq!(
+        state["snapshot"],
+        sealed(b"snapshot", &postcard::to_stdvec(&(1_u64, name, &applied, size)).unwrap())
+    );
+    let header = [text("msgpack/1"), text("test"), applied].concat();
+    let start = [b"OCSNAP\r\n\x04\0\0\0", &(header.len() as u32).to_le_bytes()[..], &header].concat();
+    assert!(std::fs::read(dir.path().join("snapshots").join(name)).unwrap().starts_with(&start));
 }

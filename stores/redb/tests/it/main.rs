@@ -1,7 +1,9 @@
 //! Tests of the durable stores through their public interface.
 
 mod cluster;
+mod codecs;
 mod conformance;
+mod corruption;
 mod disk;
 mod garbage;
 mod helpers;
@@ -14,6 +16,7 @@ mod log_contract;
 mod log_crash;
 mod log_full_disk;
 mod open;
+mod rollback;
 mod room;
 mod snapshot_damage;
 mod snapshots;

@@ -270,7 +270,7 @@ fn tables_of_any_type_are_in_snapshots() {
 }
 
 #[test]
-fn a_later_version_may_add_tables_and_an_earlier_one_is_refused() {
+fn a_later_version_may_add_tables_and_an_earlier_one_is_rejected_once_they_have_rows() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     apply(&mut state, numbered(0..3));
@@ -280,6 +280,7 @@ fn a_later_version_may_add_tables_and_an_earlier_one_is_refused() {
     let mut later = open_typed(dir.path()).unwrap();
     assert_eq!(later.reader().view().unwrap().open_table(NAMES).unwrap().iter().unwrap().count(), 0);
     block_on(later.install_snapshot(snapshot_of(&meta, &bytes))).unwrap();
+    block_on(later.apply(batch_after(&meta.applied_state(), numbered(3..4)))).unwrap();
     drop(later);
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
     let error = RedbStateMachine::<Kv, _>::open(path, snapshots, &identity(), KvApplication).unwrap_err();

@@ -255,3 +255,18 @@ fn damage_of_the_last_write_is_an_error_once_the_log_has_rested() {
     let (_, undone) = open_with_each_page_damaged(false);
     assert!(0 < undone, "redb can tell by itself: there is nothing to guard against any more");
 }
+
+#[test]
+fn an_error_is_logged_only_if_recovery_undoes_a_write() {
+    thread_local!(static ERRORS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+    let count = || {
+        ERRORS.set(ERRORS.get() + 1);
+        io::sink()
+    };
+    let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(count);
+    tracing::subscriber::set_global_default(subscriber.finish()).unwrap();
+    open_with_each_page_damaged(true);
+    assert_eq!(ERRORS.get(), 0);
+    let (_, undone) = open_with_each_page_damaged(false);
+    assert!(0 < undone && undone <= ERRORS.get());
+}
