@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use crate::identity::Identity;
 
-/// Why a store could not be opened. Nothing was changed, and nothing was taken for empty.
+/// Why a store could not be opened. A rejected store is left unchanged, and is never treated as empty.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The operating system refused. Make the file accessible, or free some space, and open again.
+    /// An I/O operation failed. Fix the permissions or free disk space, and retry.
     #[error("{}: {error}", file.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         file: PathBuf,
-        /// What the operating system said.
+        /// The underlying error.
         error: io::Error,
     },
     /// Another process, or another store of this process, has the file open. Stop it first.
@@ -23,20 +23,20 @@ pub enum OpenError {
         /// The file.
         file: PathBuf,
     },
-    /// The file belongs to another node or another cluster. Give the path of this node's own data, or an empty folder.
+    /// The file belongs to another node or another cluster. Give the path of this node's own data, or an empty directory.
     #[error(
-        "{} belongs to {found}, not to {expected}: give the data folder of {expected}, or an empty folder for a \
+        "{} belongs to {found}, not to {expected}: give the data directory of {expected}, or an empty directory for a \
          new node", file.display()
     )]
     WrongIdentity {
         /// The file.
         file: PathBuf,
-        /// Whose it is.
+        /// The recorded owner.
         found: Identity,
-        /// Who opened it.
+        /// The caller's identity.
         expected: Identity,
     },
-    /// The file is sound, but something else wrote it. Give the right path.
+    /// The file is intact, but something else wrote it. Give the right path.
     #[error("{} is not what was expected here: {what}; give the path of the right file", file.display())]
     Foreign {
         /// The file.
@@ -55,15 +55,16 @@ pub enum OpenError {
         file: PathBuf,
         /// What the file has.
         found: String,
-        /// What would be right.
+        /// What this program supports.
         supported: String,
     },
-    /// The file is damaged, or lost a part. The node must not go on with it: it may have promised more than the file
-    /// still says, and than any older copy does. Replace the node, under a new id.
+    /// The file is corrupt, truncated or missing. The node must not run on it or on an older copy: either may lack its vote or entries
+    /// that it has acknowledged. Replace the node, under a new id.
     #[error(
-        "{} is damaged: {what}; replace the node, under a new id and with an empty folder: an older copy would lack what the \
+        "{} is corrupt: {what}; replace the node, under a new id and with an empty directory: an older copy would lack what the \
          node has acknowledged", file.display()
     )]
+    #[doc(alias = "corrupt")]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -103,17 +104,18 @@ impl From<OpenError> for io::Error {
 pub struct About<'a>(pub &'a Path);
 
 impl About<'_> {
-    /// It is damaged in the way that `what` says.
+    /// The file is corrupt; `what` says how.
     pub fn damaged(self, what: impl Into<String>) -> OpenError {
         OpenError::Damaged { file: self.0.into(), what: what.into() }
     }
 
-    /// It is none of ours, but what `what` says.
+    /// The file is not this kind of store; `what` says what it is.
     pub fn foreign(self, what: impl Into<String>) -> OpenError {
         OpenError::Foreign { file: self.0.into(), what: what.into() }
     }
 
-    /// What a failed file operation means: bad content is damage, the rest is for the operator to set right.
+    /// Classifies an error by kind: `InvalidData` and `UnexpectedEof` are corruption, a decoder's `Unsupported` is an unsupported
+    /// format, and the rest are I/O errors.
     pub fn io(self, error: io::Error) -> OpenError {
         let file = self.0.to_path_buf();
         match error.kind() {
@@ -131,7 +133,7 @@ impl About<'_> {
     }
 }
 
-/// Bytes that cannot be what was once written.
+/// The error for corrupt bytes. Use `Unsupported` for intact bytes that cannot be decoded.
 pub fn invalid_data(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }

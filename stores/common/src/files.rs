@@ -1,4 +1,4 @@
-//! Steps on files that survive a crash.
+//! Crash-safe file operations.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -16,7 +16,7 @@ pub fn len(path: &Path) -> Result<Option<u64>, OpenError> {
     }
 }
 
-/// How to open a file that holds data, for reading and writing: where it is made, nobody but its owner can read it.
+/// Options to read and write a data file. On Unix, a new file gets mode 0600.
 pub fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
@@ -25,7 +25,7 @@ pub fn private() -> OpenOptions {
     options
 }
 
-/// Makes `dir`, and what is above it, durably. Nobody but its owner can look into what is made; what was there stays as it is.
+/// Durably creates `dir` and its missing ancestors, on Unix with mode 0700. Existing directories keep their mode.
 pub fn create_dir(dir: &Path) -> Result<(), OpenError> {
     if dir.is_dir() {
         return Ok(());
@@ -41,7 +41,7 @@ pub fn create_dir(dir: &Path) -> Result<(), OpenError> {
     made.and_then(|()| sync_parent(dir)).map_err(|error| About(dir).io(error))
 }
 
-/// Makes the folder that `path` is in.
+/// Creates the parent directory of `path`.
 pub fn create_parent(path: &Path) -> Result<(), OpenError> {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => create_dir(parent),
@@ -49,7 +49,7 @@ pub fn create_parent(path: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Renames a file, which has been synced, within its folder, durably.
+/// Renames a file within its directory, and fsyncs the directory. The caller fsyncs the file first.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_parent(to)

@@ -4,10 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Whose data a file holds: written when the file is made, checked whenever it is opened.
+/// The owner of a store: recorded when it is created, and checked whenever it is opened.
 ///
-/// A node that came up with the log of another would vote twice in one term, or acknowledge entries that it does not
-/// have; this check is what stands between a wrong `--data-dir` and lost writes.
+/// A node that started on another node's data directory could vote twice in one term, or lose acknowledged entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The name of the cluster, the same on all its nodes.

@@ -1,8 +1,7 @@
-//! What the durable stores have in common: whose data a file holds, why it could not be opened, steps on files that
-//! survive a crash, how much room a disk has, and a thread for their I/O.
+//! Building blocks for durable stores: file ownership, open errors, crash-safe file operations, free-space checks and an I/O thread.
 //!
-//! For those who write a store. Applications find what they need of it in the stores, but for the
-//! [`Reserve`](reserve::Reserve), which keeps a node going when its disk is nearly full.
+//! The stores re-export what applications need, except for [`Reserve`](reserve::Reserve), which keeps a node running on a nearly full
+//! disk.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Room that is set aside on a disk. When the disk is nearly full, a node uses it to go on until an operator has helped.
+//! Reserved disk space, which keeps a node running on a nearly full disk until an operator intervenes.
 
 use std::fmt;
 use std::fs::File;
@@ -25,7 +25,7 @@ const CALM_LOOKS: u32 = 10;
 /// How full the disk of a [`Reserve`] is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// There is room, and the reserve is untouched.
+    /// There is free space, and the reserve is untouched.
     Enough,
     /// The disk was nearly full, and the reserve is in use. Store no more data. Reads, deletes and snapshots may go on.
     Low,
@@ -33,18 +33,16 @@ pub enum Room {
     Out,
 }
 
-/// A file that does nothing but take room on the disk of a node.
+/// A ballast file that reserves disk space, because even deletes need some.
 ///
-/// A program that writes until its disk is full cannot even delete, because that needs room too. So this file takes up
-/// room while there is enough. When the disk is nearly full, the file gives up half of it, and [`room`](Self::room) says so.
+/// When the disk is nearly full, the file releases half of its space, and [`room`](Self::room) reports that. If other programs consume
+/// that half, it releases the rest once they have stopped writing, or when the node starts.
 ///
-/// Other programs may take that half, too, and fill the disk to the last byte. Then they stop, and the file gives up the other half:
-/// so there is room for deletes once more, also for a program that is started on a full disk.
+/// For example, a 256 MiB reserve shrinks to 128 MiB when less than 64 MiB are free. It is emptied when less than 64 MiB are free
+/// again and usage has been stable for a second. It is restored when 512 MiB are free.
 ///
-/// Example with a reserve of 256 MiB: when less than 64 MiB are free beside the file, it shrinks to 128 MiB. When less than 64 MiB
-/// are free again, and hardly anything has been taken for a second, it is emptied. When 512 MiB are free, it is made anew.
-///
-/// A thread looks ten times a second. Dropping the reserve ends the thread; the file stays.
+/// A thread polls the free space ten times a second. Dropping the reserve stops the thread and keeps the file.
+#[doc(alias = "ballast")]
 pub struct Reserve {
     looking: Arc<Looking>,
     thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
@@ -76,13 +74,12 @@ struct Found {
 }
 
 impl Reserve {
-    /// Sets `bytes` aside in the folder `dir`, which must exist, but no more than a quarter of the disk. Call this before
-    /// you open anything else there: if the disk is full, this frees the reserve, and the stores find room to open. With
-    /// 0 bytes nothing is set aside, and [`room`](Self::room) always says that there is enough.
+    /// Reserves `bytes`, at most a quarter of the disk, in the existing directory `dir`. Call it before opening the stores: on a full
+    /// disk it releases space for them. With 0 bytes there is no file, and [`room`](Self::room) is always `Enough`.
     ///
     /// # Errors
     ///
-    /// The folder cannot be looked at or written to, or there is no thread left.
+    /// The directory cannot be read or written, or the thread cannot be spawned.
     pub fn open(dir: &Path, bytes: u64) -> io::Result<Self> {
         let reserve = Self::open_deferred(dir, bytes)?;
         reserve.activate()?;
@@ -103,12 +100,11 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// As [`open`](Self::open), for tests: `free_bytes` says how much room there is beside the reserve, and there is no
-    /// thread. Call [`look`](Self::look) yourself.
+    /// As [`open`](Self::open), for tests: `free_bytes` reports the free space, and the caller polls with [`look`](Self::look).
     ///
     /// # Errors
     ///
-    /// As those of [`open`](Self::open).
+    /// As [`open`](Self::open).
     pub fn open_with(
         dir: &Path,
         bytes: u64,
@@ -150,11 +146,11 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// Looks how much room there is, and makes the file shorter or anew if necessary.
+    /// Polls the free space, and shrinks or restores the file as needed.
     ///
     /// # Errors
     ///
-    /// The folder cannot be looked at or written to.
+    /// The directory cannot be read or written.
     pub fn look(&self) -> io::Result<()> {
         self.looking.look()
     }
@@ -164,8 +160,7 @@ impl Reserve {
         self.looking.found().room
     }
 
-    /// With less than this the disk is nearly full; when the reserve is in use, it is [`Out`](Room::Out). What can wait should
-    /// leave so much free. `None` where nothing is set aside.
+    /// The free space below which the disk counts as nearly full. Deferrable work should leave this much. `None` without a reserve.
     pub fn free_bytes_min(&self) -> Option<u64> {
         (0 < self.looking.bytes).then(|| self.looking.low_bytes())
     }
@@ -216,7 +211,7 @@ fn spawn(looking: Arc<Looking>) -> io::Result<(mpsc::Sender<()>, JoinHandle<()>)
     let watch = move || {
         while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(LOOK_INTERVAL) {
             if let Err(error) = looking.look() {
-                tracing::warn!(%error, dir = %looking.dir.display(), "the reserve of the disk cannot be looked after");
+                tracing::warn!(%error, dir = %looking.dir.display(), "cannot maintain the disk reserve");
             }
         }
     };
@@ -276,7 +271,7 @@ impl Looking {
         if room != before.room {
             let (dir, free_mib) = (self.dir.display(), free >> 20);
             match room {
-                Room::Enough => tracing::info!(%dir, free_mib, "the disk has room again"),
+                Room::Enough => tracing::info!(%dir, free_mib, "the disk has free space again"),
                 Room::Low => tracing::warn!(%dir, free_mib, "the disk is nearly full: its reserve is in use"),
                 Room::Out => tracing::error!(%dir, free_mib, "the disk is full, and its reserve is used up"),
             }
@@ -290,7 +285,7 @@ impl Looking {
     /// of bytes must simply stay free.
     fn fill(&self, path: &Path) {
         if let Err(error) = fill(path, self.bytes) {
-            tracing::warn!(%error, file = %path.display(), "no room can be set aside on the disk");
+            tracing::warn!(%error, file = %path.display(), "cannot reserve disk space");
             self.cannot_fill.store(true, Ordering::Relaxed);
             // What is left of it takes room, and does nothing else.
             let _ = std::fs::remove_file(path);

@@ -1,14 +1,13 @@
-//! How much room there is on a disk.
+//! Free disk space.
 
 use std::io;
 use std::path::Path;
 
-/// How many bytes may still be written to the file system of `path`. Where it does not say so there is room for
-/// everything.
+/// The available bytes on the file system of `path`; `u64::MAX` on platforms other than Unix.
 ///
 /// # Errors
 ///
-/// There is nothing at `path`, or it may not be looked at.
+/// `path` is missing or inaccessible.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(unix)]
     {
@@ -19,11 +18,11 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     path.metadata().map(|_| u64::MAX)
 }
 
-/// How large the file system of `path` is, as far as it says so.
+/// The size of the file system of `path`; `u64::MAX` on platforms other than Unix.
 ///
 /// # Errors
 ///
-/// As those of [`free_bytes`].
+/// `path` is missing or inaccessible.
 pub fn disk_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(unix)]
     {
@@ -34,12 +33,11 @@ pub fn disk_bytes(path: &Path) -> io::Result<u64> {
     path.metadata().map(|_| u64::MAX)
 }
 
-/// How many bytes of the file at `path` have no room on the disk yet: it was made longer, and nothing was written there. Where
-/// the system does not say so, all of it might be.
+/// The unallocated bytes of the sparse file `path`; its whole length on platforms other than Unix.
 ///
 /// # Errors
 ///
-/// There is no such file, or it may not be looked at.
+/// `path` is missing or inaccessible.
 pub fn hole_bytes(path: &Path) -> io::Result<u64> {
     let file = path.metadata()?;
     #[cfg(unix)]
@@ -49,11 +47,11 @@ pub fn hole_bytes(path: &Path) -> io::Result<u64> {
     Ok(file.len().saturating_sub(held))
 }
 
-/// Refuses what would leave less than `bytes_min` on the file system of `dir` if it took `bytes` more.
+/// Checks that writing `bytes` leaves at least `bytes_min` free on the file system of `dir`.
 ///
 /// # Errors
 ///
-/// Of the kind [`StorageFull`](io::ErrorKind::StorageFull), with all numbers; or that of [`free_bytes`].
+/// [`StorageFull`](io::ErrorKind::StorageFull), or the error of [`free_bytes`].
 pub fn check_room(dir: &Path, bytes: u64, bytes_min: u64) -> io::Result<()> {
     let free = free_bytes(dir)?;
     if bytes.saturating_add(bytes_min) <= free {
@@ -62,7 +60,7 @@ pub fn check_room(dir: &Path, bytes: u64, bytes_min: u64) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::StorageFull,
         format!(
-            "{} has room for {free} bytes: {bytes} are needed, and {bytes_min} must stay free",
+            "{} has {free} bytes free: {bytes} are needed, and {bytes_min} must stay free",
             dir.display()
         ),
     ))

@@ -1,6 +1,4 @@
-//! A thread that owns a value and carries out calls on it, one at a time and in order.
-//!
-//! All I/O happens on such threads: whoever polls a future of a store is never blocked by a disk.
+//! A thread that owns a value and executes calls on it in order, so that disk I/O never blocks an executor.
 
 use std::future::Future;
 use std::io;
@@ -13,29 +11,28 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-/// What a thread owns, and what it does when nobody calls.
+/// The value that a [`Worker`] owns, and its background work.
 pub trait Work: Send + 'static {
     /// How long after the last call [`idle`](Self::idle) is to run; `None` when there is nothing to do.
     fn idle_after(&self) -> Option<Duration> {
         None
     }
 
-    /// Does a short piece of what can wait.
+    /// Does a short step of background work. An error fails the worker.
     fn idle(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Does what is due after each call, when its caller has been answered.
+    /// Runs after each call has responded. An error fails the worker.
     fn after_call(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Ends the work, before the value is dropped.
+    /// Runs before the value is dropped, unless the worker has failed.
     fn stop(&mut self) {}
 }
 
-/// The thread. Dropping it carries out the calls that are queued, then ends the thread and waits for that: what the
-/// thread owned has been dropped, and its files are closed.
+/// The thread. Dropping it executes the queued calls, drops the value and joins the thread.
 pub struct Worker<W> {
     handle: Handle<W>,
     thread: Option<JoinHandle<()>>,
@@ -73,7 +70,7 @@ impl<W: Work> Worker<W> {
     ///
     /// # Errors
     ///
-    /// When the operating system has no thread left.
+    /// The thread cannot be spawned.
     pub fn spawn(thread: &str, name: impl Into<Arc<str>>, work: W) -> io::Result<Self> {
         let name = name.into();
         let (sender, receiver) = mpsc::channel();
@@ -83,7 +80,7 @@ impl<W: Work> Worker<W> {
         Ok(Self { handle: Handle { sender, name }, thread: Some(thread) })
     }
 
-    /// Calls it.
+    /// The handle that queues calls.
     pub fn handle(&self) -> &Handle<W> {
         &self.handle
     }
@@ -107,7 +104,7 @@ impl<W> Clone for Handle<W> {
 }
 
 impl<W: Work> Handle<W> {
-    /// Queues a call, at once; the future is its answer. An error is remembered, and all later calls return it.
+    /// Queues a call immediately; the future is its result. An error fails the worker: all later calls return it.
     pub fn call<R, F>(&self, f: F) -> Call<R>
     where
         R: Send + 'static,
@@ -122,7 +119,7 @@ impl<W: Work> Handle<W> {
         })
     }
 
-    /// As [`call`](Self::call), but nothing is done when the answer is not wanted any more by the time it would begin.
+    /// As [`call`](Self::call), but skipped if the future is dropped before the call starts.
     pub fn call_if_wanted<R, F>(&self, f: F) -> Call<R>
     where
         R: Send + 'static,
@@ -140,7 +137,7 @@ impl<W: Work> Handle<W> {
         })
     }
 
-    /// As [`call`](Self::call), but an error is not remembered: it changed nothing.
+    /// As [`call`](Self::call), but an error does not fail the worker.
     pub fn read<R, F>(&self, f: F) -> Call<R>
     where
         R: Send + 'static,
@@ -154,8 +151,7 @@ impl<W: Work> Handle<W> {
         drop(self.call(move |_| Err::<(), _>(error)));
     }
 
-    /// Resolves with the first error that is remembered, be it of a call or of the work between calls, and when the thread
-    /// has panicked or ended.
+    /// Resolves when the worker fails, panics or stops.
     pub fn failed(&self) -> impl Future<Output = io::Error> + Send + 'static {
         let (watcher, error) = oneshot::channel();
         let watch = Box::new(move |slot: &mut Slot<W>| {
@@ -248,8 +244,8 @@ fn run<W: Work>(mut slot: Slot<W>, receiver: &mpsc::Receiver<Message<W>>) {
     }
 }
 
-/// The answer to a call.
-#[must_use = "the answer may be an error"]
+/// The result of a call.
+#[must_use = "the result may be an error"]
 pub struct Call<R> {
     answer: oneshot::Receiver<io::Result<R>>,
     name: Arc<str>,
@@ -271,7 +267,7 @@ impl<R> Future for Call<R> {
 ///
 /// # Errors
 ///
-/// When the operating system has no thread left.
+/// The thread cannot be spawned.
 pub fn run_aside<R, F>(thread: &str, name: impl Into<Arc<str>>, f: F) -> io::Result<Call<R>>
 where
     R: Send + 'static,

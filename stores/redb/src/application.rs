@@ -12,10 +12,9 @@ use redb::{
 
 use crate::error::{BoxError, invalid_data, io_error};
 
-/// The part of a state machine that is the application's own: which tables it has, and what its commands do to them.
+/// The application's part of a state machine: its tables, and the effect of its commands on them.
 ///
-/// [`RedbStateMachine`](crate::RedbStateMachine) does the rest: transactions, the applied state beside the effects,
-/// snapshots of all tables, and recovery.
+/// [`RedbStateMachine`](crate::RedbStateMachine) provides transactions, the applied state, sessions, snapshots and recovery.
 ///
 /// ```
 /// use openconsensus::{ApplyBatch, TypeConfig};
@@ -57,22 +56,22 @@ use crate::error::{BoxError, invalid_data, io_error};
 ///     }
 /// }
 /// ```
+#[doc(alias = "FSM")]
 pub trait Application<C: TypeConfig>: Send + 'static {
-    /// All tables that hold the state. Asked for once, when the state machine is opened. A later version may declare
-    /// further ones; they begin empty.
+    /// Declares all tables of the state. Called once, when the state machine opens.
+    ///
+    /// A later version may add tables. They start empty, and prevent a rollback only once they have rows.
     fn tables(&self) -> Vec<StateTable>;
 
-    /// Applies the commands of a batch, in order, and returns one response for each. Called on the state machine's
-    /// own thread, one batch at a time, so it may take its time. A batch may have no commands.
+    /// Applies the commands of a batch in order, and returns one response for each. A batch may have no commands. Runs on the state
+    /// machine's thread, one batch at a time, and may block.
     ///
-    /// It must do the same on every node, and in every version of the program that runs in the cluster: it depends
-    /// on nothing but the tables and the commands.
+    /// It must be deterministic: on every node and in every deployed version, the result depends only on the tables and the batch.
     ///
     /// # Errors
     ///
-    /// An error undoes the batch as a whole and stops the node, and with it what was applied before and no reader has
-    /// seen: all of that is applied again when the node is started. A command that asks for something that cannot be done
-    /// is not an error: that is for the response to say.
+    /// An error stops the node. It rolls back this batch and any earlier ones that no reader has seen; the node applies them again
+    /// after a restart. Report an invalid command in its response, not as an error.
     fn apply(
         &self,
         transaction: &Transaction<'_>,
@@ -83,8 +82,8 @@ pub trait Application<C: TypeConfig>: Send + 'static {
 /// Tables of ours begin with this; no table of an application may.
 const RESERVED: &str = "openconsensus.";
 
-/// The transaction of a batch, and of those around it. It opens only the tables that [`Application::tables`] declared:
-/// others would be missing in snapshots.
+/// The write transaction in which batches are applied. It opens only the tables of [`Application::tables`], because snapshots
+/// contain no others.
 pub struct Transaction<'a> {
     transaction: &'a WriteTransaction,
     tables: &'a [StateTable],
@@ -95,11 +94,11 @@ impl<'a> Transaction<'a> {
         Self { transaction, tables }
     }
 
-    /// Opens a table to read and change it. It can be open once at a time.
+    /// Opens a table for reading and writing.
     ///
     /// # Errors
     ///
-    /// When it was not declared, is of other types, is open already, or cannot be read.
+    /// The table is undeclared, has other types, is already open, or cannot be read.
     pub fn open_table<K: Key + 'static, V: Value + 'static>(
         &self,
         table: TableDefinition<'_, K, V>,
@@ -119,7 +118,7 @@ impl fmt::Debug for Transaction<'_> {
     }
 }
 
-/// A table of an application, whatever its types are.
+/// The declaration of a table, with its types erased.
 pub struct StateTable {
     table: Box<dyn AnyTable>,
 }
@@ -129,7 +128,7 @@ impl StateTable {
     ///
     /// # Panics
     ///
-    /// When its name begins with `openconsensus.`: such tables are the store's own.
+    /// If its name has the reserved prefix `openconsensus.`.
     pub fn new<K: Key + 'static, V: Value + 'static>(table: TableDefinition<'static, K, V>) -> Self {
         let name = table_name(&table);
         assert!(
@@ -268,7 +267,7 @@ impl<K: Key + 'static, V: Value + 'static> AnyTable for TypedTable<K, V> {
 fn check_width(table: &str, width: Option<usize>, bytes: &[u8]) -> io::Result<()> {
     match width {
         Some(width) if width != bytes.len() => Err(invalid_data(format!(
-            "a record of table {table:?} has {} bytes where {width} are right",
+            "a record of table {table:?} has {} bytes instead of {width}",
             bytes.len()
         ))),
         _ => Ok(()),

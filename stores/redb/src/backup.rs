@@ -14,8 +14,8 @@ use crate::config::{SendConfig, StoredConfig};
 use crate::snapshot::format::{FrameReader, Header};
 use crate::state_machine::SnapshotFrames;
 
-/// A file with all bytes that [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) gave, one after the other, from a node
-/// whose state machine is a [`RedbStateMachine`](crate::RedbStateMachine).
+/// A file that holds the stream of [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) from a node with a
+/// [`RedbStateMachine`](crate::RedbStateMachine).
 #[derive(Debug)]
 pub struct Backup<C: SendConfig> {
     path: PathBuf,
@@ -25,11 +25,12 @@ pub struct Backup<C: SendConfig> {
 }
 
 impl<C: StoredConfig> Backup<C> {
-    /// Opens a backup, and checks all of it. Blocks meanwhile: for tools.
+    /// Opens a backup of a cluster that uses postcard. Blocks while it verifies all checksums.
     ///
     /// # Errors
     ///
-    /// The file cannot be read, is no backup, is not whole or is damaged. The text says which.
+    /// `InvalidData` if the file is corrupt, truncated or no backup; `Unsupported` if it has another format version or codec; or the
+    /// error of reading it.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         Self::open_with_codec(path, PostcardCodec)
     }
@@ -45,12 +46,12 @@ impl<C: SendConfig> Backup<C> {
         Ok(Self { path, header, size_bytes, codec })
     }
 
-    /// The name of the cluster that it is of. Only stores of a cluster with this name take it.
+    /// The name of its cluster. Only stores with the same cluster name install it.
     pub fn cluster(&self) -> &str {
         &self.header.cluster
     }
 
-    /// What it covers.
+    /// The snapshot's metadata.
     pub fn meta(&self) -> SnapshotMeta<C> {
         SnapshotMeta::of(&self.header.applied, Some(self.size_bytes))
     }

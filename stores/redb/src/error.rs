@@ -6,7 +6,7 @@ use std::path::Path;
 
 pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
 
-/// Any error that may be sent to another thread: what an application returns with `?`, be it of redb or of its own.
+/// The error type of an application. Any thread-safe error converts to it with `?`.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The error for intact bytes that this program cannot decode.

@@ -90,7 +90,7 @@ impl KeyChanges {
     }
 }
 
-/// As [`KvApplication`], and tells a function what was changed: for each batch its entries, and all changes of keys.
+/// As [`KvApplication`], and calls a function with the index range and the key changes of each batch.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchedKv<F>(pub F);
 
@@ -193,10 +193,9 @@ impl KvMap for Pairs<'_> {
     }
 }
 
-/// Reads the key-value state of a node while it goes on applying. Cheap to clone.
+/// Reads the key-value state concurrently with `apply`. Cheap to clone.
 ///
-/// Each call looks at the state of its own moment; calls that must agree are made on one [`view`](Self::view). See
-/// [`StateReader`] for what a read promises.
+/// Each call takes a new view; use one [`view`](Self::view) for reads that must be consistent. See [`StateReader`] for the guarantees.
 #[derive(Clone, Debug)]
 pub struct KvReader {
     state: StateReader<Kv>,
@@ -278,8 +277,7 @@ impl KvView {
         self.collect(range, limit, |_, _| true)
     }
 
-    /// As [`scan`](Self::scan), but ends behind the pair with which keys and values have `bytes` or more: a page that fits
-    /// into memory, whatever the values are.
+    /// As [`scan`](Self::scan), but stops once the returned keys and values total at least `bytes`.
     pub fn scan_page(
         &self,
         range: impl RangeBounds<String>,

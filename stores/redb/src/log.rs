@@ -27,14 +27,11 @@ pub(crate) use file::CheckedLog;
 use file::LogFile;
 use reader::LogReading;
 
-/// A durable log storage in one redb file.
+/// A durable Raft log in one redb file.
 ///
-/// What is acknowledged has been synced: every call is one redb transaction with
-/// [`Durability::Immediate`](redb::Durability::Immediate), which is there as a whole after a crash or not at all. All
-/// I/O happens on a thread of the store, reads on a second one; futures of the store only wait for them.
+/// Each write is one atomic transaction, fsynced before it is acknowledged. The store has one thread for writes and one for reads.
 ///
-/// Dropping it waits for the call that is under way and closes the file, also when readers are left: they return an
-/// error from then on.
+/// Dropping it completes the queued calls and closes the file. Remaining readers then return errors.
 pub struct RedbLog<C: SendConfig> {
     writer: Worker<LogFile<C>>,
     reading: Worker<LogReading>,
@@ -43,20 +40,17 @@ pub struct RedbLog<C: SendConfig> {
 }
 
 impl<C: StoredConfig> RedbLog<C> {
-    /// Opens the log in the file `path`, or makes an empty one when there is no such file, with the default
-    /// [`Options`].
-    ///
-    /// Checks all of it: the owner, the format, every entry. Blocks meanwhile; after a crash redb repairs the file
-    /// first, which reads it as a whole.
+    /// Opens or creates the log in the file `path`, with postcard and the default [`Options`]. Blocks while it verifies every page and
+    /// entry, the format and the owner.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`]. A file that cannot be read as what it was is never taken for an empty one.
+    /// See [`OpenError`]. An unreadable file is never treated as an empty log.
     pub fn open(path: impl AsRef<Path>, identity: &Identity) -> Result<Self, OpenError> {
         Self::open_with(path, identity, &Options::default())
     }
 
-    /// As [`open`](Self::open), with limits of one's own.
+    /// As [`open`](Self::open), with options.
     pub fn open_with(
         path: impl AsRef<Path>,
         identity: &Identity,
@@ -65,7 +59,7 @@ impl<C: StoredConfig> RedbLog<C> {
         Self::open_with_codec(path, identity, PostcardCodec, options)
     }
 
-    /// Opens or makes the log on a storage of one's own: a simulated disk, say. `name` stands for it in errors.
+    /// Opens or creates the log on a custom backend, such as a simulated disk. `name` identifies it in errors.
     pub fn open_on(
         name: impl AsRef<Path>,
         backend: impl StorageBackend,
@@ -116,7 +110,7 @@ impl<C: SendConfig> RedbLog<C> {
         Ok(Self { writer, reading, state, codec })
     }
 
-    /// What was found when the log was opened.
+    /// The state of the log when it was opened.
     pub fn opened_state(&self) -> &LogState<C> {
         &self.state
     }

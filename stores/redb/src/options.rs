@@ -1,30 +1,27 @@
 //! Limits of the stores.
 
-/// Limits of the stores, each with its unit in its name. The defaults suit a node with some hundred MiB to spare.
+/// Limits of the stores. The defaults need a few hundred MiB of memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The most memory in which redb keeps pages of the log. Recent entries are served from the core's memory, so it
-    /// need not be large. Default 32 MiB.
+    /// The page cache of the redb log. The node serves recent entries from its own memory, so it can be small. Default 32 MiB.
     pub log_cache_bytes: usize,
-    /// The most memory in which redb keeps pages of the state. Default 256 MiB.
+    /// The page cache of the state. Default 256 MiB.
     pub state_cache_bytes: usize,
-    /// The state is synced when so many entries have been applied since the last sync; fewer mean less to apply again
-    /// after a crash, and more syncs: each writes every page that has changed. Default 100,000, as much as a node
-    /// applies between two snapshots by default.
+    /// Fsyncs the state after this many applied entries. A lower value shortens replay after a crash, but each fsync writes all dirty
+    /// pages. Default 100,000, the default snapshot interval.
     pub state_sync_entries_max: u64,
-    /// The state is synced when commands of so many bytes have been applied since the last sync. Default 128 MiB.
+    /// Fsyncs the state after this many bytes of applied commands. Default 128 MiB.
     pub state_sync_bytes_max: u64,
-    /// The state is synced when nothing has been applied for so long. Default 200.
+    /// Fsyncs the state after this idle time. Default 200.
     pub state_sync_idle_ms: u64,
-    /// How many snapshots stay in their folder: the current one, and so many less one of those before it. The store itself
-    /// never goes back to an older one; they are for an operator to copy, or to look at. At least 1; default 1.
+    /// How many snapshot files to keep, including the current one. Older ones are for operators; the store never reads them. At
+    /// least 1; default 1.
     pub snapshots_kept: usize,
-    /// Room on the disk that snapshots leave free: one that would take it is not built, received or installed. A sync of
-    /// the state leaves a quarter of it free. Both can wait, but the log cannot: a write to the log that finds no room
-    /// stops the node. Default 64 MiB.
+    /// Disk space to leave for the log, which stops the node if it runs out. The store builds, receives and installs no snapshot that
+    /// would use this space, and postpones an fsync of the state that would leave less than a quarter of it. Default 64 MiB.
     pub free_bytes_min: u64,
-    /// Whether the checksum of every page of the state is checked when it is opened, which reads the whole file.
-    /// Without it damage is found when, and if, a page is read. The log is always checked. Default true.
+    /// Whether opening verifies every page of the state, which reads the whole file. If false, corruption that precedes the first read
+    /// of a page goes undetected, and can reach readers, snapshots and backups. The log is always verified. Default true.
     pub check_state_at_open: bool,
 }
 

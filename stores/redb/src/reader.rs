@@ -17,14 +17,12 @@ use crate::error::io_error;
 use crate::state_machine::get_applied;
 use crate::verified::Integrity;
 
-/// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine) while it goes on applying. Cheap to clone.
+/// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine) concurrently with `apply`. Cheap to clone.
 ///
-/// A read is linearizable when [`Raft::read`](openconsensus::Raft::read) of the same node has returned before it. The state
-/// machine commits batches together; a reader that comes between lets it commit, and waits for that:
-/// [`fresh_view`](Self::fresh_view) as a future, [`view`](Self::view) with its thread. Pages that are not in memory are read
-/// from the disk by the calling thread.
+/// A view is linearizable if it is taken after [`Raft::read`](openconsensus::Raft::read) has returned on the same node. The calling
+/// thread reads uncached pages from disk, and [verifies](crate#corruption) them.
 ///
-/// It does not keep the state machine alive: when the node has stopped, reads are errors.
+/// A reader does not keep the state machine alive: reads fail once the node has stopped.
 pub struct StateReader<C: SendConfig> {
     database: Weak<Database>,
     /// Whether something was applied that is not committed.
@@ -48,10 +46,9 @@ impl<C: SendConfig> StateReader<C> {
         Self { database, unseen, show, integrity, codec }
     }
 
-    /// The whole state as it is now. It does not change while it is held, and keeps the space of what it shows from
-    /// being used again: drop it soon.
+    /// Returns a consistent view of the current state. Drop it soon: it prevents the reuse of its pages.
     ///
-    /// Blocks the thread while the state machine is busy with what it has been given before.
+    /// If applied batches are still in an open transaction, it blocks until the state machine has committed that.
     pub fn view(&self) -> io::Result<StateView<C>> {
         if self.unseen.load(Ordering::Acquire) {
             wait((self.show)())?;
@@ -115,6 +112,7 @@ impl<C: SendConfig> std::fmt::Debug for StateReader<C> {
 }
 
 /// The state at one moment.
+#[doc(alias = "read transaction")]
 pub struct StateView<C: SendConfig> {
     transaction: ReadTransaction,
     codec: &'static Codec<C>,

@@ -38,20 +38,12 @@ pub(crate) use records::get_applied;
 use state::State;
 pub(crate) use transfer::SnapshotFrames;
 
-/// A durable state machine that runs an [`Application`].
+/// A durable state machine that runs an [`Application`], in one redb file and a directory of snapshots.
 ///
-/// The applied state is stored in the same transaction as the effects of a batch. `apply` does not wait for the disk:
-/// its transactions are synced together, some time later. That is safe, because an entry whose effect a crash took
-/// away is still in the log and is applied again: the log is purged only behind a snapshot that was built, and
-/// publishing a snapshot syncs the state up to it in the same transaction.
+/// It commits the effects of a batch, the sessions and the applied state in one transaction. See the crate documentation for
+/// [durability](crate#durability) and [corruption](crate#corruption).
 ///
-/// Snapshots are files in a folder of their own. Which of them is current stands in the database: a file counts from
-/// the moment when the transaction that names it has been synced, and any other is a leftover that `open` removes. So
-/// there is never a doubt after a crash which of two files counts, and installing a snapshot replaces tables, applied
-/// state and current snapshot in one step.
-///
-/// All I/O happens on threads of the store. Dropping it waits for the call that is under way, syncs the state and
-/// closes the file, also when readers are left.
+/// Dropping it completes the queued calls, fsyncs the state and closes the file, even if readers remain.
 pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     worker: Worker<State<C, A>>,
     sending: Worker<Sending>,
@@ -62,11 +54,10 @@ pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
 }
 
 impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
-    /// Opens the state in the file `path` with its snapshots in the folder `snapshots`, or makes them when there are
-    /// none, with the default [`Options`].
+    /// Opens or creates the state in the file `path` and the directory `snapshots`, with postcard and the default [`Options`].
     ///
-    /// Checks the owner, the format and the tables. Whether the current snapshot is whole is looked at too, but the state
-    /// does not need it: one that is damaged or gone is reported, and the node builds another one. Blocks meanwhile.
+    /// Blocks while it verifies pages, format, owner, tables and sessions. A corrupt or missing snapshot is only logged: the node
+    /// builds a new one.
     ///
     /// # Errors
     ///
@@ -74,7 +65,7 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
     ///
     /// # Panics
     ///
-    /// When the name of a table is declared twice.
+    /// If a table name is declared twice.
     pub fn open(
         path: impl AsRef<Path>,
         snapshots: impl AsRef<Path>,
@@ -84,7 +75,7 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
         Self::open_with(path, snapshots, identity, application, &Options::default())
     }
 
-    /// As [`open`](Self::open), with limits of one's own.
+    /// As [`open`](Self::open), with options.
     pub fn open_with(
         path: impl AsRef<Path>,
         snapshots: impl AsRef<Path>,
@@ -95,7 +86,7 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
         Self::open_with_codec(path, snapshots, identity, application, PostcardCodec, options)
     }
 
-    /// Opens or makes the state on a storage of one's own: a simulated disk, say. `name` stands for it in errors.
+    /// Opens or creates the state on a custom backend, such as a simulated disk. `name` identifies it in errors.
     pub fn open_on(
         name: impl AsRef<Path>,
         backend: impl StorageBackend,
@@ -156,21 +147,19 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         Ok(Self { worker, sending, reader, opened, integrity, name })
     }
 
-    /// Reads the state beside the state machine. To be taken before the state machine is given to
-    /// [`Raft::start`](openconsensus::Raft::start).
+    /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<C> {
         self.reader.clone()
     }
 
-    /// Refuses a log that does not belong to the state as it was opened: for those whose log is not a
-    /// [`RedbLog`](crate::RedbLog), since [`open`](crate::open) does it. `log` stands for the log in errors, and `found` is what
-    /// its [`load`](openconsensus::RaftLogStorage::load) would say; `None` when nothing was ever stored there, which is asked
-    /// before a new log is made.
+    /// Checks that a separately opened log belongs to this state, as [`open`](crate::open) does.
+    ///
+    /// `log` identifies it in errors, and `found` is the result of its [`load`](openconsensus::RaftLogStorage::load). If there is no
+    /// log yet, pass `None` before creating one.
     ///
     /// # Errors
     ///
-    /// [`OpenError::Damaged`] where the state has applied what the log never had, the log begins behind the state, or there
-    /// is a state and no log.
+    /// [`OpenError::Damaged`] if the state has applied entries that the log never had, or the log is purged beyond the state.
     pub fn check_log(&self, log: impl AsRef<Path>, found: Option<&LogState<C>>) -> Result<(), OpenError> {
         self.opened.check_log(Path::new(&self.name), log.as_ref(), found)
     }

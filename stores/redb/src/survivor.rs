@@ -21,32 +21,33 @@ use openconsensus_store_common::{Identity, files};
 /// How much of a log that is only looked at is kept in memory.
 const CACHE_BYTES: usize = 32 << 20;
 
-/// What is left of a node that does not run, in a folder of [`open`](crate::open) or [`open_in_redb`](crate::open_in_redb). When a
-/// majority is lost for good, [`latest`](Self::latest) says of which survivor
-/// [`recover_cluster`](openconsensus::recover_cluster) should make a new cluster.
+/// The data directory of a stopped node, inspected without changing it. After permanent quorum loss, [`latest`](Self::latest) picks
+/// the survivor to pass to [`recover_cluster`](openconsensus::recover_cluster).
 #[derive(Debug)]
 #[non_exhaustive]
+#[doc(alias = "disaster recovery", alias = "quorum loss")]
 pub struct Survivor<C: SendConfig> {
-    /// Its folder.
+    /// The data directory.
     pub folder: PathBuf,
-    /// Whose folder it is.
+    /// The owner of the directory.
     pub identity: Identity,
-    /// Its cluster: two may have one name. [`ClusterId::NONE`] when it never was a member of one.
+    /// The cluster id, which tells apart clusters of one name. [`ClusterId::NONE`] if the node was never a member.
     pub cluster: ClusterId,
-    /// What its log has. Where the log is lost, or ends before the state: what a log has that begins behind the state.
+    /// The state of the log. If the log is lost or ends before the applied entry: an empty log, purged up to that entry.
     pub log: LogState<C>,
-    /// Why its log is lost, if it is. The state is sound, but lacks what only the log had. To make a new cluster of it, open a copy of
+    /// Why its log is lost, if it is. The state is intact, but lacks what only the log had. To make a new cluster of it, open a copy of
     /// `state.redb` and `snapshots/` with [`RedbStateMachine`](crate::RedbStateMachine), and an empty log with
     /// [`WalLog`](openconsensus_wal::WalLog).
     pub log_lost: Option<OpenError>,
 }
 
 impl<C: StoredConfig> Survivor<C> {
-    /// Reads and checks all of log and state in `folder`, and changes nothing. Blocks meanwhile: for tools.
+    /// Verifies the log and state of a node that uses postcard. Blocks, and changes nothing.
     ///
     /// # Errors
     ///
-    /// The node runs, the state is damaged or missing, or something cannot be read. See [`OpenError`].
+    /// The node is running, its state is corrupt or missing, or a file is unreadable or unsupported. See [`OpenError`].
+    #[doc(alias = "inspect")]
     pub fn look(folder: impl Into<PathBuf>) -> Result<Self, OpenError> {
         Self::look_with_codec(folder, PostcardCodec)
     }
@@ -90,12 +91,11 @@ impl<C: SendConfig> Survivor<C> {
         Ok(Self { folder, identity, cluster, log, log_lost })
     }
 
-    /// The survivor that has most: see [`latest_log`]. Of two that are equally far, one that has its log. `None` when all of them are
-    /// empty.
+    /// The most up-to-date survivor; see [`latest_log`]. In a tie, prefers one whose log is intact. `None` if all are empty.
     ///
     /// # Errors
     ///
-    /// [`OpenError::Foreign`] when they are of two clusters: what one has must not be taken for what the other has lost.
+    /// [`OpenError::Foreign`] if the survivors belong to different clusters.
     pub fn latest(survivors: &[Self]) -> Result<Option<LatestLog>, OpenError> {
         for (place, survivor) in survivors.iter().enumerate() {
             if let Some(other) = survivors[..place].iter().find(|other| !survivor.is_of_cluster_of(other)) {

@@ -170,7 +170,7 @@ impl<C: SendConfig> LogFile<C> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
         let before = self.cursors.last;
         if first.index != before.index + 1 || first.term < before.term {
-            return Err(misuse(format!("entry {first} cannot be appended behind entry {before}")));
+            return Err(misuse(format!("entry {first} cannot be appended after entry {before}")));
         }
         let cursors = Cursors { commit: commit.max(self.cursors.commit), last, ..self.cursors };
         let transaction = self.database.begin_write().map_err(io_error)?;
@@ -338,7 +338,7 @@ fn check<C: SendConfig>(
         let entry = codec.decode_entry(index, record.value()).map_err(|error| about.io(error))?;
         if entry.log_id.term < previous.term {
             return Err(
-                about.damaged(format!("entry {} follows entry {previous}: the term falls", entry.log_id))
+                about.damaged(format!("entry {} follows entry {previous}: the term decreases", entry.log_id))
             );
         }
         previous = entry.log_id;

@@ -15,7 +15,7 @@ use openconsensus_store_common::worker::{Handle, Work};
 
 use super::file::{Cursors, ENTRIES};
 
-/// Reads entries of one [`RedbLog`](crate::RedbLog) beside its writer. Cheap to clone; all clones share one thread.
+/// Reads entries of one [`RedbLog`](crate::RedbLog) concurrently with its writer. Cheap to clone; all clones share one thread.
 pub struct RedbLogReader<C: SendConfig> {
     handle: Handle<LogReading>,
     codec: &'static Codec<C>,

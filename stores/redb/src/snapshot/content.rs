@@ -32,7 +32,7 @@ pub(crate) fn dump(
         }
         table.dump(transaction, &mut |key, value| {
             if count.is_multiple_of(PAIRS_PER_CHECK) && !is_wanted() {
-                return Err(io::Error::other("the snapshot is not wanted any more"));
+                return Err(io::Error::other("the snapshot was cancelled"));
             }
             count += 1;
             output.write_all(&[PAIR])?;
@@ -75,7 +75,7 @@ pub(crate) fn load(
     }
     // Reads the end of the file, where the checksum of the whole stands.
     if input.read(&mut [0])? != 0 {
-        return Err(invalid_data("the snapshot goes on behind its last table"));
+        return Err(invalid_data("the snapshot continues after its last table"));
     }
     Ok(())
 }

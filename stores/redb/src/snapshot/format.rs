@@ -207,13 +207,13 @@ impl<R: Read> FrameReader<R> {
         let sum = self.sum.clone().finalize();
         self.take(&mut raw, 4)?;
         if content_bytes != self.content_bytes {
-            return Err(invalid_data(format!("{} of {content_bytes} bytes are there", self.content_bytes)));
+            return Err(invalid_data(format!("{} of {content_bytes} bytes are present", self.content_bytes)));
         }
         if u32_at(&raw, 12) != sum {
             return Err(invalid_data("the checksum of the snapshot is wrong"));
         }
         if self.input.read(&mut [0])? != 0 {
-            return Err(invalid_data("there are bytes behind the end of the snapshot"));
+            return Err(invalid_data("there are bytes after the end of the snapshot"));
         }
         self.is_at_end = true;
         Ok(Frame { raw: raw.freeze(), content: 0..0 })
@@ -224,7 +224,7 @@ impl<R: Read> FrameReader<R> {
         let start = raw.len();
         raw.put_bytes(0, len);
         self.input.read_exact(&mut raw[start..]).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => invalid_data("the snapshot is cut off"),
+            io::ErrorKind::UnexpectedEof => invalid_data("the snapshot is truncated"),
             _ => error,
         })?;
         self.sum.update(&raw[start..]);

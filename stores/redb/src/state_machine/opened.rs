@@ -60,7 +60,7 @@ impl<C: SendConfig> Opened<C> {
         if applied.index < found.purged.index {
             let purged = found.purged;
             return Err(About(state)
-                .damaged(format!("it is of entry {applied}, but the log begins behind entry {purged}")));
+                .damaged(format!("it is of entry {applied}, but the log is purged up to entry {purged}")));
         }
         // A crash right after a snapshot was installed finds the state ahead of the log, and only that.
         if found.last.index < applied.index && self.current.as_ref().map(Current::last) != Some(applied) {

@@ -97,7 +97,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         let Some(first) = batch.entries().first() else { return Ok(Vec::new()) };
         let before = self.applied.last_applied;
         if first.index != before.index + 1 {
-            return Err(misuse(format!("entry {first} cannot be applied behind entry {before}")));
+            return Err(misuse(format!("entry {first} cannot be applied after entry {before}")));
         }
         // When anything below fails, all that is not committed is given up; it will be applied again from the log.
         let transaction = match self.open.take() {
@@ -341,7 +341,7 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
             && let Err(error) = self.sync_if_room()
         {
             // Nothing is lost: it is in the log and will be applied again.
-            tracing::warn!(%error, "the state could not be synced at the end");
+            tracing::warn!(%error, "the state could not be fsynced at shutdown");
         }
     }
 }

@@ -79,7 +79,7 @@ impl SnapshotFrames {
             Ok(frame) => Ok(frame.map(|frame| (frame.raw, self))),
             Err(error) => {
                 let file = self.path.display();
-                tracing::error!(%error, %file, "a snapshot is damaged and is not sent; build another one");
+                tracing::error!(%error, %file, "a snapshot is corrupt and is not sent; build another one");
                 Err(io::Error::new(error.kind(), format!("{file}: {error}; build another snapshot")))
             }
         }

@@ -91,7 +91,7 @@ impl Unsynced {
         if let Err(error) = &room
             && !self.lacks_room
         {
-            tracing::warn!(%error, "the state is not synced until there is room");
+            tracing::warn!(%error, "the fsync of the state is postponed until the disk has free space");
         }
         self.lacks_room = room.is_err();
         !self.lacks_room

@@ -19,7 +19,7 @@ fn an_append_that_does_not_follow_is_refused_and_stops_the_log() {
         let mut log = open_log(dir.path());
         append(&mut log, entries(2, 1..4));
         let error = block_on(log.append(wrong, 0)).unwrap_err();
-        assert!(error.to_string().contains("cannot be appended behind entry 3(t2)"), "{error}");
+        assert!(error.to_string().contains("cannot be appended after entry 3(t2)"), "{error}");
         let later = block_on(log.append(entries(2, 4..5), 0)).unwrap_err();
         assert!(later.to_string().contains("an earlier operation failed"), "{later}");
         drop(log);

@@ -136,7 +136,7 @@ fn a_state_from_an_older_copy_is_damage_when_the_log_has_been_purged() {
     block_on(log.purge(LogId::new(1, 7))).unwrap();
     drop((log, state));
     std::fs::rename(dir.path().join("copy"), dir.path().join("state.redb")).unwrap();
-    assert_damaged(dir.path(), "state.redb", "it is of entry 3(t1), but the log begins behind entry 7(t1)");
+    assert_damaged(dir.path(), "state.redb", "it is of entry 3(t1), but the log is purged up to entry 7(t1)");
 }
 
 #[test]

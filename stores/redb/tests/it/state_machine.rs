@@ -41,7 +41,7 @@ fn a_batch_that_does_not_follow_is_refused() {
     let batch = batch_after(&AppliedState::default(), [put("a", "1")]);
     block_on(state.apply(batch.clone())).unwrap();
     let error = block_on(state.apply(batch)).unwrap_err();
-    assert!(error.to_string().contains("entry 1(t1) cannot be applied behind entry 1(t1)"), "{error}");
+    assert!(error.to_string().contains("entry 1(t1) cannot be applied after entry 1(t1)"), "{error}");
 }
 
 /// Does as `KvApplication`, and then what its test wants.

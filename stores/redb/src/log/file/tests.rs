@@ -88,7 +88,10 @@ fn an_entry_behind_the_last_one_is_damage() {
 
 #[test]
 fn a_term_that_falls_is_damage() {
-    assert_damaged(damaged(|t| store(t, &entry(1, 5))), "entry 5(t1) follows entry 4(t2): the term falls");
+    assert_damaged(
+        damaged(|t| store(t, &entry(1, 5))),
+        "entry 5(t1) follows entry 4(t2): the term decreases",
+    );
 }
 
 #[test]

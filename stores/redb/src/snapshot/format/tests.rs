@@ -88,7 +88,7 @@ fn a_file_that_is_cut_off_anywhere_is_noticed() {
 fn bytes_behind_the_end_are_noticed() {
     let mut file = file(&[1, 2, 3]);
     file.push(0);
-    assert!(read(&file).unwrap_err().to_string().contains("behind the end"));
+    assert!(read(&file).unwrap_err().to_string().contains("after the end"));
 }
 
 #[test]
