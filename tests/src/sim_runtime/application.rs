@@ -28,7 +28,9 @@ pub trait SimApplication: MaybeSend + MaybeSync + 'static {
 
     /// Node `id`, which does not run, loses all that it has stored. The next [`open`](Self::open) finds nothing, or a copy of what
     /// node `copied` has stored now.
-    fn replace_disk(&self, id: u64, copied: Option<u64>);
+    ///
+    /// The default keeps the disk, so that a simulated disk loss is only a crash and restart.
+    fn replace_disk(&self, _id: u64, _copied: Option<u64>) {}
 
     /// The state that a reader sees now. It must be the same on nodes that have applied the same entries.
     fn state(&self, reader: &Self::Reader) -> Self::State;

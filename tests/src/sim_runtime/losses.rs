@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus::{
-    AsyncRuntime, Entries, HardState, Index, LogId, LogState, MaybeSend, MaybeSync, Membership, Payload,
-    RaftLogStorage, StoreId, TypeConfig,
+    AsyncRuntime, CommandGuard, Entries, HardState, Index, LogId, LogState, MaybeSend, MaybeSync, Membership,
+    Payload, RaftLogStorage, StoreId, TypeConfig,
 };
 
 use super::group::SimGroup;
@@ -158,6 +158,10 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Watc
 
     fn reader(&self) -> L::Reader {
         self.inner.reader()
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        self.inner.command_guard()
     }
 
     async fn load(&mut self) -> io::Result<LogState<C>> {

@@ -60,10 +60,6 @@ impl SimApplication for Mistaken {
         )
     }
 
-    fn replace_disk(&self, id: u64, copied: Option<u64>) {
-        self.stores.replace_disk(id, copied);
-    }
-
     fn state(&self, reader: &KvReader) -> Vec<(String, Vec<u8>)> {
         self.stores.state(reader)
     }
