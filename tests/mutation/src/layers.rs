@@ -226,7 +226,7 @@ fn execute(program: &Program, names: &str) -> Result<Verdict, Box<dyn Error>> {
     let mut child = Command::new("sh")
         .args(["-c", &format!("ulimit -v {MEMORY_KIB_MAX}; exec \"$0\" \"$@\"")])
         .arg(&program.executable)
-        .arg(names)
+        .args([names, "--include-ignored"])
         .current_dir(&program.folder)
         .stdin(Stdio::null())
         .stdout(file)

@@ -189,6 +189,7 @@ fn clocks_that_differ_by_more_than_leases_allow_for_are_noticed() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_suspension_that_nobody_is_told_of_is_noticed() {
     let (run, story) = story(Sabotage::MissSuspensions);
     assert!(message(&run).contains("was committed when it was asked for"), "{}", message(&run));
@@ -197,6 +198,7 @@ fn a_suspension_that_nobody_is_told_of_is_noticed() {
 
 /// The story tells the shortest list of events: none of them can be left out.
 #[test]
+#[ignore = "needs a long run"]
 fn a_vote_of_another_node_is_noticed_and_told_without_an_event_too_many() {
     let run = notice(Sabotage::StealVotes);
     // Two leaders of one term, or what follows from them: a read by one that misses what the other has committed.

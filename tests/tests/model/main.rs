@@ -126,6 +126,7 @@ fn a_disk_that_loses_a_completed_write_is_found() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_disk_that_loses_a_completed_write_loses_a_committed_entry() {
     let blind_to = &[Rule::CommittedIsDurable, Rule::DurableBeforeSent];
     let system = broken(Break::DiskLosesCompletedWrite, blind_to, a_write_and_a_crash());
@@ -139,6 +140,7 @@ fn acknowledgements_before_the_write_is_done_are_found() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn acknowledgements_before_the_write_is_done_lose_a_committed_entry() {
     let blind_to = &[Rule::CommittedIsDurable, Rule::DurableBeforeSent];
     let system = broken(Break::DriverAcknowledgesEarly, blind_to, a_write_and_a_crash());
@@ -165,6 +167,7 @@ fn a_leader_that_reads_without_asking_the_others_is_found() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_snapshot_without_its_last_command_is_found() {
     let system = System { torn_writes: false, ..systems::snapshots(Bound::Small) };
     let system = broken(Break::SnapshotLacksLastCommand, &[], system);
