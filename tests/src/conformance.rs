@@ -1,19 +1,17 @@
-//! Conformance suites: one call that tells an implementer whether a part keeps its contract.
+//! Conformance suites, which check an implementation against its trait's contract.
 //!
-//! | part | suite | what the implementer brings |
+//! | trait | suite | you provide |
 //! | --- | --- | --- |
-//! | [`RaftLogStorage`](openconsensus::RaftLogStorage) and its reader | [`check_log_storage`] | [`LogStorageFactory`] |
+//! | [`RaftLogStorage`](openconsensus::RaftLogStorage) | [`check_log_storage`] | [`LogStorageFactory`] |
 //! | [`RaftStateMachine`](openconsensus::RaftStateMachine) | [`check_state_machine`] | [`StateMachineFactory`] |
-//! | [`RaftNetwork`](openconsensus::RaftNetwork) and its receiving side | [`check_network`] | [`NetworkFactory`] |
-//! | [`AsyncRuntime`](openconsensus::AsyncRuntime) | [`check_runtime`] | a function that returns one for each node |
+//! | [`RaftNetwork`](openconsensus::RaftNetwork) | [`check_network`] | [`NetworkFactory`] |
+//! | [`AsyncRuntime`](openconsensus::AsyncRuntime) | [`check_runtime`] | a function that returns a runtime |
 //!
-//! Each suite runs all of its checks, also when some fail, and returns a [`Report`]. Each check names itself and the
-//! sentence of the contract that it holds the part against; a failure says what was seen and what would be right. What a
-//! factory cannot do (cut the power, say) is skipped and listed as such, so that nobody takes it for passed.
+//! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
+//! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped. A call that hangs
+//! fails its check.
 //!
-//! The suites of the stores need nothing but [`futures`]: they run on any executor, also inside
-//! `futures::executor::block_on`. The suite of networks runs on the [`AsyncRuntime`](openconsensus::AsyncRuntime) that its
-//! factory names. None of them waits for ever: a call that does not return fails its check.
+//! The store suites run on any executor. The network suite runs on its factory's runtime.
 //!
 //! ```
 //! use futures::executor::block_on;
@@ -21,7 +19,7 @@
 //! use openconsensus_memstore::MemLog;
 //! use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, check_log_storage};
 //!
-//! /// Makes logs for the suite. Here a disk is a handle to a log in memory; for a store in files it is a folder.
+//! /// Makes logs for the suite. Here a disk is a handle to a log in memory; for a store in files it is a directory.
 //! struct MemLogs;
 //!
 //! impl Samples<Kv> for MemLogs {
@@ -64,6 +62,7 @@ mod verdict;
 
 pub use log_storage::{LogStorageFactory, check_log_storage};
 pub use network::{NetworkFactory, NetworkLimits, Started, check_network};
+pub use openconsensus::Receiver;
 pub use report::{Outcome, Report, Verdict};
 pub use runtime::{RuntimeLimits, check_runtime, check_runtime_within};
 pub use samples::{KvSamples, Samples};

@@ -26,11 +26,10 @@ pub struct Started<C: TypeConfig, N, E> {
     pub endpoint: E,
 }
 
-/// Makes nodes with a network for [`check_network`].
+/// Creates network endpoints for [`check_network`].
 ///
-/// What a node receives goes to a [`Receiver`] that the suite brings, in the place of
-/// [`Raft`](openconsensus::Raft), for which it is implemented as well: a receiving side that takes
-/// `impl Receiver<C>`, or three functions, serves both.
+/// The suite supplies its own [`Receiver`] in place of [`Raft`](openconsensus::Raft), so write your server against that
+/// trait.
 pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     /// What the network runs on. The suite is called inside it.
     type Runtime: AsyncRuntime;
@@ -44,9 +43,8 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     /// What the network runs on.
     fn runtime(&self) -> Self::Runtime;
 
-    /// Starts node `id`. Messages and snapshots that arrive for it go to `receiver`, and so do reports of peers that cannot be
-    /// reached. With `place` it listens where it did before, or takes over from where it was stopped; without it at a place
-    /// of its own, where no other node is or was.
+    /// Starts node `id`, which passes messages, snapshots and unreachable reports to `receiver`. It listens at `place`
+    /// if given, and otherwise at an address that no node has used.
     fn start(
         &self,
         id: C::NodeId,
@@ -54,31 +52,30 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
         receiver: Arc<dyn Receiver<C>>,
     ) -> impl Future<Output = Started<C, Self::Network, Self::Endpoint>>;
 
-    /// Stops a receiving side, as a process that ends: connections break, nobody listens any more.
+    /// Stops an endpoint as if its process had exited, closing its listener and connections.
     fn stop(&self, endpoint: Self::Endpoint) -> impl Future<Output = ()>;
 
-    /// What the network promises.
+    /// The network's limits and capabilities.
     fn limits(&self) -> NetworkLimits {
         NetworkLimits::default()
     }
 }
 
-/// What a network promises beside the contract. The defaults suit most.
+/// A network's limits and capabilities. The defaults suit most.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkLimits {
-    /// So many messages that wait for one peer are not dropped. Default 512.
+    /// How many messages it queues per peer without loss. Default 512.
     pub queued_messages: u64,
-    /// A message with entries of so many bytes arrives. At least the core's
+    /// The bytes of entries that one message can carry; at least
     /// [`command_bytes_max`](openconsensus::Config::command_bytes_max). Default 4 MiB.
     pub message_bytes: u64,
-    /// A snapshot whose receiver takes nothing is not read further than so many bytes. Default 24 MiB.
+    /// The maximum bytes that it reads ahead of a stalled snapshot receiver. Default 24 MiB.
     pub snapshot_buffer_bytes: u64,
-    /// Whether small messages pass bulk data that the receiver does not take. Default true.
+    /// Whether small messages overtake stalled bulk data. Default true.
     pub passes_bulk: bool,
-    /// Whether a peer is found by its address, and not by its name alone. Default true.
+    /// Whether it routes by address rather than by id alone. Default true.
     pub has_addresses: bool,
-    /// What must happen is waited for so long: longer than anything that works takes, however busy the machine is. Default
-    /// 20 seconds.
+    /// The timeout for each expected event. Allow for a busy machine. Default 20 seconds.
     pub patience: Duration,
 }
 
@@ -95,10 +92,10 @@ impl Default for NetworkLimits {
     }
 }
 
-/// Checks a network against its contract: both sides, on a healthy network and with nodes that stop, move and come back.
-/// The report says what came of it; see [`Report::assert_passed`].
+/// Checks both sides of a network against its contract, including nodes that stop, move and restart. See
+/// [`Report::assert_passed`].
 ///
-/// To be called inside the runtime of the factory. Nothing is waited for longer than [`NetworkLimits::patience`].
+/// Call it inside the factory's runtime. Each wait is bounded by [`NetworkLimits::patience`].
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -162,73 +159,64 @@ where
 checks! {
     make_all where [C: TypeConfig<Command: PartialEq>, F: NetworkFactory<C>];
     messages::messages_to_one_peer_keep_their_order: [
-        "Hands over messages for one peer, in order.",
-        "Speed does: a good network keeps the order of messages to one peer and lets small ones pass bulk data \
-         ([`Message::is_bulk`](crate::Message::is_bulk)).",
+        "`send` queues messages for one peer, in order.",
+        "Messages to a peer stay in order, and small ones overtake bulk data.",
     ];
     messages::every_message_arrives_as_it_was_sent: [
-        "Carries messages and snapshots to peers.",
+        "The network delivers messages and snapshots to peers.",
     ];
     messages::large_messages_arrive: [
-        "Carries messages and snapshots to peers.",
+        "The network delivers messages and snapshots to peers.",
     ];
     messages::nodes_that_speak_at_once_are_told_apart: [
-        "The receiving side checks that the sender belongs to the same cluster and meant this node, then calls \
-         [`Raft::receive`](crate::Raft::receive) and [`Raft::receive_snapshot`](crate::Raft::receive_snapshot).",
+        "The receiver checks the sender's cluster and the target node before it delivers.",
     ];
     messages::small_messages_pass_bulk_data: [
-        "Speed does: a good network keeps the order of messages to one peer and lets small ones pass bulk data \
-         ([`Message::is_bulk`](crate::Message::is_bulk)).",
+        "Messages to a peer stay in order, and small ones overtake bulk data.",
     ];
     messages::sending_does_not_wait: [
-        "Must not wait: what cannot be queued is dropped.",
+        "`send` never blocks: it drops what does not fit.",
     ];
     peers::a_peer_that_is_down_is_reported: [
-        "A network that learns that a peer cannot be reached calls \
-         [`Raft::report_unreachable`](crate::Raft::report_unreachable).",
+        "The network reports unreachable peers.",
     ];
     peers::a_peer_that_comes_back_is_reached_again: [
-        "Messages may be lost, repeated or reordered: safety does not depend on the network.",
+        "Messages may be lost, duplicated or reordered.",
     ];
     peers::a_peer_that_moves_is_followed: [
-        "`node` says how to reach the peer according to the membership in force.",
+        "`node` is the peer's address in the effective membership.",
     ];
     peers::a_message_for_another_node_is_refused: [
-        "The receiving side checks that the sender belongs to the same cluster and meant this node, then calls \
-         [`Raft::receive`](crate::Raft::receive) and [`Raft::receive_snapshot`](crate::Raft::receive_snapshot).",
+        "The receiver checks the sender's cluster and the target node before it delivers.",
     ];
     peers::an_answer_to_a_stranger_goes_back_or_is_dropped: [
-        "It is `None` where that may be out of date: the messages then go back the way others have come from a peer of this id, or are \
-         dropped. Examples: a fresh node answers the first leader that it hears of, and a peer that was \
-         [reported](crate::Raft::report_unreachable) as unreachable, and may have moved, is sent copies.",
+        "Messages without an address take the peer's inbound route, or are dropped.",
     ];
     peers::an_answer_to_a_stranger_does_not_move_the_member_with_its_id: [
-        "A node of another cluster may have the id of a member and ask who this node is, so messages without an address must not \
-         change how the member is reached.",
+        "They do not change a member's route: a node of another cluster may have the same id.",
     ];
     snapshots::a_snapshot_arrives_whole: [
-        "Streams a snapshot to a peer and resolves when the peer has installed or refused it.",
+        "`send_snapshot` resolves when the peer has installed or rejected the snapshot.",
     ];
     snapshots::a_refusal_arrives: [
-        "Streams a snapshot to a peer and resolves when the peer has installed or refused it.",
+        "`send_snapshot` resolves when the peer has installed or rejected the snapshot.",
     ];
     snapshots::a_transfer_that_is_dropped_breaks_the_stream_of_the_receiver: [
-        "Dropping the future ends the transfer; the peer's [`Raft::receive_snapshot`](crate::Raft::receive_snapshot) must \
-         then see its stream end in an error.",
+        "Dropping the future aborts the transfer, and the peer's stream ends with an error.",
     ];
     snapshots::a_source_that_fails_breaks_both_ends: [
-        "The transfer began and broke off.",
+        "`Aborted`: the transfer was interrupted.",
     ];
     snapshots::a_receiver_that_stops_breaks_the_transfer: [
-        "The transfer began and broke off.",
+        "`Aborted`: the transfer was interrupted.",
     ];
     snapshots::a_receiver_that_takes_nothing_holds_the_sender_back: [
-        "Streams a snapshot to a peer and resolves when the peer has installed or refused it.",
+        "`send_snapshot` resolves when the peer has installed or rejected the snapshot.",
     ];
     snapshots::a_snapshot_to_a_peer_that_is_down_is_unreachable: [
-        "The peer could not be reached at all.",
+        "`Unreachable`: the peer could not be reached.",
     ];
     snapshots::messages_arrive_beside_a_snapshot_that_stalls: [
-        "Carries messages and snapshots to peers.",
+        "The network delivers messages and snapshots to peers.",
     ];
 }

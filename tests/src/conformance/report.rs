@@ -1,4 +1,4 @@
-//! `Report`: what came of the checks of one suite.
+//! The results of a suite.
 
 use std::fmt;
 use std::future::Future;
@@ -14,37 +14,37 @@ use crate::panics::text_of;
 
 use super::verdict::Flaw;
 
-/// What came of one check.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The part does what the sentence says.
+    /// The requirement is met.
     Passed,
-    /// The check could not be made, because the factory does not offer what it needs.
+    /// The factory lacks a capability that the check needs.
     Skipped {
-        /// What the factory would have to offer.
+        /// The missing capability.
         why: String,
     },
-    /// The part does not do what the sentence says.
+    /// The requirement is violated.
     Failed {
-        /// What was done, and what came of it.
+        /// The operation and its observed result.
         seen: String,
-        /// What would be right.
+        /// The expected result.
         right: String,
     },
 }
 
-/// One check and what came of it.
+/// One check and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The name of the check.
     pub check: &'static str,
-    /// The sentences of the contract that it holds the part against, as they stand in the documentation of the trait.
+    /// The requirements that it checks.
     pub contract: &'static [&'static str],
-    /// What came of it.
+    /// Its result.
     pub verdict: Verdict,
 }
 
-/// What came of a suite: an [`Outcome`] for each check, in the order in which they were made.
+/// The [`Outcome`] of each check of a suite, in order.
 #[derive(Clone, Debug)]
 pub struct Report {
     suite: &'static str,
@@ -59,7 +59,7 @@ impl Report {
         Self { suite, outcomes: Vec::new() }
     }
 
-    /// Every check with what came of it.
+    /// All outcomes.
     pub fn outcomes(&self) -> &[Outcome] {
         &self.outcomes
     }
@@ -84,23 +84,22 @@ impl Report {
         meant.map(|outcome| outcome.check).collect()
     }
 
-    /// Insists that no check failed. Skipped ones are let pass.
+    /// Asserts that no check failed. Skipped checks are allowed.
     ///
     /// # Panics
     ///
-    /// With every failure, when there is one.
+    /// With the report, if a check failed.
     #[track_caller]
     pub fn assert_passed(&self) {
         let failed = self.failed();
         assert!(failed.is_empty(), "{} of {} checks failed\n{self}", failed.len(), self.outcomes.len());
     }
 
-    /// Insists that no check failed and exactly those in `skipped` were skipped: what a suite of one's own says, so that
-    /// a check that is suddenly skipped is noticed.
+    /// Asserts that no check failed and exactly `skipped` were skipped, which catches newly skipped checks.
     ///
     /// # Panics
     ///
-    /// With the whole report, when it is not so.
+    /// With the report, otherwise.
     #[track_caller]
     pub fn assert_passed_except(&self, skipped: &[&str]) {
         self.assert_passed();
@@ -165,8 +164,8 @@ impl fmt::Display for Report {
                 Verdict::Failed { seen, right } => {
                     writeln!(f, "  FAILED  {check}")?;
                     contract.iter().try_for_each(|sentence| writeln!(f, "    contract: {sentence}"))?;
-                    writeln!(f, "    seen:     {seen}")?;
-                    writeln!(f, "    right:    {right}")?;
+                    writeln!(f, "    observed: {seen}")?;
+                    writeln!(f, "    expected: {right}")?;
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The suite for runtimes: every sentence of `AsyncRuntime`, and three nodes that live on it.
+//! The conformance suite for `AsyncRuntime`.
 
 mod clock;
 mod nodes;
@@ -14,13 +14,12 @@ use openconsensus::AsyncRuntime;
 use super::report::{Report, alarm, checks};
 use super::verdict::{Flaw, wrong};
 
-/// What [`check_runtime`] allows a runtime, in time.
+/// Time limits for [`check_runtime`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuntimeLimits {
-    /// A timer may be so late on a busy machine. By the clock of the runtime; 3 seconds.
+    /// How late a timer may fire, by the runtime's clock. Default 3 seconds.
     pub lateness_max: Duration,
-    /// What has not happened after so long does not happen at all. In real time, whatever the runtime's clock shows, so that
-    /// a runtime whose timers never go off is found out; 30 seconds.
+    /// The timeout for each expected event, in real time so that it catches timers that never fire. Default 30 seconds.
     pub patience: Duration,
 }
 
@@ -67,10 +66,10 @@ where
     }
 }
 
-/// Checks a runtime against its contract. The report says what came of it; see [`Report::assert_passed`].
+/// Checks a runtime against its contract. See [`Report::assert_passed`].
 ///
-/// `factory` returns a runtime as a node gets it when it starts. To be called on the executor that the runtimes stand for:
-/// `tokio_runtime.block_on(check_runtime(|| TokioRuntime))`. It takes about two seconds on a clock that is real.
+/// `factory` returns the runtime for one node start. Call this on the matching executor:
+/// `tokio_runtime.block_on(check_runtime(|| TokioRuntime))`.
 pub async fn check_runtime<R: AsyncRuntime>(factory: impl Fn() -> R) -> Report {
     check_runtime_within(factory, RuntimeLimits::default()).await
 }
@@ -85,58 +84,58 @@ pub async fn check_runtime_within<R: AsyncRuntime>(factory: impl Fn() -> R, limi
 checks! {
     make_all where [C: AsyncRuntime, F: Subject<C>];
     tasks::a_task_runs_beside_its_caller: [
-        "Runs `task` to its end beside the caller.",
+        "`spawn` runs a task to completion, concurrently with the caller.",
     ];
     tasks::every_task_runs_to_its_end: [
-        "Runs `task` to its end beside the caller.",
-        "Called a few times at the start of a node and for every snapshot that it builds or sends.",
+        "`spawn` runs a task to completion, concurrently with the caller.",
+        "A node spawns tasks at start and for background work.",
     ];
     tasks::a_task_that_is_never_idle_lets_others_run: [
-        "Runs `task` to its end beside the caller.",
+        "`spawn` runs a task to completion, concurrently with the caller.",
     ];
     tasks::a_task_is_woken_by_another_thread: [
-        "Runs `task` to its end beside the caller.",
+        "`spawn` runs a task to completion, concurrently with the caller.",
     ];
     clock::the_clock_never_goes_back: [
-        "The time on a clock that never goes back.",
+        "`now` is monotonic.",
     ];
     clock::the_clock_goes_on: [
-        "The time on a clock that never goes back.",
+        "`now` is monotonic.",
     ];
     clock::clones_share_one_clock: [
-        "Cloning it must be cheap; all clones share one clock.",
+        "All clones share one clock.",
     ];
     clock::seeds_differ: [
-        "A number that differs from node to node and from start to start.",
+        "`seed` differs between nodes and between starts.",
     ];
     timers::a_deadline_that_has_passed_is_no_delay: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     timers::a_timer_resolves_at_its_deadline: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     timers::many_timers_resolve_each_at_its_own_deadline: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     timers::a_timer_that_is_far_away_waits: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     timers::a_timer_that_is_dropped_is_gone: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     timers::a_timer_wakes_whoever_polled_it_last: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     timers::a_timer_need_not_be_watched: [
-        "Resolves at `deadline` or soon after it, at once when it has passed.",
+        "`sleep_until` resolves at or soon after its deadline, or at once if that has passed.",
     ];
     nodes::three_nodes_elect_write_and_survive_a_stop: [
-        "Tasks, a clock, a timer and a seed: all that the driver needs from an executor.",
+        "The runtime provides all that a node needs: tasks, a clock, timers and a seed.",
     ];
     nodes::nodes_live_with_timers_that_are_early: [
-        "Resolving too early does no harm.",
+        "Waking early is harmless.",
     ];
     nodes::a_node_whose_tasks_are_dropped_stops: [
-        "A node whose tasks are dropped before their end stops, as when it is shut down.",
+        "Dropping a node's tasks stops the node.",
     ];
 }

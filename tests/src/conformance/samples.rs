@@ -6,19 +6,17 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 
-/// Makes values of a type configuration. Every call with the same arguments must return the same value.
+/// Generates sample values of an application's types. It must be deterministic.
 pub trait Samples<C: TypeConfig> {
-    /// A command that no other `number` gives, of about `bytes` bytes as
-    /// [`TypeConfig::command_bytes`] counts them; as small as possible for 0.
+    /// A command that is unique to `number`, of about `bytes` bytes by [`TypeConfig::command_bytes`]; minimal for 0.
     ///
-    /// A state machine must show by its state which commands it has applied and in which order: commands that write to a
-    /// few places again and again do that.
+    /// The state must reveal which commands were applied and in which order, for example by overwriting a few keys.
     fn command(&self, number: u64, bytes: usize) -> C::Command;
 
-    /// The name of the node of this number, which is at least 1.
+    /// The id of node `number`, which is at least 1.
     fn node_id(&self, number: u64) -> C::NodeId;
 
-    /// How to reach the node of this number. Nobody will try.
+    /// The address of node `number`. The suites never connect to it.
     fn node(&self, number: u64) -> C::Node;
 }
 

@@ -3,7 +3,6 @@
 mod broken_log;
 mod broken_network;
 mod broken_state_machine;
-mod contract;
 mod memstore;
 mod networks;
 mod requests;

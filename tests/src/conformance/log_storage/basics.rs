@@ -15,7 +15,7 @@ where
     let mut subject = Subject::new(factory).await?;
     subject.check("a new log").await?;
     subject.reopen("a new log").await?;
-    subject.reopen("a new log that was opened before").await
+    subject.reopen("a reopened empty log").await
 }
 
 pub(super) async fn the_hard_state_is_replaced_as_a_whole<C, F>(factory: &F) -> Result<(), Flaw>
@@ -77,7 +77,7 @@ where
     subject.append(Entries::concat(parts), 0).await?;
     subject.check_twice("an append of several batches in one").await?;
     subject.append_next(1 << 41, 4).await?;
-    subject.check_twice("an append behind it").await
+    subject.check_twice("a later append").await
 }
 
 pub(super) async fn large_entries_and_large_batches_are_kept<C, F>(factory: &F) -> Result<(), Flaw>
@@ -97,7 +97,7 @@ where
     subject.check("an append of thousands of entries").await?;
     subject.truncate(3).await?;
     subject.append(commands_of(factory, 3, 3..60, 20_000), 0).await?;
-    subject.check_twice("entries in the place of large ones").await
+    subject.check_twice("entries that replace large ones").await
 }
 
 pub(super) async fn a_reader_sees_what_was_written<C, F>(factory: &F) -> Result<(), Flaw>

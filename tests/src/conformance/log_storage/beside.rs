@@ -77,7 +77,7 @@ async fn read_beside<C: TypeConfig<Command: PartialEq>>(
         };
         let range = start..start + random.u64(1..60);
         let bytes_max = if random.bool() { u64::MAX } else { random.u64(0..5000) };
-        let what = seeded(&format!("reading {range:?} with at most {bytes_max} bytes beside writes"), seed);
+        let what = seeded(&format!("reading {range:?} with at most {bytes_max} bytes during writes"), seed);
         let seen = works(&what, reader.read(range.clone(), bytes_max).await)?;
         let is_of_a_moment = {
             let history = history.borrow();
@@ -92,7 +92,7 @@ async fn read_beside<C: TypeConfig<Command: PartialEq>>(
                 states[first..].iter().map(|model| describe(&model.read(range.clone(), bytes_max))).collect();
             return wrong(
                 format!("{what}: {}", describe(&seen)),
-                format!("what was there at one moment of the read: {}", right.join("; or ")),
+                format!("the log at one instant of the read: {}", right.join("; or ")),
             );
         }
         yield_now().await;

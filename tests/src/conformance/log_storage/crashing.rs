@@ -43,7 +43,7 @@ where
             let what = seeded(&format!("a crash after write {step}, {write}"), seed);
             subject.write(write).await?;
             let Some(disk) = factory.crashed(&subject.disk) else {
-                return skip("`crashed`: what a crash leaves");
+                return skip("`crashed`: a crash image");
             };
             check_found(factory, &disk, std::slice::from_ref(&subject.model), &what).await?;
         }
@@ -74,7 +74,7 @@ where
             }
         }
     }
-    if points == 0 { skip("`crashes`: what crashes in the middle of writes leave") } else { Ok(()) }
+    if points == 0 { skip("`crashes`: crash images from within writes") } else { Ok(()) }
 }
 
 pub(super) async fn a_write_that_fails_is_reported<C, F>(factory: &F) -> Result<(), Flaw>
@@ -96,7 +96,7 @@ where
             if let Err(error) = subject.try_write(&write).await {
                 failures += 1;
                 let allowed = subject.model.around(&write);
-                let what = format!("write {step}, {write}, of which the disk refused a part ({error})");
+                let what = format!("write {step}, {write}, which partly failed ({error})");
                 after_failure(&mut subject, allowed, &what).await?;
                 break;
             }
@@ -105,8 +105,8 @@ where
     }
     holds(
         failures > OPERATIONS_MAX / 2,
-        format!("{failures} of {OPERATIONS_MAX} disks that refused every write made one fail"),
-        "an error of every write that the disk refuses",
+        format!("{failures} of {OPERATIONS_MAX} failing disks caused a write error"),
+        "an error from every write that the disk fails",
     )
 }
 
@@ -128,7 +128,7 @@ where
         allowed.iter_mut().for_each(|model| model.hard_state = later);
     }
     let Some(disk) = subject.factory.crashed(&subject.disk) else {
-        return skip("`crashed`: what is left when writes have failed");
+        return skip("`crashed`: a crash image after failed writes");
     };
     check_found(subject.factory, &disk, &allowed, what).await
 }
@@ -147,7 +147,7 @@ where
     subject.close();
     for number in 0..DAMAGES {
         let Some(disk) = factory.damaged(&subject.disk, number) else {
-            return skip("`damaged`: a damaged store");
+            return skip("`damaged`: a corrupt store");
         };
         let what = format!("damage {number}");
         // An error wherever it is noticed is right. So is a store in which nothing that counts was damaged.
@@ -160,5 +160,5 @@ where
     }
     // The one that is not damaged is what it was.
     let state = works("opening it again", factory.open(&subject.disk).await)?.load().await;
-    subject.model.check_state("the store that was not damaged", &works("loading it", state)?)
+    subject.model.check_state("the intact store", &works("loading it", state)?)
 }

@@ -40,7 +40,7 @@ where
         subject.append_next(5, 1).await?;
         subject.truncate(4).await?;
         subject.append_next(6, 1).await?;
-        subject.check_twice(&format!("{what}, then cut twice more")).await?;
+        subject.check_twice(&format!("{what}, then truncated twice more")).await?;
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ where
         subject.check(&format!("12 entries truncated from {from}")).await?;
     }
     subject.append_next(2, 2).await?;
-    subject.check_twice("12 entries truncated behind their end").await
+    subject.check_twice("12 entries truncated beyond their end").await
 }
 
 pub(super) async fn a_purge_removes_the_start_and_is_remembered<C, F>(factory: &F) -> Result<(), Flaw>
@@ -111,7 +111,7 @@ where
         subject.check_twice(&format!("12 entries purged up to {upto} twice")).await?;
     }
     subject.append_next(2, 2).await?;
-    subject.check_twice("an append behind them").await
+    subject.check_twice("an append after them").await
 }
 
 pub(super) async fn a_purge_to_the_last_entry_empties_the_log<C, F>(factory: &F) -> Result<(), Flaw>
@@ -123,7 +123,7 @@ where
     subject.purge_to(12).await?;
     subject.check_twice("12 entries purged up to the last").await?;
     subject.append_next(2, 1).await?;
-    subject.check_twice("one entry appended behind them").await?;
+    subject.check_twice("one entry appended after them").await?;
     subject.purge_to(13).await?;
     subject.check_twice("and purged").await
 }
@@ -171,5 +171,5 @@ where
     subject.check_twice("11990 of 12000 entries purged").await?;
     subject.truncate(11_995).await?;
     subject.append_next(3, 2).await?;
-    subject.check_twice("and cut behind it").await
+    subject.check_twice("and truncated after it").await
 }

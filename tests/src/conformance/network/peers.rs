@@ -112,12 +112,14 @@ where
     for round in 1..=40 {
         a.network.send(wrong, Some(&c.node), vec![heartbeat(9000 + round)]);
         a.send(&c, vec![heartbeat(round)]);
-        eventually(factory, "a heartbeat that is meant", "it arrives", || c.heartbeats(&a).contains(&round))
-            .await?;
+        eventually(factory, "a correctly addressed heartbeat", "it arrives", || {
+            c.heartbeats(&a).contains(&round)
+        })
+        .await?;
         runtime.sleep_until(runtime.now() + Duration::from_millis(5)).await; // paces the heartbeats
     }
     let stray: Vec<u64> = c.heartbeats(&a).into_iter().filter(|round| 9000 < *round).collect();
-    same("heartbeats for node 2 that node 3 was handed", stray, Vec::new())?;
+    same("heartbeats for node 2 that node 3 received", stray, Vec::new())?;
     a.stop(factory).await;
     c.stop(factory).await;
     Ok(())
@@ -138,11 +140,11 @@ where
     // Then it hears of the membership.
     a.recorder.heard().heartbeats.clear();
     fresh
-        .heartbeat_until(factory, a.id, &a.node, 4, "an answer arrives then", || {
+        .heartbeat_until(factory, a.id, &a.node, 4, "a response arrives", || {
             a.heartbeats(&fresh).last().is_some_and(|round| 4 <= *round)
         })
         .await?;
-    same("what a third node was handed", other.recorder.heard().messages.len(), 0)?;
+    same("what a third node received", other.recorder.heard().messages.len(), 0)?;
     for member in [a, fresh, other] {
         member.stop(factory).await;
     }
@@ -163,7 +165,7 @@ where
         (Member::start(factory, 1).await, Member::start(factory, 2).await, Member::start(factory, 2).await);
     for round in 1..=20 {
         stranger.send(&a, vec![heartbeat(round)]);
-        eventually(factory, "a heartbeat of a stranger", "it arrives", || {
+        eventually(factory, "a heartbeat from another cluster", "it arrives", || {
             a.heartbeats(&stranger).contains(&round)
         })
         .await?;
@@ -175,7 +177,7 @@ where
         })
         .await?;
     }
-    same("heartbeats for the member that the stranger was handed", stranger.heartbeats(&a), Vec::new())?;
+    same("heartbeats for the member that the other cluster received", stranger.heartbeats(&a), Vec::new())?;
     for node in [a, member, stranger] {
         node.stop(factory).await;
     }

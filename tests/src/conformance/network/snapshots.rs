@@ -108,7 +108,7 @@ where
     b.recorder.answer(Ok(refusal));
     for size in [0, 100, 8 << 20] {
         let (_, data) = bytes_of(size);
-        let what = format!("a snapshot of {size} bytes that is refused unread");
+        let what = format!("a snapshot of {size} bytes that is rejected unread");
         let result = end(factory, &what, begin(factory, &a, &b, request(factory, &a, 1, None), data)).await?;
         same(what, result, Ok(refusal))?;
     }
@@ -134,7 +134,7 @@ async fn must_break<C: TypeConfig, F: NetworkFactory<C>>(
     receiver.until(factory, sender, what, right, |heard| before < heard.snapshots.len()).await?;
     match &receiver.recorder.heard().snapshots[before].1 {
         Err(_) => Ok(()),
-        Ok(bytes) => wrong(format!("{what}: it ended as if whole, after {} bytes", bytes.len()), right),
+        Ok(bytes) => wrong(format!("{what}: it ended without an error, after {} bytes", bytes.len()), right),
     }
 }
 
@@ -183,7 +183,7 @@ where
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
     for chunks in [0, 1, 40] {
         let before = b.recorder.heard().snapshots.len();
-        let what = format!("a snapshot that the sender cannot read behind {chunks} chunks");
+        let what = format!("a snapshot that the sender cannot read after {chunks} chunks");
         let (_, data) = counted(chunks, 10_000, [Err(io::Error::other("the disk is gone"))]);
         let result = end(factory, &what, begin(factory, &a, &b, request(factory, &a, 1, None), data)).await?;
         holds(result.is_err(), format!("{what}: {result:?}"), "an error")?;
@@ -192,7 +192,7 @@ where
         let right = "the stream of the receiver ends in an error";
         b.until(factory, &a, &what, right, |heard| heard.snapshots_begun == heard.snapshots.len()).await?;
         let heard = b.recorder.heard().snapshots[before..].iter().all(|(_, ended)| ended.is_err());
-        holds(heard, format!("{what}: it ended as if whole"), "an error, or nothing")?;
+        holds(heard, format!("{what}: it ended without an error"), "an error, or nothing")?;
         succeed(factory, &a, &b, 100_000, 6).await?;
     }
     a.stop(factory).await;
@@ -258,7 +258,7 @@ where
     holds(
         result.as_ref().is_ok_and(|response| response.installed.is_some()),
         format!("a snapshot that was held back: {result:?}"),
-        "it arrives when its receiver goes on",
+        "it arrives when its receiver resumes",
     )?;
     same("the bytes that arrived", b.recorder.heard().snapshot_bytes, total)?;
     a.stop(factory).await;
@@ -300,7 +300,7 @@ where
     for round in 1..=30 {
         a.send(&b, vec![heartbeat(round)]);
         b.send(&a, vec![heartbeat(round)]);
-        let what = format!("heartbeat {round} beside a snapshot that its receiver does not take");
+        let what = format!("heartbeat {round} during a stalled snapshot");
         eventually(factory, &what, "it arrives", || {
             b.heartbeats(&a).last() == Some(&round) && a.heartbeats(&b).last() == Some(&round)
         })
@@ -311,10 +311,10 @@ where
     holds(
         result.is_ok(),
         format!("a snapshot that has stalled: {result:?}"),
-        "it arrives when its receiver goes on",
+        "it arrives when its receiver resumes",
     )?;
     let arrived = b.recorder.heard().snapshots.last().is_some_and(|(_, ended)| ended.is_ok());
-    holds(arrived, "a snapshot that has stalled broke", "it arrives when its receiver goes on")?;
+    holds(arrived, "a snapshot that has stalled broke", "it arrives when its receiver resumes")?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())

@@ -26,12 +26,12 @@ where
         ends.push(ended);
     }
     for ended in ends {
-        match within(subject, "a task that looks at the clock comes to its end", ended).await? {
+        match within(subject, "a task that reads the clock completes", ended).await? {
             Ok(None) => {}
             Ok(Some(back)) => {
                 return wrong(format!("the clock has gone back by {back:?}"), "it never goes back");
             }
-            Err(oneshot::Canceled) => return wrong("a task was dropped", "it runs to its end"),
+            Err(oneshot::Canceled) => return wrong("a task was dropped", "it runs to completion"),
         }
     }
     Ok(())
@@ -75,7 +75,7 @@ where
         }
         timers
     };
-    let timers = within(subject, "the clock comes to 50 ms from now", wait).await?;
+    let timers = within(subject, "the clock advances by 50 ms", wait).await?;
     let passed = runtime.now() - begin;
     holds(
         Duration::from_millis(50) <= passed,

@@ -97,7 +97,7 @@ impl<'a, R: AsyncRuntime, F: Fn() -> R> Nodes<'a, F> {
                 Err(error) => return wrong(error, "a write succeeds"),
             }
         }
-        wrong("no write succeeds in a hundred attempts", "the cluster is calm")
+        wrong("no write succeeds in a hundred attempts", "the cluster is stable")
     }
 
     async fn read(&self, place: usize) -> Result<Option<Vec<u8>>, Flaw> {

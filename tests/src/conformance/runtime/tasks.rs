@@ -30,8 +30,8 @@ where
     });
     // A task that is dropped does not listen.
     let _ = question.send(41);
-    let seen = within(subject, "a task answers its caller", answered).await?;
-    same("what a task answers", seen.ok(), Some(42))
+    let seen = within(subject, "a task responds to its caller", answered).await?;
+    same("a task's response", seen.ok(), Some(42))
 }
 
 pub(super) async fn every_task_runs_to_its_end<R, S>(subject: &S) -> Result<(), Flaw>
@@ -62,8 +62,8 @@ where
         numbers.sort_unstable();
         numbers
     };
-    let numbers = within(subject, "every task comes to its end", all).await?;
-    same("tasks that came to their end", numbers.len() as u64, TASKS)?;
+    let numbers = within(subject, "every task completes", all).await?;
+    same("completed tasks", numbers.len() as u64, TASKS)?;
     same("each of them once", numbers, (0..TASKS).collect())
 }
 
@@ -101,7 +101,7 @@ where
         }
         number
     };
-    let number = within(subject, "two tasks talk while a third one never rests", talk).await;
+    let number = within(subject, "two tasks communicate while a third is always ready", talk).await;
     is_over.store(true, Ordering::SeqCst);
     same("what they have counted to", number?, 100)?;
     same("whether the third one has run", 0 < turns.load(Ordering::SeqCst), true)

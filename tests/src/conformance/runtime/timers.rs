@@ -167,7 +167,7 @@ where
         let _ = rang.send(());
     });
     let rang = within(subject, "a timer wakes the task that polled it last", ring).await?;
-    holds(rang.is_ok(), "the task with the timer was dropped", "it runs to its end")?;
+    holds(rang.is_ok(), "the task with the timer was dropped", "it runs to completion")?;
     not_late(deadline, runtime.now(), subject.limits().lateness_max)
 }
 
@@ -199,6 +199,6 @@ where
             unwatched.await;
         }
     };
-    within(subject, "a timer that nobody has watched resolves", wait).await?;
+    within(subject, "a timer that was not polled resolves", wait).await?;
     not_late(before, runtime.now(), subject.limits().lateness_max)
 }

@@ -15,7 +15,7 @@ where
     F: StateMachineFactory<C>,
 {
     let disk = factory.disk();
-    for round in ["a new state machine", "one that was opened before"] {
+    for round in ["a new state machine", "a reopened one"] {
         let mut machine = works(format!("opening {round}"), factory.open(&disk).await)?;
         let applied = works(format!("the applied state of {round}"), machine.applied_state().await)?;
         same(format!("the applied state of {round}"), applied, AppliedState::default())?;

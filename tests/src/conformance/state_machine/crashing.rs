@@ -30,14 +30,14 @@ where
         }
         let what = format!("a crash after a snapshot of entry {upto} was {what}");
         let Some(disk) = factory.crashed(&subject.disk) else {
-            return skip("`crashed`: what a crash leaves");
+            return skip("`crashed`: a crash image");
         };
         let mut found = Subject::found_on(factory, &story, disk, upto, &what).await?;
         let current = found.current(&what).await?;
         same(format!("{what}, the current snapshot"), current.meta.last, story.log_id(upto))?;
         same(format!("{what}, the last entry after the start"), found.at, upto)?;
         found.apply_to(LENGTH).await?;
-        found.check(&format!("{what}, and the entries behind it")).await?;
+        found.check(&format!("{what}, and the entries after it")).await?;
     }
     Ok(())
 }
@@ -75,7 +75,7 @@ where
             }
         }
     }
-    if points == 0 { skip("`crashes`: what crashes in the middle of calls leave") } else { Ok(()) }
+    if points == 0 { skip("`crashes`: crash images from within calls") } else { Ok(()) }
 }
 
 /// Opens what a crash left. `snapshots` are those that may be current, `upto` is the last entry that was handed over.
@@ -133,7 +133,7 @@ where
             crashed
         };
         let Some(disk) = disk else {
-            return skip("`crashed`: what a crash leaves");
+            return skip("`crashed`: a crash image");
         };
         let what = format!("a crash when {part} of 10 parts of a snapshot had arrived");
         let mut found = Subject::found_on(factory, &other, disk, 30, &what).await?;
@@ -182,17 +182,17 @@ where
         };
         failures += u64::from(error.is_some());
         let what = match error {
-            Some(error) => format!("a call of which the disk refused a part ({error})"),
+            Some(error) => format!("a call whose writes partly failed ({error})"),
             None => "calls of which none failed".to_string(),
         };
         let Some(disk) = factory.crashed(&subject.disk) else {
-            return skip("`crashed`: what is left when calls have failed");
+            return skip("`crashed`: a crash image after failed calls");
         };
         check_crash(factory, &story, disk, upto, snapshots, &what).await?;
     }
     holds(
         0 < failures,
-        format!("none of {OPERATIONS_MAX} disks that refused every write made a call fail"),
-        "an error of a call whose writes the disk refuses",
+        format!("none of {OPERATIONS_MAX} failing disks made a call fail"),
+        "an error from a call whose writes fail",
     )
 }

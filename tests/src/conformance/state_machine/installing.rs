@@ -36,7 +36,7 @@ where
         }
         // It goes on from there, and gives what it got.
         subject.apply_to(LENGTH).await?;
-        subject.check(&format!("{what}, and the entries behind it")).await?;
+        subject.check(&format!("{what}, and the entries after it")).await?;
         subject.build().await?;
     }
     Ok(())
@@ -58,7 +58,7 @@ where
             let current = subject.current("what was installed").await?;
             let mut other = Subject::new(factory, &story).await?;
             other.install(&current, 5000).await?;
-            other.check("a snapshot that was installed, given on").await?;
+            other.check("an installed snapshot, sent to another instance").await?;
         }
     }
     Ok(())
@@ -85,13 +85,13 @@ where
     let current = subject.current(what).await?;
     same(format!("{what}, the current snapshot"), current.meta, own.meta.clone())?;
     subject.apply_to(36).await?;
-    subject.check(&format!("{what}, entries applied behind it")).await?;
+    subject.check(&format!("{what}, entries applied after it")).await?;
     subject.restart(what).await?;
     let current = subject.current(what).await?;
     same(format!("{what}, the current snapshot after a restart"), current.meta, own.meta)?;
     subject.story = &story;
     subject.install(&image, 4096).await?;
-    subject.check(&format!("{what}, and then could")).await
+    subject.check(&format!("{what}, then a successful install")).await
 }
 
 pub(super) async fn a_stream_that_breaks_leaves_all_as_before<C, F>(factory: &F) -> Result<(), Flaw>
@@ -120,7 +120,7 @@ where
     F: StateMachineFactory<C>,
 {
     if !factory.detects_damage() {
-        return skip("`detects_damage`: a way to tell wrong bytes");
+        return skip("`detects_damage`: corruption detection");
     }
     for part in 0..8 {
         refuse(factory, async |machine: &mut F::Machine, image: &Image<C>| {
@@ -134,7 +134,7 @@ where
             };
             let result = machine.install_snapshot(image.with_bytes(bytes).snapshot(1000)).await;
             let Err(error) = result else {
-                return wrong(format!("{what} was installed"), "an error, if damage is detected");
+                return wrong(format!("{what} was installed"), "an error, if corruption is detected");
             };
             let is_to_blame = error.kind() == io::ErrorKind::InvalidData;
             holds(

@@ -31,9 +31,8 @@ where
         };
         let (meta, applied) = join(building, applying).await;
         applied?;
-        let what = format!(
-            "a snapshot that was asked for at entry 30, with entries up to {beside} applied beside it"
-        );
+        let what =
+            format!("a snapshot requested at entry 30, with entries up to {beside} applied concurrently");
         let meta = works(&what, meta)?;
         let covered = meta.applied_state();
         same(format!("{what}, what it covers"), covered, story.applied[30].clone())?;
@@ -178,22 +177,22 @@ where
     F: StateMachineFactory<C>,
 {
     let story = Story::tell(factory, 1).await?;
-    let what = "the snapshot of entry 30, which was damaged";
+    let what = "the corrupted snapshot of entry 30";
     // Replaced by one of the same state, and by one of a later one.
     for upto in [30, 35] {
         let mut subject = Subject::at(factory, &story, 30).await?;
         subject.build().await?;
         if !factory.damage_snapshot(&subject.disk) {
-            return skip("`damage_snapshot`: a way to damage what is stored");
+            return skip("`damage_snapshot`: a way to corrupt the stored snapshot");
         }
         is_noticed(subject.machine(), what).await?;
         subject.check(&format!("after an attempt to read {what}")).await?;
         subject.apply_to(upto).await?;
         let image = subject.build().await?;
-        subject.restart(&format!("a snapshot in the place of {what}")).await?;
+        subject.restart(&format!("a snapshot that replaces {what}")).await?;
         let mut other = Subject::new(factory, &story).await?;
         other.install(&image, 4096).await?;
-        other.check(&format!("a snapshot in the place of {what}, installed elsewhere")).await?;
+        other.check(&format!("a snapshot that replaces {what}, installed elsewhere")).await?;
     }
     let mut subject = Subject::at(factory, &story, 30).await?;
     subject.build().await?;
@@ -204,7 +203,7 @@ where
     let applied = applied.last_applied.index;
     if 0 < applied && applied < 30 {
         let found =
-            works(format!("{what}, behind a state of entry {applied}"), machine.current_snapshot().await)?;
+            works(format!("{what}, with the state at entry {applied}"), machine.current_snapshot().await)?;
         let covers = found.map_or(0, |snapshot| snapshot.meta.last.index);
         same(format!("{what}, the last entry that it is said to cover"), covers, 30)?;
     }

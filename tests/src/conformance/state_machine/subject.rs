@@ -142,7 +142,7 @@ where
         self.machine = Some(machine);
         let index = applied.last_applied.index;
         let seen = format!("{what}: entry {index} applied");
-        holds(index <= upto, seen, format!("entry {upto} at most, which was handed over last"))?;
+        holds(index <= upto, seen, format!("at most entry {upto}, the last one passed to `apply`"))?;
         same(format!("{what}, the applied state"), applied, self.story.applied[index as usize].clone())?;
         self.at = index;
         self.check(what).await?;
@@ -151,7 +151,7 @@ where
         {
             let image = Image::of(&format!("{what}, its own snapshot"), snapshot).await?;
             self.install(&image, 4096).await?;
-            self.check(&format!("{what}, brought up to its own snapshot")).await?;
+            self.check(&format!("{what}, restored from its own snapshot")).await?;
         }
         Ok(())
     }
