@@ -9,8 +9,8 @@ use openconsensus::{GroupId, Groups};
 use crate::kv::Kv;
 use crate::{KvDisk, KvReader, MemLog, MemStateMachine};
 
-/// What a [`Host`](openconsensus::Host) keeps, in memory: a log and keys and values for each group. Cheap to clone. All clones are one
-/// store, which outlives the host, so that a test can stop a host and start it again.
+/// In-memory storage for a [`Host`](openconsensus::Host): a log and a key-value state per group. Clones share the data,
+/// so a test can restart a host from one.
 #[derive(Clone, Debug, Default)]
 pub struct MemGroups {
     host: Arc<Mutex<Disk>>,

@@ -1,4 +1,4 @@
-//! What a replicated key-value store is asked and answers: shared by the state machine here and by durable ones.
+//! The commands and responses of a key-value store, shared with the durable state machines.
 
 use std::io;
 
@@ -25,10 +25,10 @@ pub enum Command {
     CompareAndSet {
         /// The key.
         key: String,
-        /// What it must be.
+        /// The required current value.
         #[serde(with = "serde_bytes")]
         expected: Option<Vec<u8>>,
-        /// What it becomes.
+        /// The new value.
         #[serde(with = "serde_bytes")]
         value: Option<Vec<u8>>,
     },
@@ -36,29 +36,29 @@ pub enum Command {
     Batch(Vec<Self>),
 }
 
-/// The longest value that a [`Response`] tells, in bytes: enough for counters, locks and names of owners. All nodes keep the answers
-/// to writes in [sessions](openconsensus::Sessions). With values of 256 bytes in them, a cluster does an eighth less.
+/// The longest value that a [`Response`] includes: enough for counters, locks and owner ids. It is small because every
+/// node stores the responses of [sessions](openconsensus::Sessions).
 pub const TOLD_BYTES_MAX: usize = 64;
 
-/// What a change returned.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// A `Put` or `Delete`: what was there before.
+    /// The previous value, after a `Put` or `Delete`.
     Previous(#[serde(with = "serde_bytes")] Option<Vec<u8>>),
-    /// A `CompareAndSet`: whether it was carried out, and what was there before.
+    /// The result of a `CompareAndSet`.
     Compared {
         /// Whether `expected` was met.
         set: bool,
-        /// What was there before.
+        /// The previous value.
         #[serde(with = "serde_bytes")]
         actual: Option<Vec<u8>>,
     },
     /// A `Batch`: how many changes were applied.
     Batch(u64),
-    /// A `Put`, `Delete` or `CompareAndSet` that found a value of more than [`TOLD_BYTES_MAX`] bytes: how long it was. Whoever
-    /// must know it reads the key before.
+    /// The previous value exceeded [`TOLD_BYTES_MAX`], so only its length is returned. Read the key first if you need
+    /// it.
     Long {
-        /// Whether the command was carried out. Only a `CompareAndSet` may not be.
+        /// Whether the command took effect. Only a `CompareAndSet` can fail.
         set: bool,
         /// How many bytes the value had.
         bytes: u64,
@@ -112,10 +112,9 @@ impl Command {
     }
 }
 
-/// Keys and values that commands can be applied to: the open transaction of a database, or a map in memory.
+/// A map that commands apply to, such as a database transaction.
 ///
-/// The methods may fail as a disk may; [`apply_command`] hands the error on at once, and the caller must then give up
-/// the whole transaction.
+/// [`apply_command`] returns any I/O error at once, and the caller must then abort the transaction.
 pub trait KvMap {
     /// The value of `key`.
     fn get(&self, key: &str) -> io::Result<Option<Vec<u8>>>;
@@ -127,9 +126,7 @@ pub trait KvMap {
     fn delete(&mut self, key: &str) -> io::Result<Option<Vec<u8>>>;
 }
 
-/// Carries out one command: the only place that says what the commands mean.
-///
-/// A batch within a batch is carried out as if its changes stood in the outer one.
+/// Applies one command. Nested batches are flattened.
 pub fn apply_command(map: &mut impl KvMap, command: &Command) -> io::Result<Response> {
     let response = match command {
         Command::Put { key, value } => Response::Previous(map.put(key, value)?),
@@ -159,16 +156,13 @@ pub fn apply_command(map: &mut impl KvMap, command: &Command) -> io::Result<Resp
     Ok(response.limited())
 }
 
-/// A checksum of keys and values, to compare state machines of one cluster: equal content gives an equal checksum,
-/// however it is stored.
-///
-/// Keys are added in ascending order of their bytes, each once. It finds what differs by mistake; it does not
-/// withstand someone who wants two states to look the same.
+/// A non-cryptographic checksum for comparing replicas, independent of how they store their data. Add each key once, in
+/// ascending byte order.
 #[derive(Clone, Debug, Default)]
 pub struct Checksum(crc32fast::Hasher);
 
 impl Checksum {
-    /// The checksum of nothing, so far.
+    /// An empty checksum.
     pub fn new() -> Self {
         Self::default()
     }

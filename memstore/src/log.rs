@@ -10,16 +10,13 @@ use openconsensus::{
     Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage, Term, TypeConfig,
 };
 
-/// A log storage in memory. Every write completes at once, and is as durable as this value's memory.
+/// An in-memory log storage whose writes complete at once.
 ///
-/// A clone is another handle to the same log, as if the same file was opened again: to restart a node, keep a clone
-/// and start from it. [`load`](RaftLogStorage::load) makes its handle the only one that may write; a handle that was
-/// loaded earlier gets errors from then on, so a node that was given up for dead cannot write behind the back of its
-/// successor.
+/// Clones share the log, so keep one to restart a node. [`load`](RaftLogStorage::load) fences all previously loaded
+/// handles, whose writes then fail.
 ///
-/// It checks the contract of [`RaftLogStorage`] and refuses, with [`io::ErrorKind::InvalidInput`] and without any
-/// change, what a caller must not do: an append that leaves a gap, a truncation of purged or committed entries, a term
-/// that falls, a vote that changes within a term.
+/// It rejects contract violations with [`io::ErrorKind::InvalidInput`] and changes nothing: an append that leaves a
+/// gap, a truncation of purged or committed entries, a decreasing term, or a second vote in a term.
 pub struct MemLog<C: TypeConfig> {
     data: Arc<Mutex<LogData<C>>>,
     /// Which `load` made this handle the writer; `None` before it.
@@ -37,7 +34,7 @@ impl<C: TypeConfig> MemLog<C> {
         lock(&self.data).state()
     }
 
-    /// Another log with what is stored in this one now, as if its file was copied.
+    /// An independent copy of the log.
     pub fn copy(&self) -> Self {
         Self { data: Arc::new(Mutex::new(lock(&self.data).clone())), writer: None }
     }
@@ -110,7 +107,7 @@ impl<C: TypeConfig> RaftLogStorage<C> for MemLog<C> {
     }
 }
 
-/// Reads a [`MemLog`] beside its writer.
+/// Reads a [`MemLog`] concurrently with its writer.
 pub struct MemLogReader<C: TypeConfig> {
     data: Arc<Mutex<LogData<C>>>,
 }

@@ -66,10 +66,10 @@ impl KvView {
     }
 }
 
-/// Reads the state of a [`MemStateMachine`](crate::MemStateMachine) while it goes on applying. Cheap to clone.
+/// Reads a [`MemStateMachine`](crate::MemStateMachine) concurrently with `apply`. Cheap to clone.
 ///
-/// Each call looks at the state of its own moment; calls that must agree are made on one [`view`](Self::view). A read
-/// is linearizable when [`Raft::read`](openconsensus::Raft::read) of the same node has returned before it.
+/// Use one [`view`](Self::view) for several consistent reads. For a linearizable read, first call
+/// [`Raft::read`](openconsensus::Raft::read) on the same node.
 #[derive(Clone, Debug, Default)]
 pub struct KvReader {
     state: Arc<RwLock<KvView>>,

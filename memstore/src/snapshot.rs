@@ -230,7 +230,7 @@ impl Decoder {
 }
 
 fn damaged(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is damaged: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is corrupt: {what}"))
 }
 
 #[cfg(test)]
@@ -298,7 +298,7 @@ mod tests {
         let error = decode(&state(3), &bytes_of(&state(4)), 50).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the snapshot is damaged: it covers entries up to 4(t2), but was announced to cover those up to 3(t2)"
+            "the snapshot is corrupt: it covers entries up to 4(t2), but was announced to cover those up to 3(t2)"
         );
     }
 

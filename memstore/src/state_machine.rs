@@ -17,10 +17,10 @@ use crate::kv::{self, Kv, KvMap, Response};
 use crate::reader::{KvReader, KvView};
 use crate::snapshot::{self, Decoder};
 
-/// A key-value state machine in memory.
+/// An in-memory key-value state machine.
 ///
-/// It may be *volatile*: after a restart it is empty, and gets the snapshot on its [`KvDisk`] and then the log once
-/// more. Or *persistent*: its state is on the disk too.
+/// A *volatile* one restarts empty and recovers from the snapshot on its [`KvDisk`] and the log. A *persistent* one
+/// also keeps its state there.
 #[derive(Debug)]
 pub struct MemStateMachine {
     reader: KvReader,
@@ -69,7 +69,8 @@ impl StoredChunk {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "chunk {place} of the snapshot in memory is damaged: its checksum is {actual:08x}, not {:08x}",
+                    "chunk {place} of the snapshot in memory is corrupt: its checksum is {actual:08x}, not \
+                     {:08x}",
                     self.checksum
                 ),
             ));
@@ -84,7 +85,7 @@ impl KvDisk {
         Self::default()
     }
 
-    /// Another disk with what is on this one now, as if its files were copied.
+    /// An independent copy of the disk.
     pub fn copy(&self) -> Self {
         Self { data: Arc::new(Mutex::new(self.lock().clone())) }
     }
@@ -94,8 +95,7 @@ impl KvDisk {
         self.lock().snapshot.as_ref().map(|snapshot| snapshot.meta.clone())
     }
 
-    /// Flips a bit of the current snapshot, as a failing disk does, so that a test can see what a node makes of it. Does
-    /// nothing without a snapshot.
+    /// Flips a bit of the current snapshot, if there is one, to test corruption handling.
     pub fn damage_snapshot(&self) {
         if let Some(snapshot) = &mut self.lock().snapshot {
             let mut chunks = snapshot.chunks.to_vec();
@@ -126,14 +126,14 @@ impl MemStateMachine {
         Self::persistent_with_lag(disk, 0)
     }
 
-    /// As [`persistent`](Self::persistent), but the state on the disk may be up to `entries` entries behind, as that of
-    /// a database that does not sync on every commit: what it lacks after a restart is applied again.
+    /// Like [`persistent`](Self::persistent), but the stored state may lag by up to `entries`, as in a database that
+    /// does not fsync every commit.
     pub fn persistent_with_lag(disk: &KvDisk, entries: u64) -> Self {
         let state = disk.lock().state.clone();
         Self { reader: KvReader::new(state), disk: disk.clone(), disk_lag_entries_max: Some(entries) }
     }
 
-    /// Reads the state beside the state machine. To be taken before the state machine is handed to the node.
+    /// Returns a concurrent reader. Call it before passing the state machine to the node.
     pub fn reader(&self) -> KvReader {
         self.reader.clone()
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use openconsensus::ConfigError;
 
-/// The name of the cluster, and the limits and times of its transport. Each has its unit in its name.
+/// The cluster name, limits and timeouts of the gRPC transport.
 ///
-/// [`GrpcConfig::new`] has values that suit a data centre. Nodes of one cluster must have the same `cluster`, and
-/// should have the same limits.
+/// The defaults of [`GrpcConfig::new`] suit one data centre. All nodes must use the same `cluster`, and should use the
+/// same limits.
 ///
 /// ```
 /// use openconsensus_network_grpc::GrpcConfig;
@@ -18,47 +18,43 @@ use openconsensus::ConfigError;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrpcConfig {
-    /// The name of the cluster: nodes of clusters with different names refuse each other. It guards against mistakes
-    /// of configuration and is no secret: keep the ports of nodes inside a trusted network, or use TLS. Not empty.
+    /// The cluster name, which must not be empty. Nodes with different names reject each other. This catches
+    /// misconfiguration and is not authentication: use TLS or a trusted network.
     pub cluster: String,
 
-    /// The most messages that wait for one peer in one lane. 1 to 1,000,000; default 65,536.
+    /// The maximum queued messages per peer and lane. 1 to 1,000,000; default 65,536.
     pub queue_messages_max: u64,
-    /// The most bytes of messages that wait for one peer in one lane. A message that is larger waits alone. Should be
-    /// more than the core's `inflight_bytes_max`. 1 KiB to 1 TiB; default 32 MiB.
+    /// The maximum queued bytes per peer and lane. A larger message is queued alone. Keep it above the core's
+    /// `inflight_bytes_max`. 1 KiB to 1 TiB; default 32 MiB.
     pub queue_bytes_max: u64,
-    /// The largest request in bytes that this node sends or accepts. A message that does not fit is never sent, so it
-    /// must be well above the core's `append_bytes_max` and `command_bytes_max`. 1 KiB to 1 GiB; default 16 MiB.
+    /// The largest request that this node sends or accepts. Larger appends are split, and a command that does not fit
+    /// fails with `TooLarge`, so keep it well above the core's `command_bytes_max`. 1 KiB to 1 GiB; default 16 MiB.
     pub message_bytes_max: u64,
-    /// The most bytes of one call that a peer may have sent and this node not yet looked at. 64 KiB to 1 GiB; default
-    /// 4 MiB.
+    /// The HTTP/2 flow control window per call, which also caps the bytes in flight from a peer. 64 KiB to 1 GiB;
+    /// default 4 MiB.
     pub stream_window_bytes: u64,
-    /// The most connections on which clients call the application's own services on the port of this node. A call on a
-    /// further one is refused with `RESOURCE_EXHAUSTED`. Connections of peers do not count. Each connection takes a file
-    /// descriptor, and up to twice `stream_window_bytes` of memory for data that the node has not read. 1 to 1,000,000;
-    /// default 1000.
+    /// The maximum client connections to the application's services; peers do not count. Calls on further ones fail
+    /// with `RESOURCE_EXHAUSTED`. Each takes a file descriptor and up to twice `stream_window_bytes` of memory. 1 to
+    /// 1,000,000; default 1000.
     pub client_connections_max: u64,
-    /// The most bytes of a snapshot in one request. 512 to half of `message_bytes_max`; default 256 KiB.
+    /// The maximum snapshot bytes per request. 512 to half of `message_bytes_max`; default 256 KiB.
     pub snapshot_chunk_bytes: u64,
 
-    /// How long it may take to connect to a peer and to be welcomed by it. On a busy machine that may be too short: after an
-    /// attempt that ran out of time, the next one has twice as much, up to `keepalive_timeout_ms` if that is longer. A peer
-    /// that calls this node must introduce itself within `connect_timeout_ms`, too. 10 to 600,000; default 1000.
+    /// The timeout for connecting to a peer, including DNS and the handshake. It doubles after each timeout, up to
+    /// `keepalive_timeout_ms`. It also bounds inbound handshakes. 10 to 600,000; default 1000.
     pub connect_timeout_ms: u64,
-    /// After a failed attempt the next one waits for a random time up to this, and up to twice as long after every
-    /// further one. 1 to 60,000; default 20.
+    /// The upper bound of the first random reconnect delay, which doubles with each failure. 1 to 60,000; default 20.
     pub backoff_ms_min: u64,
-    /// An attempt never waits longer. A message that arrives from the peer ends the wait. At least `backoff_ms_min`,
-    /// at most 600,000; default 1000.
+    /// The maximum reconnect delay. A message from the peer ends the delay. At least `backoff_ms_min`, at most 600,000;
+    /// default 1000.
     pub backoff_ms_max: u64,
-    /// How often a silent connection is tested, and a peer that could not be reached although there is nothing to send
-    /// to it. 10 to 3,600,000; default 2000.
+    /// The interval for pinging idle connections and probing unreachable peers. 10 to 3,600,000; default 2000.
     pub keepalive_interval_ms: u64,
-    /// A connection is given up when such a test is not answered for so long, or when nobody has made a call on it so
-    /// long after it was made. 10 to 3,600,000; default 5000.
+    /// Closes a connection whose ping is unacknowledged for this long, or that makes no first call within it. 10 to
+    /// 3,600,000; default 5000.
     pub keepalive_timeout_ms: u64,
-    /// How long [`Serving::shutdown`](crate::Serving::shutdown) waits for calls under way. 0 to 3,600,000; default
-    /// 2000.
+    /// How long [`Serving::shutdown`](crate::Serving::shutdown) waits for calls in flight. 0 to 3,600,000;
+    /// default 2000.
     pub shutdown_grace_ms: u64,
 }
 
@@ -108,8 +104,7 @@ impl GrpcConfig {
         self.check_times()
     }
 
-    /// The most bytes that the network keeps in memory for so many peers: what waits and is encoded for them, and what they
-    /// have sent and the node has not taken. Snapshots come on top, with a few chunks for each that travels.
+    /// An upper bound on the send and receive buffers for `peers` peers. Each snapshot transfer adds a few chunks.
     pub fn memory_bytes_max(&self, peers: u64) -> u64 {
         let urgent = self.queue_bytes_max.min(self.queue_messages_max.saturating_mul(SMALL_MESSAGE_BYTES));
         let bulk = self.queue_bytes_max.max(self.message_bytes_max);
@@ -153,7 +148,7 @@ impl GrpcConfig {
         check("connect_timeout_ms", self.connect_timeout_ms, 10..=600_000, attempts)?;
         check("backoff_ms_min", self.backoff_ms_min, 1..=60_000, attempts)?;
         check("backoff_ms_max", self.backoff_ms_max, self.backoff_ms_min..=600_000, attempts)?;
-        let tests = "tests that are too frequent burden the peer, rare ones find a dead connection late";
+        let tests = "frequent pings burden the peer, and rare ones detect a dead connection late";
         check("keepalive_interval_ms", self.keepalive_interval_ms, 10..=3_600_000, tests)?;
         check("keepalive_timeout_ms", self.keepalive_timeout_ms, 10..=3_600_000, tests)?;
         check(

@@ -12,28 +12,26 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::Service;
 use tonic::transport::Uri;
 
-/// Makes the connections of a [`GrpcNetwork`](crate::GrpcNetwork) to its peers: through TLS, a tunnel, or a socket that is
-/// none of TCP. `Tls`, of the feature `tls`, is one.
+/// Opens the peer connections of a [`GrpcNetwork`](crate::GrpcNetwork), for example over TLS, a tunnel or a Unix
+/// socket. `Tls` (feature `tls`) implements it.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to the node `id` at `address`, which is what its [`Endpoint`](crate::Endpoint) says. Called for each
-    /// connection, and dropped when that takes longer than [`connect_timeout_ms`](crate::GrpcConfig::connect_timeout_ms)
-    /// allows.
+    /// Connects to node `id` at its [`Endpoint`](crate::Endpoint) address. The future is dropped after
+    /// [`connect_timeout_ms`](crate::GrpcConfig::connect_timeout_ms).
     ///
     /// # Errors
     ///
-    /// Why there is no connection. [`PermissionDenied`](io::ErrorKind::PermissionDenied) says that somebody answers who is
-    /// not that node, or does not accept this one.
+    /// Return [`PermissionDenied`](io::ErrorKind::PermissionDenied) if the remote side is not that node, or rejects
+    /// this one.
     async fn connect(&self, id: &str, address: &str) -> io::Result<Box<dyn ByteStream>>;
 
-    /// How old a connection may become. Before that it is replaced by a new one, without losing a message. By default it
-    /// may live for ever.
+    /// The maximum age of a connection, before which it is replaced without losing messages. The default is unlimited.
     fn connection_age_max(&self) -> Option<Duration> {
         None
     }
 }
 
-/// Carries bytes in both directions. Every type that can do that is one.
+/// A bidirectional byte stream. Implemented for every type with these bounds.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}

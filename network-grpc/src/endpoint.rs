@@ -12,9 +12,8 @@ use crate::config::GrpcConfig;
 use crate::connector::{Connector, Dial};
 use crate::peer::PeerErrorKind;
 
-/// A [`TypeConfig::Node`](openconsensus::TypeConfig::Node) that says where its node listens. Implemented for
-/// `String`, which may have more behind the address and a `/`: another address for clients, say. Implement it for a type of
-/// your own to store more in the membership.
+/// A [`TypeConfig::Node`](openconsensus::TypeConfig::Node) that contains a gRPC address. For `String`, anything after a
+/// `/` is ignored and may hold, for example, a client address. Implement it to store other details in the membership.
 pub trait Endpoint {
     /// `host:port`, where host is a name, an IPv4 address or an IPv6 address in brackets.
     fn endpoint(&self) -> &str;
@@ -26,11 +25,11 @@ impl Endpoint for String {
     }
 }
 
-/// An address is not one that a node can be reached at.
+/// An invalid node address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{address:?} is no address of a node: {reason}; it should be host:port, as in \"10.0.0.1:7000\"")]
+#[error("{address:?} is not a node address: {reason}; it should be host:port, as in \"10.0.0.1:7000\"")]
 pub struct AddressError {
-    /// What was given.
+    /// The address.
     pub address: String,
     /// What is wrong with it.
     pub reason: &'static str,
@@ -48,7 +47,7 @@ pub(crate) fn parse(address: &str) -> Result<Uri, AddressError> {
     }
     let host: Option<IpAddr> = uri.host().and_then(|host| host.trim_matches(['[', ']']).parse().ok());
     if host.is_some_and(|host| host.is_unspecified()) {
-        return Err(wrong("it stands for every address of a machine and leads to none"));
+        return Err(wrong("a wildcard address cannot be dialled"));
     }
     match uri.port_u16() {
         None | Some(0) => Err(wrong("it has no port from 1 to 65535")),
@@ -150,8 +149,8 @@ mod tests {
             ("http://10.0.0.1:7000", "it has more than a host and a port"),
             ("", "it cannot be parsed"),
             (":7000", "the host is missing"),
-            ("0.0.0.0:7000", "it stands for every address of a machine and leads to none"),
-            ("[::]:7000", "it stands for every address of a machine and leads to none"),
+            ("0.0.0.0:7000", "a wildcard address cannot be dialled"),
+            ("[::]:7000", "a wildcard address cannot be dialled"),
             ("user@10.0.0.1:7000", "it has more than a host and a port"),
             ("a b:7000", "it cannot be parsed"),
             ("10.0.0.1:70000", "it has no port from 1 to 65535"),
@@ -160,7 +159,7 @@ mod tests {
         }
         assert_eq!(
             parse("host").unwrap_err().to_string(),
-            "\"host\" is no address of a node: it has no port from 1 to 65535; it should be host:port, as in \"10.0.0.1:7000\""
+            "\"host\" is not a node address: it has no port from 1 to 65535; it should be host:port, as in \"10.0.0.1:7000\""
         );
     }
 }

@@ -21,7 +21,7 @@ use crate::service::GrpcService;
 use crate::services::{Port, Services};
 use crate::tls::Tls;
 
-/// A port that is taken and not served yet: connections wait in it.
+/// A bound listener. Connections wait in its backlog until it is served.
 #[derive(Debug)]
 pub struct GrpcServer {
     listener: TcpListener,
@@ -29,22 +29,22 @@ pub struct GrpcServer {
     tls: Option<Tls>,
 }
 
-/// Why a port could not be taken.
+/// An error from [`GrpcServer::bind`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// Something else listens there. Stop it, or choose another port.
+    /// The port is in use.
     #[error("cannot listen on {address}: the port is in use; stop what uses it, or choose another port")]
     Occupied {
-        /// Where this node should have listened.
+        /// The requested address.
         address: String,
     },
-    /// The address is none of this machine, cannot be resolved, or may not be used.
+    /// The address is not local, does not resolve, or is not permitted.
     #[error("cannot listen on {address}: {error}; it should be host:port with an address of this machine")]
     Refused {
-        /// Where this node should have listened.
+        /// The requested address.
         address: String,
-        /// What the operating system says.
+        /// The operating system's error.
         error: io::Error,
     },
 }
@@ -60,11 +60,11 @@ const FRAME_BYTES_MAX: u32 = 256 << 10;
 const CALLS_GIVEN_UP_MAX: usize = 10_000;
 
 impl GrpcServer {
-    /// Takes a port. `address` is `host:port`; port 0 takes a free one, which [`local_addr`](Self::local_addr) tells.
+    /// Binds to `host:port`. Port 0 picks a free port, which [`local_addr`](Self::local_addr) returns.
     ///
     /// # Errors
     ///
-    /// See [`BindError`]. Nothing has been taken then.
+    /// See [`BindError`].
     pub async fn bind(address: impl AsRef<str>) -> Result<Self, BindError> {
         let address = address.as_ref();
         let failed = |error: io::Error| match error.kind() {
@@ -76,20 +76,19 @@ impl GrpcServer {
         Ok(Self { listener, local_addr, tls: None })
     }
 
-    /// The same port, on which only those are served who show a certificate: peers, and clients of the application's own
-    /// services.
+    /// Requires mutual TLS from both peers and clients.
     #[cfg(feature = "tls")]
     pub fn with_tls(self, tls: Tls) -> Self {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Serves `service`, and beside it those of the application, in a task on the current tokio runtime. With `None` there are
-    /// places for the connections of peers only.
+    /// Serves `service` and the application's services in a task on the current tokio runtime. With `None`, only peers
+    /// may connect.
     pub fn serve<C: TypeConfig, K: EntryCodec<C>>(
         self,
         service: GrpcService<C, K>,
@@ -104,8 +103,8 @@ impl GrpcServer {
         self.start(&config, port, refused, Box::new(move || closing.close()))
     }
 
-    /// Serves only the application's own services, in a task on the current tokio runtime: for a node that has ports of their own
-    /// for peers and clients. Limits and times are those of `config`.
+    /// Serves only the application's services, with the limits of `config`, in a task on the current tokio runtime. Use
+    /// it to give clients a separate port.
     pub fn serve_clients(self, config: &GrpcConfig, services: Services) -> Serving {
         let port = Port { peers: Services::default(), clients: Some(services) };
         self.start(config, port, Arc::default(), Box::new(|| {}))
@@ -176,9 +175,9 @@ fn incoming(
     })
 }
 
-/// A server at work. It holds the node's handle: a node that is served does not stop by itself.
+/// A running server. It holds a handle, which keeps the node alive.
 ///
-/// Dropping it stops the server without waiting for calls under way.
+/// Dropping it stops the server without waiting for calls in flight.
 #[must_use = "the server stops when this is dropped"]
 pub struct Serving {
     local_addr: SocketAddr,
@@ -189,17 +188,17 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Stops: frees the port, ends the calls of peers, drops the node's handle, and lets calls of the application's
-    /// own services end for up to `shutdown_grace_ms`. Calls that are not over by then go on by themselves.
+    /// Closes the port, ends peer calls and drops the node's handle. Waits up to `shutdown_grace_ms` for application
+    /// calls; any that remain continue in the background.
     pub async fn shutdown(mut self) {
         self.begin_shutdown();
         if tokio::time::timeout(self.grace, &mut self.task).await.is_err() {
-            tracing::warn!("calls were still under way {} ms after the shutdown", self.grace.as_millis());
+            tracing::warn!("calls were still in flight {} ms after the shutdown", self.grace.as_millis());
         }
     }
 

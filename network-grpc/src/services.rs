@@ -25,7 +25,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// The same and one more. That of two with one name which was added first is served.
+    /// Adds a service. If two have the same name, the first is served.
     #[must_use]
     pub fn with<S>(mut self, service: S) -> Self
     where

@@ -15,12 +15,10 @@ use batch::Batch;
 pub(crate) use batch::NewEntries;
 pub use encoded::EncodedEntries;
 
-/// A view of consecutive entries that is cheap to clone and to cut.
+/// A view of consecutive entries that is cheap to clone and slice.
 ///
-/// The batch is the unit of this library: the same allocation of entries stands in the log's tail, in messages to
-/// peers, in what is given to the log storage and in what the state machine applies. Nobody clones an entry.
-///
-/// Invariant: the indexes of the entries are consecutive and their terms never fall.
+/// The entry cache, messages, log storage and state machine share one allocation per batch. Indexes are consecutive and
+/// terms never decrease.
 pub struct Entries<C: TypeConfig> {
     repr: Repr<C>,
 }
@@ -98,11 +96,11 @@ impl<C: TypeConfig> Entries<C> {
         Self { repr: Repr::Empty }
     }
 
-    /// Joins views that follow each other, without touching an entry.
+    /// Joins adjacent views without copying entries.
     ///
     /// # Panics
     ///
-    /// When one does not begin where the one before it ends.
+    /// If they are not adjacent.
     pub fn concat(parts: impl IntoIterator<Item = Self>) -> Self {
         let mut parts = parts.into_iter().filter(|part| !part.is_empty());
         let Some(first) = parts.next() else { return Self::empty() };
@@ -145,12 +143,12 @@ impl<C: TypeConfig> Entries<C> {
         matches!(self.repr, Repr::Empty)
     }
 
-    /// The name of the first entry.
+    /// The first entry's log id.
     pub fn first(&self) -> Option<LogId> {
         self.chunks().first().map(Chunk::first)
     }
 
-    /// The name of the last entry.
+    /// The last entry's log id.
     pub fn last(&self) -> Option<LogId> {
         self.chunks().last().map(Chunk::last)
     }
@@ -203,8 +201,7 @@ impl<C: TypeConfig> Entries<C> {
         self.slice(from..Index::MAX)
     }
 
-    /// The longest start of the view that is not larger than `bytes_max`, but at least one entry: an entry that is
-    /// larger than the limit must still be able to travel.
+    /// The longest prefix within `bytes_max`, but at least one entry, so that an oversized entry can still be sent.
     pub fn limit_bytes(&self, bytes_max: u64) -> Self {
         let mut sum = 0_u64;
         for chunk in self.chunks() {

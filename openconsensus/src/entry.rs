@@ -15,24 +15,23 @@ pub type Term = u64;
 /// The position of an entry in the log. The first entry has index 1; index 0 is before the first entry.
 pub type Index = u64;
 
-/// The name of an entry: two entries with the same `LogId` are the same, and so is all that stands before them
-/// (Log Matching, Raft paper 5.3).
+/// Identifies an entry. Two logs with the same `LogId` are identical up to it (Log Matching, Raft paper 5.3).
 ///
-/// The order is the one of elections: by term, then by index (Raft paper, 5.4.1).
+/// Ordered by term, then index, as in elections (5.4.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct LogId {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its place in the log.
+    /// Its position in the log.
     pub index: Index,
 }
 
 impl LogId {
-    /// The place before the first entry.
+    /// The position before the first entry.
     pub const ZERO: Self = Self { term: 0, index: 0 };
 
-    /// Names the entry that the leader of `term` put at `index`.
+    /// Creates a log id.
     pub const fn new(term: Term, index: Index) -> Self {
         Self { term, index }
     }
@@ -44,31 +43,31 @@ impl fmt::Display for LogId {
     }
 }
 
-/// A time of the log: what the clock of the leader said when it appended an entry, in milliseconds since the beginning of
-/// 1970 (UTC). All nodes see the same, so a state machine may decide by it.
+/// The leader's timestamp on an entry, in milliseconds since the Unix epoch. It is the same on all nodes, so a state
+/// machine may use it.
 ///
-/// It never falls from one entry to the next. A leader goes on from the last entry of its log, if that is later than its own
-/// clock. While it leads, nobody who sets its clock changes anything. How exact it is, and what that means for leases and
-/// locks, says [the chapter of the guide](crate::guide::time).
+/// It never decreases, and setting the leader's wall clock does not affect it. See [the guide](crate::guide::time) for
+/// its accuracy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "Timestamp")]
 pub struct LogTime(u64);
 
 impl LogTime {
-    /// The beginning of 1970, which is before every entry of a leader that has a clock.
+    /// The Unix epoch.
     pub const ZERO: Self = Self(0);
 
-    /// So many milliseconds after the beginning of 1970 (UTC).
+    /// Creates a timestamp from milliseconds since the Unix epoch.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Milliseconds since the beginning of 1970 (UTC).
+    /// Milliseconds since the Unix epoch.
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
-    /// How much time has passed since `earlier`; nothing if that is later.
+    /// The time since `earlier`, saturating at zero.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -91,10 +90,10 @@ impl Add<Duration> for LogTime {
     }
 }
 
-/// Which entry something came with, and when.
+/// An entry's log id and timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stamp {
-    /// The name of the entry.
+    /// The entry's log id.
     pub log_id: LogId,
     /// When the leader appended it.
     pub time: LogTime,
@@ -112,9 +111,9 @@ pub struct Stamp {
     ))
 )]
 pub struct Entry<C: TypeConfig> {
-    /// Its name.
+    /// Its term and index.
     pub log_id: LogId,
-    /// When the leader appended it. Never before the entry in front of it.
+    /// The leader's timestamp. Never earlier than the previous entry's.
     pub time: LogTime,
     /// What it carries.
     pub payload: Payload<C>,
@@ -152,11 +151,11 @@ impl<C: TypeConfig> Eq for Entry<C> where C::Command: Eq {}
     ))
 )]
 pub enum Payload<C: TypeConfig> {
-    /// Nothing: what a new leader appends to commit what it inherited (thesis 6.4, the no-op entry).
+    /// The no-op entry with which a new leader commits earlier terms (thesis 6.4).
     Blank,
     /// A command for the state machine.
     Command(C::Command),
-    /// A command that may come again, and must not be carried out twice.
+    /// A command that a session deduplicates.
     InSession(Box<SessionCommand<C>>),
     /// A configuration of the cluster. It takes effect when it is appended (Raft paper, section 6).
     Membership(Membership<C>),
@@ -182,20 +181,20 @@ impl<C: TypeConfig> Payload<C> {
 }
 
 impl<C: TypeConfig> Entry<C> {
-    /// An entry of the time [`LogTime::ZERO`]: for tests and tools. Leaders know the time.
+    /// Creates an entry with the timestamp [`LogTime::ZERO`], for tests and tools.
     pub const fn new(log_id: LogId, payload: Payload<C>) -> Self {
         Self { log_id, time: LogTime::ZERO, payload }
     }
 
-    /// Its name and its time.
+    /// Its log id and timestamp.
     pub const fn stamp(&self) -> Stamp {
         Stamp { log_id: self.log_id, time: self.time }
     }
 
-    /// What every entry is counted with on top of its command: its name, its kind and its place in memory.
+    /// The bytes counted for each entry in addition to its command.
     pub const OVERHEAD_BYTES: u64 = 48;
 
-    /// The size that limits in bytes count this entry with.
+    /// The entry's size for byte limits.
     pub fn size_bytes(&self) -> u64 {
         let payload = match &self.payload {
             Payload::Blank => 0,
@@ -209,7 +208,7 @@ impl<C: TypeConfig> Entry<C> {
     }
 }
 
-/// What must survive a crash beside the log: the term, the vote in it, and a hint.
+/// A node's persistent state other than its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -220,14 +219,14 @@ impl<C: TypeConfig> Entry<C> {
     ))
 )]
 pub struct HardState<C: TypeConfig> {
-    /// The latest term that this node has seen. Never falls.
+    /// The latest term that this node has seen. Never decreases.
     pub term: Term,
-    /// Who got this node's vote in `term`. Changes only together with the term, or from `None`.
+    /// This node's vote in `term`. Changes only with the term, or from `None`.
     pub voted_for: Option<C::NodeId>,
-    /// A hint: entries up to here are known to be committed. It may be older than the truth, never ahead of it.
+    /// A lower bound on the commit index.
     pub commit: Index,
-    /// The store that this is kept in. Drawn when a node starts with an empty one. It changes only when the node
-    /// learns that it has lost data.
+    /// A random id, generated when a node starts with an empty store. It changes only when the node learns that it has
+    /// lost data.
     pub store: StoreId,
 }
 

@@ -14,14 +14,14 @@ pub(crate) use change::check_member;
 pub use change::{ChangeMembershipError, TransferError};
 pub use join::JoinError;
 
-/// The node has stopped for good. Every later call returns the same value; only a restart of the node helps.
+/// The node has stopped and must be restarted. Every later call returns the same value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fatal {
     /// The node was shut down, or its last handle was dropped.
     #[error("the node has been shut down")]
     Stopped,
-    /// The log storage failed. What it was doing may or may not have reached the disk.
+    /// The log storage failed. A write in flight may or may not be durable.
     #[error("log storage failed: {0}")]
     LogStorage(AnyError),
     /// The state machine failed.
@@ -45,7 +45,7 @@ pub enum Fatal {
 pub struct LeaderHint<C: TypeConfig> {
     /// The leader.
     pub id: C::NodeId,
-    /// How to reach it; `None` when the membership known here does not name it.
+    /// Its address, if the local membership lists it.
     pub node: Option<C::Node>,
 }
 
@@ -62,11 +62,11 @@ fn entry_or(log_id: &LogId, what: &str) -> String {
     if *log_id == LogId::ZERO { what.into() } else { format!("entry {log_id}") }
 }
 
-/// Why [`Raft::start`](crate::Raft::start) refused.
+/// An error from [`Raft::start`](crate::Raft::start).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A value of the configuration is wrong. Correct it.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The log storage could not be read.
@@ -75,34 +75,34 @@ pub enum StartError {
     /// The state machine could not be read.
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
-    /// What was read contradicts itself: entries or state are missing. The node must not vote with such a store;
-    /// replace it, under a new id.
-    #[error("the stored state is damaged: {0}")]
+    /// The stores are corrupt: entries or state are missing or inconsistent. Replace the node under a new id.
+    #[error("the stored state is corrupt: {0}")]
+    #[doc(alias = "Corrupt")]
     Damaged(String),
     /// The stores are intact, but a newer or different program wrote them. Keep them, and run that program.
     #[error("this program cannot read the stored state: {0}")]
     Incompatible(String),
 }
 
-/// Why a [`Host`](crate::Host) does not open a node. Nothing else on the host is concerned.
+/// An error from [`Host::open`](crate::Host::open). Other groups are unaffected.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError<C: TypeConfig> {
-    /// [`Groups::open`](crate::Groups::open) has failed. Do what its error says, and try again.
+    /// [`Groups::open`](crate::Groups::open) failed. Fix the cause and retry.
     #[error("its stores cannot be opened: {0}")]
     Stores(AnyError),
-    /// The node cannot start with what is in its stores.
+    /// The node could not start from its stores.
     #[error(transparent)]
     Start(StartError),
-    /// The group has another node here. Open that one, or remove it before.
-    #[error("the group has node {present} on this host, and {id} is to be opened")]
+    /// The group has another node on this host. Open that one, or remove it first.
+    #[error("cannot open node {id}: the group has node {present} on this host")]
     OtherNode {
-        /// The node that was to be opened.
+        /// The requested node.
         id: C::NodeId,
-        /// The one that is here.
+        /// The existing node.
         present: C::NodeId,
     },
-    /// By its name the node belongs on another host. Correct the name, or [`TypeConfig::host`].
+    /// The id maps to another host. Correct it or [`TypeConfig::host`].
     #[error("node {id} belongs on host {}, and this is host {host}", C::host(*id))]
     OtherHost {
         /// The node.
@@ -110,50 +110,49 @@ pub enum OpenError<C: TypeConfig> {
         /// This host.
         host: C::NodeId,
     },
-    /// The host was shut down, or its runtime has stopped. Start the host anew.
-    #[error("the host has stopped: start it anew")]
+    /// The host or its runtime has stopped. Start a new host.
+    #[error("the host has stopped: start a new one")]
     Stopped,
 }
 
-/// Why there is no new cluster.
+/// An error from [`recover_cluster`](crate::recover_cluster) or [`restore_cluster`](crate::restore_cluster).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
-    /// There is nothing of which a cluster could be made. Nothing has happened. Give the stores of another node, or
-    /// [`initialize`](crate::Raft::initialize) a cluster without data.
-    #[error("the stores are empty: there is nothing to make a cluster of")]
+    /// The stores are empty. Use another survivor's, or [`initialize`](crate::Raft::initialize) a new cluster.
+    #[error("the stores are empty: there is nothing to recover")]
     Empty,
-    /// A backup is restored into empty stores only. Nothing has happened. Give others.
+    /// The restore target is not empty. Nothing changed.
     #[error("the stores have entries up to {last}: restore into empty ones")]
     NotEmpty {
-        /// The last one.
+        /// Its last entry.
         last: LogId,
     },
-    /// The stores, or the backup, could not be read or written, or are damaged.
+    /// The stores or the backup are unreadable, unwritable or corrupt.
     #[error(transparent)]
     Stores(#[from] StartError),
 }
 
-/// A value of the configuration is outside its range.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} is {value}: {reason}; allowed: {allowed}")]
 pub struct ConfigError {
     /// The field of [`Config`](crate::Config).
     pub name: &'static str,
-    /// What it was set to.
+    /// Its value.
     pub value: u64,
-    /// Why that cannot work.
+    /// Why it is invalid.
     pub reason: &'static str,
-    /// What would be right.
+    /// The allowed values.
     pub allowed: String,
 }
 
-/// What became of a write that did not return a response. Only `Unknown` leaves open whether it happened or will.
+/// A failed write. Only with `Unknown` can this attempt have been applied, now or later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError<C: TypeConfig> {
-    /// Never appended. No leader is known, or this node does not pass writes on to it, or the leader is handing over. Safe to retry: on
-    /// `leader`, or in a moment.
+    /// Never appended: no leader is known, forwarding is off, or leadership is being transferred. Retry on `leader`, or
+    /// shortly.
     #[error("not the leader; {}", hint(leader))]
     NotLeader {
         /// Where to retry.
@@ -169,27 +168,24 @@ pub enum WriteError<C: TypeConfig> {
         /// [`Config::command_bytes_max`](crate::Config::command_bytes_max), or what fits into one message of the network if that is less.
         limit: u64,
     },
-    /// Never appended: the commands that are queued and under way take all the room there is, and the caller did not want
-    /// to wait. Try again when writes have been answered, or slow down. Only calls that do not wait return this, such as
-    /// `try_write`.
+    /// Never appended: too many bytes are queued or in flight. Back off and retry. Only from `try_write`,
+    /// `try_write_many` and forwarded writes.
     #[error(
-        "busy: with this write {bytes} bytes would be under way, the limit uncommitted_bytes_max is {limit}"
+        "busy: with this write {bytes} bytes would be in flight, the limit uncommitted_bytes_max is {limit}"
     )]
     Busy {
-        /// The bytes of all commands that are not answered, queued or under way, and those of this call on top.
+        /// The bytes queued and in flight, including this call.
         bytes: u64,
         /// [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
         limit: u64,
     },
-    /// Never appended: leadership is being transferred, or the node has rested and does not know yet whether its leader is still there,
-    /// or the first nodes of a new cluster do not all vote yet. The caller did not want to wait for the end of that. Try again in a moment: here, or where `NotLeader` then points to. Only what was asked
-    /// not to wait is told so.
-    #[error("it will soon be clear who leads, or a new cluster is not complete yet: try again in a moment")]
+    /// Never appended: a leadership transfer or bootstrap is in progress, or a quiesced node has yet to hear from its
+    /// leader. Retry shortly. Only from `try_write` and `try_write_many`.
+    #[error("leadership transfer or cluster bootstrap in progress; retry shortly")]
     Transferring,
-    /// Never appended: the [condition](crate::Condition) of the write does not hold. Look at the state again, and decide anew.
-    #[error(
-        "the condition of the write does not hold: its leader leads in term {term}, and has entries up to {last}"
-    )]
+    /// Never appended: the [precondition](crate::Condition) failed. Read the state again.
+    #[error("write precondition failed: the leader is in term {term} and its last index is {last}")]
+    #[doc(alias = "PreconditionFailed")]
     Outdated {
         /// The term of the leader.
         term: Term,
@@ -199,22 +195,21 @@ pub enum WriteError<C: TypeConfig> {
     /// Appended, then superseded by another committed entry: certainly not committed and never will be. Safe to retry.
     #[error("superseded by an entry of another leader; certainly not committed")]
     Dropped,
-    /// Committed, and not carried out: its [session](crate::Sessions) is over, because it was not used for an hour or because many
-    /// others are. Or it has too many open writes, or the client had said that it wants no answer to this one any more. If an
-    /// earlier request for this write had an unknown outcome, only a read of the state can tell whether that one was carried out.
-    /// Otherwise begin another session, and write again.
-    #[error("the session of the write is over: the command was not carried out by this request")]
+    /// Not applied by this request: the [session](crate::Sessions) expired or was evicted, has too many open writes, or
+    /// has already released this sequence number. A retry also gets this if its stored response is unreadable.
+    ///
+    /// If an earlier attempt may have committed, check the state. Otherwise retry in a new session.
+    #[error("session expired: this request did not apply the command")]
+    #[doc(alias = "SessionExpired")]
     SessionOver,
-    /// Never appended: the write belongs to a [session](crate::Sessions), and the state machine of this node keeps none. See
-    /// [`RaftStateMachine::sessions`](crate::RaftStateMachine::sessions).
-    #[error("the state machine keeps no sessions")]
+    /// Never appended: the state machine does not store [`sessions`](crate::RaftStateMachine::sessions).
+    #[error("the state machine does not store sessions")]
     NoSessions,
-    /// It may be committed, now or later, or never. Only a read of the state can tell; a blind retry may apply it
-    /// twice, unless it is a write in a [session](crate::Sessions).
+    /// The write may or may not commit, now or later. A retry can apply it twice, unless it is in a
+    /// [session](crate::Sessions).
     #[error("outcome unknown: {} may or may not be committed", entry_or(log_id, "the write"))]
     Unknown {
-        /// The entry that would carry it (for many commands, the first whose outcome is open). [`LogId::ZERO`] if another node was
-        /// to write it, and has not said where.
+        /// The first undecided entry, or [`LogId::ZERO`] for a forwarded write whose position is unknown.
         log_id: LogId,
     },
     /// The node has stopped. The write was not appended.
@@ -237,7 +232,7 @@ pub enum WriteError<C: TypeConfig> {
     },
 }
 
-/// Why a linearizable read is not allowed now. Nothing has happened; reads are always safe to retry.
+/// A failed read. Always safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError<C: TypeConfig> {
@@ -248,13 +243,13 @@ pub enum ReadError<C: TypeConfig> {
         /// The leader this node knows of.
         leader: Option<LeaderHint<C>>,
     },
-    /// A leader has confirmed the read, but this node has not applied as much within another `read_timeout_ms`: its state
-    /// machine is slow, or it has been removed from the cluster. Read at another node.
+    /// The read was confirmed, but this node did not apply the read index within another `read_timeout_ms`. It is slow,
+    /// lagging or removed. Try another node.
     #[error("this node has applied entries up to {applied}, the read needs {needed}; read at another node")]
     Behind {
         /// The index that must be applied first.
         needed: Index,
-        /// What is applied.
+        /// The applied index.
         applied: Index,
     },
     /// The node has stopped.
@@ -262,7 +257,7 @@ pub enum ReadError<C: TypeConfig> {
     Fatal(#[from] Fatal),
 }
 
-/// Why a cluster was not initialized. But for `Fatal`, nothing has been written.
+/// A failed bootstrap. Nothing was written, except with `Incomplete` and possibly `Fatal`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InitializeError<C: TypeConfig> {
@@ -275,26 +270,26 @@ pub enum InitializeError<C: TypeConfig> {
     /// The membership names no voter.
     #[error("the membership is empty: name at least one voter, this node among them")]
     Empty,
-    /// The membership does not name the node that is asked.
+    /// The membership does not include this node.
     #[error("node {id} is not in the membership: initialize on one of its voters")]
     NotAMember {
-        /// The node that was asked.
+        /// This node.
         id: C::NodeId,
     },
     /// One of the nodes cannot become a member.
     #[error(transparent)]
     Join(JoinError<C>),
-    /// The cluster has begun, but not all of its nodes vote yet. They will as soon as they have the log, and writes wait until then.
-    /// Start those that do not run; nothing needs to be repeated.
+    /// The cluster exists, but some nodes are not voters yet. Start any that are down. They are promoted once they
+    /// catch up, and the leader holds its writes until then.
     #[error(
-        "the cluster has begun; nodes {missing:?} do not vote yet, and will as soon as they have its log: start those that do \
-         not run, because writes wait until then"
+        "bootstrap is incomplete: nodes {missing:?} do not vote yet; start any that are down, because writes wait \
+         until they have caught up"
     )]
     Incomplete {
-        /// Who does not vote.
+        /// The nodes that are not voters yet.
         missing: BTreeSet<C::NodeId>,
     },
-    /// The node has stopped. Whether the membership was written is open: start it again and ask again.
+    /// The node stopped, and the outcome is unknown. Restart it and retry.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
@@ -307,22 +302,22 @@ fn membership_seen_by(last: LogId) -> String {
     format!("the log reaches {last}, term {}", last.term)
 }
 
-/// Why a node has not forgotten its leader.
+/// An error from [`Raft::forget_leader`](crate::Raft::forget_leader).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForgetLeaderError {
-    /// This node leads itself. [`transfer_leadership`](crate::Raft::transfer_leadership) ends that gently.
-    #[error("this node leads; transfer leadership instead")]
+    /// This node is the leader. Use [`transfer_leadership`](crate::Raft::transfer_leadership).
+    #[error("this node is the leader; transfer leadership instead")]
     Leading,
-    /// Leases are configured: the leader relies on not being forgotten before they have run out.
-    #[error("leases are configured, and a leader relies on not being forgotten before they run out")]
+    /// Leases are enabled, and forgetting the leader could break its lease.
+    #[error("leases are configured: forgetting the leader could break its lease")]
     Leases,
     /// The node has stopped.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
 
-/// Why there is no new snapshot.
+/// An error from [`Raft::snapshot`](crate::Raft::snapshot).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
@@ -332,8 +327,8 @@ pub enum SnapshotError {
     /// A snapshot from a leader is being installed. Retry later.
     #[error("a snapshot is being installed")]
     Installing,
-    /// The state machine could not build it, because the disk is full, say. The one before it is still there and the node
-    /// goes on. Remedy the cause and retry; the node retries by itself too, if it builds snapshots by itself.
+    /// The build failed, for example on a full disk. The node keeps running with its previous snapshot, and retries
+    /// automatic snapshots.
     #[error("the snapshot could not be built: {0}")]
     Failed(AnyError),
     /// The node has stopped.
@@ -341,26 +336,25 @@ pub enum SnapshotError {
     Fatal(#[from] Fatal),
 }
 
-/// Why the log was not purged. Nothing has happened.
+/// An error from [`Raft::purge_log`](crate::Raft::purge_log). Nothing was purged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PurgeError {
-    /// What is purged must be in the snapshot, and that goes up to `snapshot` only. Purge less, or build another
-    /// [`snapshot`](crate::Raft::snapshot) first.
+    /// The latest snapshot does not cover `upto`. Purge less, or build a [`snapshot`](crate::Raft::snapshot) first.
     #[error("entry {upto} is not in the latest snapshot, which ends with {snapshot}")]
     NotInSnapshot {
-        /// What was asked for.
+        /// The requested index.
         upto: Index,
-        /// The last entry of the latest snapshot, [`LogId::ZERO`] when there is none: the log can be purged so far.
+        /// The last entry of the latest snapshot, or [`LogId::ZERO`].
         snapshot: LogId,
     },
     /// A snapshot that ends at `snapshot` is being sent to a peer, which will need the entries that follow. Purge no more
     /// than that, or retry when the peer has caught up.
-    #[error("a snapshot up to entry {snapshot} is being sent, so that entries up to {upto} are still needed")]
+    #[error("a snapshot up to entry {snapshot} is being sent, so entries up to {upto} are still needed")]
     Sending {
-        /// What was asked for.
+        /// The requested index.
         upto: Index,
-        /// The log can be purged so far.
+        /// The highest index that can be purged.
         snapshot: Index,
     },
     /// A snapshot from a leader is being installed. It purges the log itself.
@@ -371,18 +365,18 @@ pub enum PurgeError {
     Fatal(#[from] Fatal),
 }
 
-/// A condition did not come true before the deadline.
+/// An error from [`Wait`](crate::Wait).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// Too slow. `last` describes the metrics at the deadline.
+    /// The condition did not hold before the timeout.
     #[error("still waiting for {condition} after {waited_ms} ms; last seen: {last}")]
     TimedOut {
-        /// What was waited for.
+        /// The condition's description.
         condition: String,
-        /// How long.
+        /// The time waited.
         waited_ms: u64,
-        /// The metrics then.
+        /// A summary of the latest metrics.
         last: String,
     },
     /// The node has stopped.

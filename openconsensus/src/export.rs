@@ -1,11 +1,11 @@
-//! Publishes all that a node shows of itself through the facade of the crate `metrics`, under names that stay.
+//! Exports a node's metrics through the `metrics` facade, for Prometheus, OpenTelemetry or StatsD.
 //!
-//! Whatever is installed there then has it: an exporter for Prometheus, OpenTelemetry, StatsD. Every series has the label
-//! `node`. [`SERIES`] lists them all; so does the table in [the guide](crate::guide::names).
+//! Series names are stable, and every series has the label `node`. [`SERIES`] and [the guide](crate::guide::names) list
+//! them.
 //!
 //! ```
 //! # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>) {
-//! // Once in a second, until the node stops. Or call `MetricsExporter::record` whenever somebody asks.
+//! // Every second, until the node stops. Or call `MetricsExporter::record` on each scrape.
 //! let exporting = openconsensus::export::export(&raft, std::time::Duration::from_secs(1));
 //! # exporting.await;
 //! # }
@@ -27,8 +27,8 @@ use crate::type_config::TypeConfig;
 use out::{Out, ROLES, STANDINGS, flag, seconds};
 pub use series::{SERIES, Series, SeriesKind};
 
-/// Records the metrics of a node at once and then again and again, `interval` apart, until the node has stopped. To be
-/// spawned as a task; it does not keep the node alive.
+/// Records a node's metrics now and every `interval` until it stops. Spawn it as a task; it does not keep the node
+/// alive.
 pub fn export<C: TypeConfig>(
     raft: &Raft<C>,
     interval: Duration,
@@ -47,13 +47,9 @@ pub fn export<C: TypeConfig>(
     }
 }
 
-/// Records metrics of one node in whatever recorder is installed: [`metrics::set_global_recorder`][set], or the one of the
-/// thread.
+/// Records one node's metrics in the installed global or thread-local recorder.
 ///
-/// It remembers of which peers it has told, so that what was said of one that is none any more can be taken back. Cheap
-/// enough for every scrape, or for once in a second; there is nothing to be gained from more.
-///
-/// [set]: https://docs.rs/metrics/latest/metrics/fn.set_global_recorder.html
+/// It tracks peers so that it can reset the series of removed ones. Call it on each scrape or once a second.
 #[derive(Clone, Debug)]
 pub struct MetricsExporter {
     peers: BTreeSet<String>,
@@ -74,7 +70,7 @@ impl MetricsExporter {
         Self { peers: BTreeSet::new(), leaders: BTreeSet::new() }
     }
 
-    /// Records what `metrics` say.
+    /// Records `metrics`.
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
         let node = metrics.id.to_string();
         let out = Out { node: &node };

@@ -1,4 +1,4 @@
-//! Many groups in one process.
+//! Multi-Raft: many groups in one process.
 
 mod beating;
 mod opener;
@@ -36,20 +36,18 @@ pub(crate) use placement::Watchers;
 /// So many groups are opened at a time when a host starts: their stores may wait for a disk.
 const OPENED_AT_ONCE: usize = 64;
 
-/// A process that has nodes of many groups, thousands if need be. Each group is a cluster of its own: its nodes elect a leader and have
-/// a log and a state machine, and [`open`](Self::open) returns the [`Raft`] of the one that is here. What they have in common is the
-/// host's: connections to other hosts, and who watches whether those live.
+/// A Multi-Raft host, which runs nodes of up to thousands of groups in one process.
 ///
-/// **Groups with nothing to do cost nothing.** Their nodes rest: they send no heartbeats and have no timers that are due soon. Hosts watch each other instead, with one message for all groups. A node at rest
-/// [wakes](crate::RaftMetrics::is_resting) when somebody asks for something, or when the host of its leader dies.
+/// Each group has its own leader, log and state machine, and [`open`](Self::open) returns its local [`Raft`]. Groups
+/// share connections and failure detection. Idle groups [quiesce](crate::RaftMetrics::is_resting), and one heartbeat
+/// per pair of hosts replaces theirs.
 ///
-/// **Names.** A host is named by a node id, and so are its nodes: [`TypeConfig::host`] says on which host a node is. If a group is never
-/// moved, all its nodes can have the names of their hosts. Otherwise a node that comes back to a host needs a new name, because an id is
-/// never used twice in a group.
+/// A host is identified by a node id, and [`TypeConfig::host`] maps nodes to hosts.
 ///
-/// Cheap to clone. Dropping the last clone stops all nodes that nobody else has a handle of.
+/// Cheap to clone. Dropping the last clone stops all nodes that have no other handle.
 ///
-/// See [the chapter of the guide](crate::guide::groups).
+/// See [the guide](crate::guide::groups), including its [known limitations](crate::guide::groups#known-limitations).
+#[doc(alias = "MultiRaft", alias = "Multi-Raft")]
 pub struct Host<C: TypeConfig> {
     inner: Arc<Inner<C>>,
 }
@@ -71,51 +69,52 @@ struct Inner<C: TypeConfig> {
 
 type Waiter<C> = oneshot::Sender<Result<Raft<C>, OpenError<C>>>;
 
-/// Where the groups of a host keep what they keep. Implemented by the application: with [`HostLog`] of `openconsensus-wal`, say, which is one
-/// log for all groups, and a state machine for each.
-///
-/// [`HostLog`]: https://docs.rs/openconsensus-wal
+/// Lists, opens and deletes the log and state machine of each group on a host. `HostLog` in `openconsensus-wal`
+/// provides one shared log for all groups.
+#[doc(alias = "GroupStorage")]
 pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// The log of a node.
     type Log: RaftLogStorage<C>;
     /// The state machine of a node.
     type StateMachine: RaftStateMachine<C>;
 
-    /// The nodes that have stores here, by their groups. Called once, when the host starts.
+    /// Lists the groups that have stores here, with their node ids. Called once, when the host starts.
     fn load(&self) -> impl Future<Output = io::Result<Vec<(GroupId, C::NodeId)>>> + MaybeSend;
 
-    /// Opens the stores of a node; new ones if it has none. From the moment in which this returns, [`load`](Self::load) must name the node
-    /// after a restart.
+    /// Opens a node's stores, creating them if needed. Once this returns, [`load`](Self::load) must list the node after
+    /// a restart.
     fn open(
         &self,
         group: GroupId,
         id: C::NodeId,
     ) -> impl Future<Output = io::Result<(Self::Log, Self::StateMachine)>> + MaybeSend;
 
-    /// Removes the stores of a group, which are not in use any more. Nothing is left of them when this returns. Called again after an error
-    /// or a crash.
+    /// Deletes a group's stores, which are closed. It must be idempotent, because a failed removal may be retried.
+    ///
+    /// The host does not call it again after a crash: it opens every group that [`load`](Self::load) lists. Record the
+    /// removal durably before deleting anything, and finish it in `load`.
     fn remove(&self, group: GroupId) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// Another host wants to make a node of this host a member of a group that has none here. Returns whether to
-    /// [open](Self::open) it. The default says yes. Say no to a name that was used before: a node that was removed would come back empty.
+    /// Whether to [open](Self::open) a new node that another host wants to add to a group. The default is `true`.
+    /// Reject ids that were used before, or a removed node would come back empty.
     ///
-    /// Also asked when there is a node that was invited before under another name and has never heard of a leader. It is
-    /// [removed](Self::remove) to make room.
+    /// Also called if the group has a node here that was invited under another id and never heard from a leader.
+    /// Accepting [removes](Self::remove) that node.
     fn invited(&self, _group: GroupId, _id: C::NodeId) -> bool {
         true
     }
 }
 
 impl<C: TypeConfig> Host<C> {
-    /// Starts the host `id` with all nodes that have stores here, and returns when they take part. A node whose stores cannot be opened is
-    /// left out: an event of the log says why, and so does [`open`](Self::open), which tries again.
+    /// Starts host `id` and all nodes that have stores here. A node that fails to open is logged and skipped;
+    /// [`open`](Self::open) retries it and returns the error.
     ///
-    /// `config` is that of every node. Election timeouts of half a second or more leave a host with thousands of groups the time to elect
-    /// leaders for those of another one that has died.
+    /// All nodes use `config`. With thousands of groups, use an election timeout of 500 ms or more, since a host
+    /// failure starts many elections at once.
     ///
     /// # Errors
     ///
-    /// When `config` is wrong, or [`Groups::load`] fails.
+    /// `config` is invalid, or [`Groups::load`] fails.
     pub async fn start<R, N, G>(
         id: C::NodeId,
         config: Config,
@@ -164,29 +163,28 @@ impl<C: TypeConfig> Host<C> {
         Ok(host)
     }
 
-    /// The name of the host.
+    /// The host's id.
     pub fn id(&self) -> C::NodeId {
         self.inner.id
     }
 
-    /// The node of `group` that is here, if it runs.
+    /// The local node of `group`, if it is running.
     pub fn get(&self, group: GroupId) -> Option<Raft<C>> {
         self.inner.nodes().get(&group).cloned()
     }
 
-    /// All nodes that run here, by their groups.
+    /// All running nodes, with their groups.
     pub fn nodes(&self) -> Vec<(GroupId, Raft<C>)> {
         self.inner.nodes().iter().map(|(group, raft)| (*group, raft.clone())).collect()
     }
 
-    /// The node of `group` that is here, under the name `id`. Starts it if it does not run, also one that has failed, and makes new stores if it
-    /// has none. A new node waits until it is [initialized](Raft::initialize) or made a member.
-    ///
-    /// Other hosts make a node that they want to add by themselves: see [`Groups::invited`].
+    /// Returns node `id` of `group`. Starts or restarts it and creates its stores as needed. A new node waits to be
+    /// [initialized](Raft::initialize) or added. Nodes that a remote leader adds open automatically: see
+    /// [`Groups::invited`].
     ///
     /// # Errors
     ///
-    /// When the stores cannot be opened, or the group has a node of another name here. Nothing else on the host is concerned.
+    /// The stores cannot be opened, or the group has another node here. Other groups are unaffected.
     pub async fn open(&self, group: GroupId, id: C::NodeId) -> Result<Raft<C>, OpenError<C>> {
         if C::host(id) != self.inner.id {
             return Err(OpenError::OtherHost { id, host: self.inner.id });
@@ -210,13 +208,14 @@ impl<C: TypeConfig> Host<C> {
         if raft.id() == id { Ok(raft) } else { Err(OpenError::OtherNode { id, present: raft.id() }) }
     }
 
-    /// Stops the node `id` of `group`, and removes the stores that the group has here. Does nothing if another node of the group runs here by now.
+    /// Stops node `id` and deletes the local stores of `group`. Remove the node from the membership first.
     ///
-    /// Remove it from the membership before. Otherwise the others take it for a member that is down.
+    /// Does nothing if another node of the group is running here. If none is running, it deletes the stores regardless
+    /// of `id`.
     ///
     /// # Errors
     ///
-    /// When the stores cannot be removed: try again.
+    /// The stores could not be deleted. Retry.
     pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
         // An invitation that was sent before must not open the node again as long as something of it is left.
         let removing = self.inner.hold(group).await;
@@ -234,7 +233,7 @@ impl<C: TypeConfig> Host<C> {
         self.inner.opener.remove(group).await
     }
 
-    /// Whether [`shutdown`](Self::shutdown) was called: what works with the host ends then.
+    /// Whether [`shutdown`](Self::shutdown) was called. Tasks that use the host should then exit.
     pub fn has_stopped(&self) -> bool {
         self.inner.is_closed.load(Ordering::Relaxed)
     }
@@ -244,8 +243,8 @@ impl<C: TypeConfig> Host<C> {
         WeakHost { inner: Arc::downgrade(&self.inner) }
     }
 
-    /// Stops all nodes, as [`Raft::shutdown`] does, and returns when all their stores are closed. Nothing can be opened on this host after
-    /// that: start a new one.
+    /// Stops all nodes, like [`Raft::shutdown`], and waits until their stores are closed. The host cannot be used
+    /// again.
     pub async fn shutdown(&self) {
         self.inner.is_closed.store(true, Ordering::Relaxed);
         join_all(self.inner.all_busy()).await;

@@ -1,15 +1,12 @@
-//! Who speaks to whom: the ids of clusters and of stores, and what each message says of them.
+//! Cluster and store ids.
 
 use std::fmt;
 
 use crate::entry::LogId;
 use crate::type_config::GroupId;
 
-/// Which cluster: 128 random bits, drawn when the cluster is initialized. Every membership has it, and so do logs and
-/// snapshots.
-///
-/// Example: two clusters are both called `kv`, and somebody adds a node of one to the other by its address. Their ids
-/// differ, so the node is refused instead of losing its data.
+/// A random 128-bit cluster id, generated at bootstrap and stored in every membership. It keeps clusters with the same
+/// name and node ids apart.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(
     feature = "serde",
@@ -18,9 +15,8 @@ use crate::type_config::GroupId;
 )]
 pub struct ClusterId([u64; 2]);
 
-/// Which store: 128 random bits, drawn when a node starts with an empty log storage, and kept in its
-/// [`HardState`](crate::HardState). A node that has lost its disk comes back with another one, and one that learns that it has lost
-/// some of what it acknowledged takes another one.
+/// A random 128-bit store id, generated when a node starts with an empty log and kept in its
+/// [`HardState`](crate::HardState). It changes when the node is wiped or learns that it has lost acknowledged data.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(
     feature = "serde",
@@ -33,10 +29,10 @@ pub struct StoreId([u64; 2]);
 macro_rules! random_bits {
     ($id:ident) => {
         impl $id {
-            /// None: what a node says that does not know.
+            /// The unknown id.
             pub const NONE: Self = Self([0; 2]);
 
-            /// The id with these bits. Draw them at random: equal ones are taken for the same thing.
+            /// Creates an id from `bits`, which must be random to avoid collisions.
             pub const fn new(bits: u128) -> Self {
                 Self([(bits >> 64) as u64, bits as u64])
             }
@@ -105,21 +101,20 @@ impl StoreId {
     }
 }
 
-/// For whom a message is: a store of a cluster, in one of the groups of a host. Node ids alone do not say that: another cluster has the same ones, and a
-/// node that has lost its disk has its old one.
+/// The cluster, store and group that a message is for. A node id is not enough: other clusters use the same ids, and a
+/// wiped node keeps its id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Recipient {
     /// The cluster that the sender belongs to.
     pub cluster: ClusterId,
-    /// The store that the membership names for the receiver. [`StoreId::NONE`] where the sender does not know it: it
-    /// answers a node that was added after the membership that the sender has.
+    /// The receiver's store, or [`StoreId::NONE`] if the sender's membership does not list it yet.
     pub store: StoreId,
     /// The group, where a [`Host`](crate::Host) has many. Otherwise 0.
     pub group: GroupId,
 }
 
-/// What a node says when it is asked who it is.
+/// A node's response to an identity request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Introduction {
@@ -127,6 +122,6 @@ pub struct Introduction {
     pub store: StoreId,
     /// The cluster that it belongs to; [`ClusterId::NONE`] while it belongs to none.
     pub cluster: ClusterId,
-    /// It is beginning a cluster itself.
+    /// Whether it is bootstrapping a cluster.
     pub is_founding: bool,
 }

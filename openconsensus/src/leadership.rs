@@ -1,36 +1,32 @@
-//! `LeadershipEvent`: what a node says of its own leadership.
+//! Leadership events.
 
 use crate::entry::{Index, Term};
 
-/// A step in the life of this node's leadership. For each term in which it is elected there is one `Started`, at most one
-/// `Ready`, and one `Stopped`, in this order and before the `Started` of a later term. [`Raft::leadership`](crate::Raft::leadership)
-/// leaves out leaderships that are over before anybody looks.
+/// A change in this node's leadership. Each term that it wins has one `Started`, at most one `Ready` and one `Stopped`,
+/// in that order. [`Raft::leadership`](crate::Raft::leadership) skips terms that end before they are observed.
 ///
-/// Whoever acts because of `Started` or `Ready` must bear in mind that another node may lead by then: a leader that is cut
-/// off learns it last. What must happen only once in the cluster goes through a [write](crate::Raft::write).
+/// An event is not a lock: a partitioned leader may already have been replaced. Fence leader-only work with
+/// [`write_if`](crate::Raft::write_if).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum LeadershipEvent {
-    /// This node was elected: from now on it takes writes, and its votes are durable on a quorum. Its state machine may
-    /// still lack what earlier leaders have committed.
+    /// This node was elected and accepts writes. It may not yet have applied all entries of earlier terms.
     Started {
         /// The term that it leads in.
         term: Term,
         /// The first entry of its term. When it is applied, so is everything that was committed in earlier terms.
         ready_at: Index,
     },
-    /// This node still leads, and its state machine has applied everything that earlier leaders have committed: work
-    /// that only the leader does, and that begins with a look at the state, may begin. Membership may be changed from
-    /// now on (Raft thesis 4.1, and 6.4 for the entry that this waits for).
+    /// This leader has applied all entries of earlier terms. Leader-only work may read the state, and the membership
+    /// may change (Raft thesis, 4.1 and 6.4).
     Ready {
         /// The term that it leads in.
         term: Term,
     },
-    /// This node leads no more in this term, and never will again. What it was asked to write and has not answered may
-    /// still be committed by another leader.
+    /// This node stepped down. Another leader may still commit its pending writes.
     Stopped {
-        /// The term that it has led in.
+        /// The term that it led.
         term: Term,
     },
 }

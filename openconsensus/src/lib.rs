@@ -1,53 +1,32 @@
-//! Raft consensus: a replicated log that applies the same commands, in the same order, to a state machine on every
-//! node of a cluster, and loses none that it has acknowledged.
+//! Raft consensus: a replicated log that applies the same commands, in the same order, on every node of a cluster.
 //!
-//! An application brings a [`RaftStateMachine`]; it may bring a [`RaftLogStorage`] and a [`RaftNetwork`] too, or take
-//! those of the sister crates. [`Raft::start`] puts them together and returns the one handle, [`Raft`], to write, read
-//! linearizably, change the membership and watch the cluster.
+//! Implement [`RaftStateMachine`], and take a [`RaftLogStorage`] and a [`RaftNetwork`] from the companion crates or
+//! write your own. [`Raft::start`] returns the handle for writes, linearizable reads, membership changes and metrics.
+//! [`Host`] runs many groups in one process (Multi-Raft). The sans-I/O [`engine`] is also usable on its own.
 //!
-//! The [`guide`] begins with [three nodes in ten minutes](guide::getting_started), and says how to bring parts of one's own,
-//! how to choose limits, how to change a membership safely, what reads are worth, and what every error means.
-//! [One chapter](guide::choosing) says when to take something else, and [another](guide::openraft) is for those who come from openraft.
+//! The [`guide`] has a [tutorial](guide::getting_started), a [FAQ](guide::faq) and a [glossary](guide::glossary) that
+//! maps standard Raft terms to this API.
 //!
-//! The algorithm itself is the [`engine`]: a pure, deterministic state machine without clock, tasks or I/O, public and
-//! usable on its own.
+//! # The write path
 //!
-//! # The life of one write
+//! 1. [`Raft::write`] queues the command. The node takes all queued commands as one batch, up to
+//!    [`Config::uncommitted_bytes_max`].
+//! 2. The leader replicates the batch concurrently with its own fsync (Raft thesis, 10.2.1). Commands that arrive
+//!    meanwhile form the next batch.
+//! 3. Each follower acknowledges after its fsync. The batch commits once it is durable on a quorum.
+//! 4. The state machine applies it, and each response goes to its caller.
 //!
-//! ```text
-//! caller            core loop (owns engine, log storage)      peers              apply loop
-//! Raft::write ──1──▶ take what is queued, step
-//!                    take_effects
-//!                      write to the log storage
-//!                      append to the peers ──────2──────▶ step, write, sync
-//!                    the own write is durable              answer ──┐
-//!                    a quorum has it: committed ◀──────3────────────┘
-//!                      hand it to the state machine ──────────────4────────────▶ apply
-//! ◀────────────────────────────────────────5─────────────────────────────────── response
-//! ```
-//!
-//! 1. [`Raft::write`] puts the command into the queue. The core loop takes at once all that has gathered there and has room
-//!    ([`Config::uncommitted_bytes_max`]): that is the batch.
-//! 2. The engine appends the batch to the log and sends it to the peers while the own disk is writing it (Raft thesis,
-//!    10.2.1). What arrives meanwhile is the next batch.
-//! 3. A peer answers when the batch is durable there. When a quorum has it durably, it is committed.
-//! 4. Committed batches go to the state machine, together with the index of their last entry.
-//! 5. What applying the command returned goes straight to the caller.
-//!
-//! # What a write that fails tells
-//!
-//! [`WriteError`] has a variant for each different reaction. Most of them say that the command was never appended or
-//! never will be committed, so that it can be sent again. [`WriteError::Unknown`] says that nobody can tell yet: sending it
-//! again may apply it twice.
+//! After [`WriteError::Unknown`] a command may still commit, so a retry can apply it twice. A [`Session`] makes writes
+//! exactly-once.
 //!
 //! # Features
 //!
-//! - `tokio`: `TokioRuntime`. Without it the crate depends on no runtime; implement [`AsyncRuntime`] for another.
-//! - `metrics`: the module `export`, which records all that a node shows through the facade of the crate `metrics`.
-//! - `serde`: `Serialize` and `Deserialize` for everything that is stored or sent.
+//! - `tokio`: `TokioRuntime`. For another runtime, implement [`AsyncRuntime`].
 //! - `msgpack`: `MessagePackCodec`, the self-describing codec for new applications.
-//! - `postcard`: `PostcardCodec`, which turns entries into bytes for the disk and the wire where all types are serde.
-//! - `single-threaded`: nothing needs to be `Send` or `Sync`; a node lives on one thread.
+//! - `postcard`: `PostcardCodec`, a compact positional codec.
+//! - `serde`: `Serialize` and `Deserialize` for everything that is stored or sent.
+//! - `metrics`: the module `export`, which records through the `metrics` facade.
+//! - `single-threaded`: drops all `Send` and `Sync` bounds. The gRPC network does not support it.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

@@ -8,12 +8,12 @@ use crate::entry::LogId;
 use crate::identity::{ClusterId, StoreId};
 use crate::type_config::TypeConfig;
 
-/// Who belongs to the cluster, and who votes.
+/// A cluster's voters and learners.
 ///
-/// While a change is under way the membership is *joint*: it has an incoming and an outgoing set of voters, and every
-/// decision needs a majority of each (Raft paper, section 6; thesis 4.3).
+/// During joint consensus it has incoming and outgoing voters, and every decision needs a majority of each (Raft paper,
+/// section 6; thesis 4.3).
 ///
-/// Cheap to clone, and as small as a pointer: every entry has room for one.
+/// Pointer-sized and cheap to clone.
 pub struct Membership<C: TypeConfig> {
     parts: Arc<Parts<C>>,
 }
@@ -200,42 +200,42 @@ impl<C: TypeConfig> Membership<C> {
         self.is_member(id) && self.store(id).unwrap_or_default() == store
     }
 
-    /// Who will vote as soon as all of them have caught up; empty where nobody is waited for. The leader does that by itself.
+    /// The target voters, which the leader installs once they have caught up. Empty if no such change is pending.
     pub fn goal(&self) -> &BTreeSet<C::NodeId> {
         &self.parts.goal
     }
 
-    /// Whether a change is under way and both sets of voters rule.
+    /// Whether joint consensus is in effect.
     pub fn is_joint(&self) -> bool {
         !self.parts.outgoing.is_empty()
     }
 
-    /// Whether there is nobody in it.
+    /// Whether it has no members.
     pub fn is_empty(&self) -> bool {
         self.parts.nodes.is_empty()
     }
 
-    /// The voters, or the voters to be while the membership is joint.
+    /// The voters; during joint consensus, the incoming ones.
     pub fn voters(&self) -> &BTreeSet<C::NodeId> {
         &self.parts.incoming
     }
 
-    /// The voters that rule beside [`voters`](Self::voters) while the membership is joint; empty otherwise.
+    /// The outgoing voters during joint consensus; otherwise empty.
     pub fn outgoing_voters(&self) -> &BTreeSet<C::NodeId> {
         &self.parts.outgoing
     }
 
-    /// Members that do not vote, in no set of voters.
+    /// The non-voting members.
     pub fn learners(&self) -> impl Iterator<Item = C::NodeId> {
         self.parts.nodes.keys().copied().filter(|id| !self.is_voter(*id))
     }
 
-    /// Members that will be none when the joint membership is left, or the [`goal`](Self::goal) is reached; empty otherwise.
+    /// The members that will be removed when joint consensus ends or the [`goal`](Self::goal) is reached.
     pub fn retiring(&self) -> &BTreeSet<C::NodeId> {
         &self.parts.retiring
     }
 
-    /// Every member with the way to reach it.
+    /// All members and their addresses.
     pub fn nodes(&self) -> &BTreeMap<C::NodeId, C::Node> {
         &self.parts.nodes
     }
@@ -271,9 +271,8 @@ impl<C: TypeConfig> Membership<C> {
         !self.is_quorum(|id| !refused(id))
     }
 
-    /// The one quorum function: the greatest value that a quorum has reached, where `value` is what each voter has
-    /// reached. With indexes it gives what is committed, with times how recently a quorum was heard, with answers
-    /// whether an election is won. The default when there is no voter.
+    /// The greatest value that a quorum has reached, given each voter's `value`: for example the commit index, given
+    /// match indexes. Returns the default if there are no voters.
     pub fn quorum_value<V: Ord + Copy + Default>(&self, value: impl Fn(C::NodeId) -> V) -> V {
         let incoming = majority_value(&self.parts.incoming, &value);
         if self.parts.outgoing.is_empty() {
@@ -359,7 +358,7 @@ impl<C: TypeConfig> fmt::Display for Membership<C> {
     }
 }
 
-/// A membership and the entry that it came with.
+/// A membership and its log id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -382,8 +381,7 @@ impl<C: TypeConfig> Default for MembershipAt<C> {
     }
 }
 
-/// A change of the membership that any member can be asked for. One entry or two (through a joint membership) carry it
-/// out; either all of it happens or nothing.
+/// An atomic membership change. It takes one entry, or two with joint consensus.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -399,21 +397,20 @@ pub enum MembershipChange<C: TypeConfig> {
     AddLearners(BTreeMap<C::NodeId, C::Node>),
     /// Lets learners vote. Each must be a learner that has caught up.
     Promote(BTreeSet<C::NodeId>),
-    /// Makes voters learners.
+    /// Turns voters into learners.
     Demote(BTreeSet<C::NodeId>),
     /// Removes voters or learners.
     Remove(BTreeSet<C::NodeId>),
     /// Makes exactly these members the voters: learners among them are promoted, voters not among them are removed.
     SetVoters(BTreeSet<C::NodeId>),
-    /// Changes how members are reached.
+    /// Changes members' addresses.
     UpdateNodes(BTreeMap<C::NodeId, C::Node>),
-    /// Makes the membership exactly this: any change in one call. Nodes that are not members yet are added at once. The rest
-    /// happens as soon as all of the new voters have caught up: until then they are learners, and the old voters vote.
-    /// [`Membership::goal`] says whom the leader waits for. Any later change that says who votes takes its place.
+    /// Replaces the whole membership. New nodes join as learners at once, and the voters change when all new voters
+    /// have caught up ([`Membership::goal`]). A later change of voters supersedes it.
     Set {
-        /// Who votes.
+        /// The new voters.
         voters: BTreeSet<C::NodeId>,
-        /// Every member, voters and learners, with the way to reach it.
+        /// All voters and learners, with their addresses.
         nodes: BTreeMap<C::NodeId, C::Node>,
     },
 }

@@ -1,8 +1,7 @@
-//! What nodes say to each other.
+//! Messages between nodes.
 //!
-//! Messages are one-way and may be lost, repeated or reordered. An answer is a message too. Every message carries the
-//! term of its sender, and whatever can arrive late carries the id of what it belongs to: a mismatch is dropped, never
-//! interpreted.
+//! Messages, including responses, are one-way and may be lost, duplicated or reordered. Each carries its sender's term.
+//! Responses carry their request's id, and stale ones are dropped.
 
 mod rest;
 mod snapshot;
@@ -31,13 +30,13 @@ pub use write::{Condition, WriteAnswer};
     ))
 )]
 pub struct Message<C: TypeConfig> {
-    /// For which store of which cluster it is. Any other one refuses it.
+    /// The intended cluster and store. Any other rejects the message.
     pub recipient: Recipient,
-    /// Between which nodes it goes, where the network connects [hosts](crate::Host) that have many. `None` where it connects nodes.
+    /// The sending and receiving nodes, if the network connects [hosts](crate::Host).
     pub between: Option<Between<C>>,
     /// The current term of the sender, also in a pre-vote: there the term that it would campaign in is one higher.
     pub term: Term,
-    /// What it says.
+    /// The payload.
     pub body: Body<C>,
 }
 
@@ -61,12 +60,12 @@ pub enum Body<C: TypeConfig> {
     VoteRequest {
         /// Pre-vote, vote, or vote in a transfer of leadership.
         kind: VoteKind,
-        /// Which campaign of the sender this is; answers repeat it.
+        /// The campaign id, echoed in the response.
         campaign: u64,
         /// The last entry of the candidate's log.
         last: LogId,
     },
-    /// The answer to a `VoteRequest`.
+    /// The response to a `VoteRequest`.
     VoteResponse {
         /// As in the request.
         kind: VoteKind,
@@ -84,71 +83,69 @@ pub enum Body<C: TypeConfig> {
         /// The leader's commit index.
         commit: Index,
     },
-    /// The answer to an `Append`.
+    /// The response to an `Append`.
     AppendResponse {
-        /// What became of it.
+        /// The outcome.
         result: AppendResult,
     },
-    /// The leader lives. It claims nothing about the receiver's log.
+    /// The leader's heartbeat.
     Heartbeat {
-        /// Which round of heartbeats this is; answers repeat it. Confirms reads and leadership.
+        /// The heartbeat round, echoed in the response. Confirms reads and leadership.
         round: u64,
-        /// The last entry that the leader knows to be committed. A receiver that has this very entry has all before
-        /// it too (Log Matching), so it may take the commit over; another cannot tell and leaves it.
+        /// The last committed entry. The receiver adopts it only if its log contains this entry (Log Matching).
         commit: LogId,
         /// The last entry that the receiver has acknowledged to this leader; [`LogId::ZERO`] where that is none, or is purged
         /// here. A receiver that lacks it has lost data.
         matched: LogId,
     },
-    /// The answer to a `Heartbeat`.
+    /// The response to a `Heartbeat`.
     HeartbeatResponse {
         /// As in the heartbeat.
         round: u64,
-        /// For so long after the heartbeat has arrived, by its own clock, the sender helps to elect nobody but the
-        /// leader that it answers, unless that leader asks it to by `TimeoutNow`. 0 promises nothing.
+        /// The lease promise: for this long after receiving the heartbeat, the sender helps elect no other node, except
+        /// in a transfer by this leader. 0 promises nothing.
         promise_ms: u64,
-        /// The sender campaigns when it has heard no leader for so long. The leader sends heartbeats often enough for that. 0
-        /// where it is not known.
+        /// The sender's election timeout, to which the leader adapts its heartbeats. 0 if unknown.
         election_timeout_ms: u64,
     },
-    /// Tells the commit index when there is nothing else to send. Has no answer.
+    /// Announces the commit index when there is nothing else to send. Has no response.
     Commit {
         /// As in `Heartbeat`.
         commit: LogId,
     },
-    /// A follower asks the leader from which index on a linearizable read may be served (thesis 6.4, ReadIndex).
+    /// A follower's ReadIndex request (thesis 6.4).
     ReadRequest {
-        /// Names the request; the answer repeats it.
+        /// The request id, echoed in the response.
         read: u64,
-        /// Whether the leader may answer by its lease. If it has none, it asks a quorum as for any other read.
+        /// Whether the leader may use its lease instead of a heartbeat round.
         by_lease: bool,
     },
-    /// The answer to a `ReadRequest`.
+    /// The response to a `ReadRequest`.
     ReadResponse {
         /// As in the request.
         read: u64,
         /// The read may be served once the state machine has applied this index.
         index: Index,
     },
-    /// A node that does not lead asks its leader to append what its clients write.
+    /// A write forwarded to the leader.
     WriteRequest {
-        /// Drawn at random when the sender started.
+        /// A random id for this run of the sender.
         process: u64,
-        /// Names the request; the answer repeats it. It grows from one request of a process to the next.
+        /// The request id, increasing within a run and echoed in the response.
         number: u64,
-        /// What must hold when they are appended. Boxed, because it is rare, and all messages are as large as the largest.
+        /// The precondition. Boxed to keep messages small.
         condition: Option<Box<Condition>>,
-        /// The commands. The names of these entries mean nothing: they count from 1 on, in term 0.
+        /// The commands, with placeholder log ids from index 1 in term 0.
         commands: Entries<C>,
     },
-    /// The answer to a `WriteRequest`. What becomes of the entries the sender of the request sees when it applies them.
+    /// The response to a `WriteRequest`. The requester learns the outcome when it applies those indexes.
     WriteResponse {
         /// As in the request.
         number: u64,
         /// Whether they were appended.
         answer: WriteAnswer,
     },
-    /// A node that does not lead asks its leader to change the membership.
+    /// A membership change forwarded to the leader.
     ChangeRequest {
         /// As in a `WriteRequest`.
         process: u64,
@@ -156,59 +153,58 @@ pub enum Body<C: TypeConfig> {
         number: u64,
         /// What to change. Boxed, because it is large and rare.
         change: Box<MembershipChange<C>>,
-        /// Only the membership that has come with this entry is to be changed.
+        /// The log id that the effective membership must have.
         expected: Option<LogId>,
     },
-    /// The answer to a `ChangeRequest`. What becomes of the change the sender of the request sees in its log.
+    /// The response to a `ChangeRequest`. The requester learns the outcome from its log.
     ChangeResponse {
         /// As in the request.
         number: u64,
-        /// The first entry of the change, or why it was not begun.
+        /// The first entry of the change, or why it was rejected.
         answer: Result<LogId, Box<ChangeMembershipError<C>>>,
     },
     /// The leader asks the receiver to campaign at once (thesis 3.10, TimeoutNow).
     TimeoutNow,
-    /// The target of a transfer cannot campaign now: it does not vote, its disk hangs, or a snapshot is being installed.
+    /// The target of a transfer cannot campaign now: it does not vote, its disk is stalled, or a snapshot is being installed.
     TimeoutNowDeclined,
-    /// A node that was asked to transfer leadership and does not lead asks its leader to.
+    /// A leadership transfer forwarded to the leader.
     TransferRequest {
-        /// Names the request; the answers repeat it.
+        /// The request id, echoed in responses.
         transfer: u64,
-        /// Who is to lead; `None` leaves that to the leader.
+        /// The target; with `None` the leader chooses.
         target: Option<C::NodeId>,
     },
-    /// An answer to a `TransferRequest`. That a transfer has come to its end is told by the new leader's messages.
+    /// A response to a `TransferRequest`. The new leader's messages signal completion.
     TransferResponse {
         /// As in the request.
         transfer: u64,
-        /// What becomes of it.
+        /// The transfer's status.
         answer: TransferAnswer<C>,
     },
-    /// Asks a node who it is. It may be of no cluster or of another one.
+    /// Requests the identity of a node, which may belong to any cluster or none.
     IdentityRequest {
-        /// Names the question; the answer repeats it.
+        /// The request id, echoed in the response.
         question: u64,
     },
-    /// Says who the sender is: when it is asked, and to whoever takes it for another node.
+    /// The sender's identity, in response to an `IdentityRequest` or a misdirected message.
     IdentityResponse {
-        /// As in the request; 0 where nobody has asked.
+        /// As in the request; 0 if unsolicited.
         question: u64,
-        /// Who it is.
+        /// The identity.
         who: Introduction,
     },
-    /// Tells a node that asks for votes that it is no member: a committed membership does not name it. It learns so if it
-    /// was away when it was removed.
+    /// Tells a campaigning node that a committed membership has removed it.
     Removed {
-        /// As in the request for a vote that this answers: whoever campaigns no longer does not listen.
+        /// As in the vote request. Ignored once that campaign has ended.
         campaign: u64,
         /// The entry of the membership.
         membership: LogId,
     },
-    /// The group has nothing to do, or again something.
+    /// A quiescence message or host heartbeat.
     Rest(Rest),
 }
 
-/// What becomes of a transfer of leadership that the leader was asked for by another node.
+/// The status of a forwarded leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -219,9 +215,9 @@ pub enum Body<C: TypeConfig> {
     ))
 )]
 pub enum TransferAnswer<C: TypeConfig> {
-    /// It is under way.
+    /// It is in progress.
     Begun {
-        /// To whom.
+        /// The target.
         target: C::NodeId,
     },
     /// There is nothing to do: the node that was named leads.
@@ -229,11 +225,11 @@ pub enum TransferAnswer<C: TypeConfig> {
         /// The node.
         leader: C::NodeId,
     },
-    /// It was not begun, or it has failed and the leader leads on.
+    /// It was rejected or failed, and the leader is unchanged.
     Refused(TransferRefusal<C>),
 }
 
-/// Why a leader does not hand over its leadership.
+/// Why a leadership transfer was rejected or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -244,30 +240,30 @@ pub enum TransferAnswer<C: TypeConfig> {
     ))
 )]
 pub enum TransferRefusal<C: TypeConfig> {
-    /// Another transfer is under way.
+    /// Another transfer is in progress.
     InProgress {
         /// Its target.
         target: C::NodeId,
     },
-    /// The target does not vote, or will not when the change that is under way is done.
+    /// The target is not a voter, or a pending change takes its vote away.
     NotAVoter {
         /// The target.
         target: C::NodeId,
     },
     /// There is no other voter.
     NoTarget,
-    /// The target has not answered for the longest election timeout.
+    /// The target has not responded for the maximum election timeout.
     NotActive {
         /// The target.
         target: C::NodeId,
     },
-    /// The target would have to be sent so much first that it would take too long.
+    /// The target lags too far.
     TooFarBehind {
         /// The target.
         target: C::NodeId,
         /// How many entries would have to be sent, a snapshot not counted.
         behind: u64,
-        /// How many may be.
+        /// The allowed lag.
         limit: u64,
     },
     /// The target did not take over in time.
@@ -282,30 +278,30 @@ pub enum TransferRefusal<C: TypeConfig> {
     },
 }
 
-/// How a vote is asked for.
+/// The kind of a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum VoteKind {
-    /// Would you vote for me? Changes nothing at the voter (thesis 9.6).
+    /// A pre-vote, which changes nothing on the voter (thesis 9.6).
     Pre,
-    /// Vote for me. Refused while a leader is alive (thesis 4.2.3).
+    /// A vote, rejected while the voter hears from a leader (thesis 4.2.3).
     Normal,
-    /// Vote for me, your leader has asked me to take over: not refused because a leader is alive.
+    /// A vote in a leadership transfer, which overrides leader stickiness.
     Transfer,
 }
 
-/// What became of an `Append`. A conflict is an answer, not an error.
+/// The outcome of an `Append`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum AppendResult {
     /// The receiver's log equals the leader's up to `matched`, and is durable up to there.
     Matched {
-        /// `prev.index` plus the number of entries, of exactly the message that is answered.
+        /// The request's `prev.index` plus its number of entries.
         matched: Index,
     },
     /// The receiver has no entry `prev`.
     Conflict {
-        /// `prev.index` of the message that is answered.
+        /// The request's `prev.index`.
         rejected: Index,
         /// The last entry of the receiver at or before `rejected` whose term is not above that of `prev`: nothing
         /// between it and `rejected` can match.
@@ -368,7 +364,7 @@ impl<C: TypeConfig> Body<C> {
 }
 
 impl<C: TypeConfig> Message<C> {
-    /// A message for a store that is not known, in no cluster. [`Engine`](crate::engine::Engine) writes down for whom it is.
+    /// Creates a message without a recipient, which the [`Engine`](crate::engine::Engine) fills in.
     pub fn new(term: Term, body: Body<C>) -> Self {
         Self { recipient: Recipient::default(), between: None, term, body }
     }
@@ -427,8 +423,8 @@ impl<C: TypeConfig> Message<C> {
         }
     }
 
-    /// Whether it may be large, so that a transport lets heartbeats and votes pass it. Messages of one kind keep
-    /// their order.
+    /// Whether it may be large. A transport should let other messages overtake it, and preserve order within each
+    /// class.
     pub fn is_bulk(&self) -> bool {
         matches!(self.body, Body::Append { .. } | Body::WriteRequest { .. } | Body::ChangeRequest { .. })
     }
@@ -436,7 +432,7 @@ impl<C: TypeConfig> Message<C> {
     /// What limits in bytes count for a message besides its entries.
     pub(crate) const OVERHEAD_BYTES: u64 = 64;
 
-    /// The size that limits in bytes count this message with.
+    /// The message's size for byte limits.
     pub fn size_bytes(&self) -> u64 {
         let entries = match &self.body {
             Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {

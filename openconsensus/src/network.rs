@@ -1,4 +1,4 @@
-//! How messages and snapshots get from node to node.
+//! The network trait.
 
 use std::future::Future;
 
@@ -10,30 +10,27 @@ use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::schema::Schema;
 use crate::type_config::TypeConfig;
 
-/// Carries messages and snapshots to peers.
+/// Sends messages and snapshots to peers.
 ///
-/// Messages may be lost, repeated or reordered: safety does not depend on the network. Speed does: a good network
-/// keeps the order of messages to one peer and lets small ones pass bulk data
-/// ([`Message::is_bulk`](crate::Message::is_bulk)).
+/// Messages may be lost, duplicated or reordered without affecting safety. For performance, preserve their order per
+/// peer and let small ones overtake bulk data ([`Message::is_bulk`]).
 ///
-/// The receiving side checks that the sender belongs to the same cluster and meant this node, then calls
-/// [`Raft::receive`](crate::Raft::receive) and [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). A network
-/// that learns that a peer cannot be reached calls [`Raft::report_unreachable`](crate::Raft::report_unreachable).
+/// The receiver checks the sender's cluster and the target node, then calls [`Raft::receive`](crate::Raft::receive) or
+/// [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). Report unreachable peers with
+/// [`Raft::report_unreachable`](crate::Raft::report_unreachable).
 ///
-/// See [the chapter of the guide](crate::guide::network).
+/// See [the guide](crate::guide::network).
 pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
-    /// Hands over messages for one peer, in order. Must not wait: what cannot be queued is dropped.
+    /// Queues messages for one peer, in order. Must not block: drop what does not fit.
     ///
-    /// `node` says how to reach the peer according to the membership in force. It is `None` where that may be out of date: the messages
-    /// then go back the way others have come from a peer of this id, or are dropped. Examples: a fresh node answers the first leader that it
-    /// hears of, and a peer that was [reported](crate::Raft::report_unreachable) as unreachable, and may have moved, is sent copies. A
-    /// node of another cluster may have the id of a member and ask who this node is, so messages without an address must not change how the
-    /// member is reached.
+    /// `node` is the peer's address in the effective membership. It is `None` if that is unknown or may be stale: when
+    /// a new node responds to its first leader, or for copies sent to an unreachable peer that may have moved. Send
+    /// such messages back along the peer's inbound route, or drop them. They must not change the member's normal route,
+    /// because a node of another cluster may have the same id.
     fn send(&self, peer: C::NodeId, node: Option<&C::Node>, messages: Vec<Message<C>>);
 
-    /// Streams a snapshot to a peer and resolves when the peer has installed or refused it. Dropping the future ends
-    /// the transfer; the peer's [`Raft::receive_snapshot`](crate::Raft::receive_snapshot) must then see its stream end
-    /// in an error.
+    /// Streams a snapshot to a peer and resolves when the peer has installed or rejected it. Dropping the future aborts
+    /// the transfer, and the peer's stream must then end with an error.
     fn send_snapshot(
         &self,
         peer: C::NodeId,
@@ -42,8 +39,7 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static;
 
-    /// Why a peer does not answer, if that is known. Whoever wants to make it a member is told. The default, `None`, is for networks that
-    /// do not know.
+    /// Why a peer is unreachable, if known. It appears in the error when adding that peer fails. The default is `None`.
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
         let _ = peer;
         None
@@ -80,17 +76,17 @@ pub(crate) fn no_schema_exchange() -> NetworkError {
     NetworkError::Refused(AnyError::error("the network does not implement `peer_schema`"))
 }
 
-/// Why a peer was not reached, or a snapshot did not arrive. The leader tries again later.
+/// A failure to reach a peer or deliver a snapshot. The leader retries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NetworkError {
     /// The peer could not be reached at all.
     #[error("peer cannot be reached: {0}")]
     Unreachable(AnyError),
-    /// Somebody answers there, and one side refuses the other: the text says what to correct.
+    /// One side rejected the handshake. The message says what to correct.
     #[error("refused: {0}")]
     Refused(AnyError),
-    /// The transfer began and broke off.
-    #[error("transfer broke off: {0}")]
+    /// The transfer was interrupted.
+    #[error("transfer interrupted: {0}")]
     Aborted(AnyError),
 }

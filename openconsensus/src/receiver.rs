@@ -1,4 +1,4 @@
-//! `Receiver`: to whom the receiving side of a network hands what has arrived. A node is one, and so is a host.
+//! The destination of incoming messages and snapshots.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use crate::raft::{Raft, WeakRaft};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::type_config::TypeConfig;
 
-/// What the receiving side of a network hands over. Implemented for [`Raft`] and [`Host`], which do all of it by the methods of the
-/// same names, and for [`WeakRaft`], which does not keep its node alive. A test or a proxy may put something else behind a network.
+/// The destination of a network's incoming traffic. Implemented by [`Raft`], [`Host`] and [`WeakRaft`], and by tests or
+/// proxies.
 pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
-    /// Messages of a peer have arrived, in this order. The next ones are read from its connection when this resolves, so a receiver that
-    /// waits holds its sender back. See [`Raft::receive`].
+    /// Delivers a peer's messages in order. Read no more from its connection until this resolves. See
+    /// [`Raft::receive`].
     fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>>;
 
-    /// A leader sends a snapshot. `data` must end in an error when the transfer breaks off, or when bytes are missing or damaged. See
+    /// Delivers a snapshot. `data` must end with an error if the transfer is interrupted, incomplete or corrupt. See
     /// [`Raft::receive_snapshot`].
     fn receive_snapshot(
         &self,
@@ -24,7 +24,7 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         data: SnapshotStream,
     ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>>;
 
-    /// The network cannot reach this peer at present: what was sent last may be lost. Does not wait. See [`Raft::report_unreachable`].
+    /// Reports that recent messages to `peer` may be lost. Must not block. See [`Raft::report_unreachable`].
     fn report_unreachable(&self, peer: C::NodeId);
 }
 

@@ -1,5 +1,4 @@
-//! A network for applications that think in requests rather than connections: an HTTP POST for a batch of messages,
-//! say. The application brings one method that delivers a batch; queues, order, back-off and reports are done here.
+//! A network over any request/response transport, with queues, ordering, backoff and unreachable reports.
 
 mod lane;
 #[cfg(test)]
@@ -23,17 +22,16 @@ use crate::type_config::TypeConfig;
 
 use lane::Lane;
 
-/// Brings requests to peers. [`RequestNetwork`] makes a [`RaftNetwork`] of it.
+/// A request/response transport, such as HTTP. [`RequestNetwork`] turns it into a [`RaftNetwork`].
 pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
-    /// Delivers messages to a peer and resolves when its [`Raft::receive`] has taken them, in this order.
+    /// Delivers messages in order, and resolves when the peer's [`Raft::receive`] has returned.
     ///
-    /// For each peer one call at a time is made for small messages, one for bulk data, and one for answers to whoever
-    /// the membership does not name. What is sent meanwhile goes with the next. The future may be dropped when it takes
-    /// too long. After an error the messages are not sent again: the algorithm repeats what matters.
+    /// Each peer has at most three calls in flight: for small messages, bulk data, and responses without an address.
+    /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
     ///
-    /// Messages are serde with the feature `serde`, which encodes the entries of an append anew for each peer. Who wants
-    /// that done once, for the disk and all peers, sends [`Entries::encoded`](crate::Entries::encoded) in their place and
-    /// puts the message together again with [`Entries::decode`](crate::Entries::decode).
+    /// With the feature `serde`, messages are serializable, but that encodes entries once per peer. To encode them once
+    /// for the disk and all peers, send [`Entries::encoded`](crate::Entries::encoded) and rebuild them with
+    /// [`Entries::decode`](crate::Entries::decode).
     fn deliver(
         &self,
         peer: C::NodeId,
@@ -41,8 +39,8 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         messages: Vec<Message<C>>,
     ) -> impl Future<Output = Result<(), NetworkError>> + MaybeSend;
 
-    /// Streams a snapshot to a peer's [`Raft::receive_snapshot`] and returns its answer. When this future is dropped
-    /// or the connection breaks, the peer must see its stream end in an error.
+    /// Streams a snapshot to the peer's [`Raft::receive_snapshot`] and returns the response. If this future is dropped
+    /// or the connection breaks, the peer's stream must end with an error.
     fn deliver_snapshot(
         &self,
         peer: C::NodeId,
@@ -75,17 +73,17 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 /// Limits of a [`RequestNetwork`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestNetworkLimits {
-    /// The most bytes of messages that wait for one peer, for bulk data and for small messages each. Beyond it new ones
-    /// are dropped. Default 32 MiB.
+    /// The maximum bytes queued per peer, separately for bulk and small messages. Further messages are dropped. Default
+    /// 32 MiB.
     pub queue_bytes_max: u64,
-    /// The most bytes of messages in one request; one message that is larger travels alone. Default 4 MiB.
+    /// The maximum bytes of messages per request. A larger message is sent alone. Default 4 MiB.
     pub request_bytes_max: u64,
-    /// A request is given up after so long. Default 5000.
+    /// The request timeout. Default 5000.
     pub request_timeout_ms: u64,
-    /// After a failure the next request waits for up to so long. Default 20.
+    /// The maximum backoff after the first failure. Default 20.
     pub backoff_ms_min: u64,
-    /// Each further failure doubles the wait, up to this. Keep it below the election timeout, or a peer that comes back
-    /// is heard late. Default 200.
+    /// The backoff doubles with each failure, up to this. Keep it below the election timeout, so that a returning peer
+    /// hears from the leader in time. Default 200.
     pub backoff_ms_max: u64,
 }
 
@@ -114,7 +112,7 @@ impl Default for RequestNetworkLimits {
 /// ) -> Result<Raft<C>, StartError> {
 ///     let network = RequestNetwork::new(runtime.clone(), transport, RequestNetworkLimits::default());
 ///     let raft = Raft::start(id, Config::default(), runtime, network.clone(), log, state_machine).await?;
-///     // So that peers which are away are reported to the node.
+///     // Report unreachable peers to the node.
 ///     network.attach(&raft);
 ///     Ok(raft)
 /// }
@@ -171,8 +169,7 @@ where
         }
     }
 
-    /// Reports peers that cannot be reached to `raft`, the node that this network was given to. It does not keep the
-    /// node alive. Without it the node works, and wastes messages on peers that are away.
+    /// Reports unreachable peers to `raft`, which then sends them less. Does not keep the node alive.
     pub fn attach(&self, raft: &Raft<C>) {
         let raft = raft.downgrade();
         self.report_to(move |peer| raft.upgrade().iter().for_each(|raft| raft.report_unreachable(peer)));
@@ -184,17 +181,16 @@ where
         self.report_to(move |peer| host.upgrade().iter().for_each(|host| host.report_unreachable(peer)));
     }
 
-    /// Reports peers that cannot be reached to `report`, in the place of a node: for a test or a proxy. It must not wait.
+    /// Reports unreachable peers to a callback instead, for a test or proxy. It must not block.
     pub fn report_to(&self, report: impl Fn(C::NodeId) + MaybeSend + MaybeSync + 'static) {
         *lock(&self.inner.reporter.attached) = Some(Box::new(report));
     }
 
-    /// Remembers how to reach a peer where the membership does not say it: a node that joins a cluster must answer its
-    /// leader before it has heard of any membership, and one that has moved must get answers. To be called with what the application is
-    /// configured with, or with what a request says about its sender.
+    /// Sets the address for responses to a peer that the membership does not list, or that has moved. A joining node
+    /// needs it to respond to its first leader.
     ///
-    /// What a request says also leads to nodes of other clusters, which may have the ids of members. Example: somebody adds a
-    /// node of this cluster to another one. The answer arrives there, and the error says that the node belongs to this one.
+    /// Take it from your configuration or from the peer's request. The latter also lets a node of another cluster,
+    /// which may have a member's id, learn why it is rejected.
     pub fn remember(&self, peer: C::NodeId, node: C::Node) {
         lock(&self.inner.state).remembered.insert(peer, node);
     }
@@ -244,7 +240,7 @@ where
         match remembered {
             Some(node) => self.queue(peer, &node, Kind::Answer, messages),
             None => {
-                tracing::debug!(name: "raft.network.unknown", %peer, "nobody knows how to reach the peer")
+                tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address")
             }
         }
     }

@@ -58,31 +58,32 @@ where
     Box::pin(stream)
 }
 
-/// Tasks, a clock, a timer and a seed: all that the driver needs from an executor.
+/// The async runtime of a node: tasks, clocks, timers and a random seed.
 ///
-/// It is a value, not a set of static functions, so that a simulation can give each node its own clock. Cloning it
-/// must be cheap; all clones share one clock.
+/// It is a value so that a simulation can give each node its own clock. Clones must be cheap and share one clock.
 pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
-    /// Runs `task` to its end beside the caller. Called a few times at the start of a node and for every snapshot
-    /// that it builds or sends. A node whose tasks are dropped before their end stops, as when it is shut down.
+    /// Runs `task` to completion, concurrently with the caller. Called a few times at start, and for background work
+    /// such as snapshots. Dropping a node's tasks stops the node.
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static);
 
-    /// The time on a clock that never goes back.
+    /// The time on a monotonic clock.
     fn now(&self) -> Instant;
 
-    /// Resolves at `deadline` or soon after it, at once when it has passed. Resolving too early does no harm.
+    /// Resolves at or soon after `deadline`, or at once if it has passed. Waking early is harmless.
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static;
 
-    /// The time of day, of a clock that goes on while the machine is suspended. Looked at only with
-    /// [leases](crate::Config::lease_clock_drift_ppm_max): where it and [`now`](Self::now) disagree on how much time has
-    /// passed, one of them has stopped or was set, and a leader asks a quorum again before it answers a read by its lease.
-    /// It may be wrong and may be set to anything at any time.
+    /// The wall clock, which must advance while the machine is suspended. It may be wrong or jump without affecting
+    /// replication.
+    ///
+    /// A new leader starts [log time](crate::guide::time) from it. With
+    /// [leases](crate::Config::lease_clock_drift_ppm_max), a leader also drops its lease when this clock and
+    /// [`now`](Self::now) disagree on the elapsed time.
     fn wall_clock(&self) -> SystemTime {
         SystemTime::now()
     }
 
-    /// A number that differs from node to node and from start to start. It seeds the election timeouts; a simulation
-    /// returns one of its own so that a run can be repeated.
+    /// A random seed that differs between nodes and between starts. It seeds the election timeouts. A simulation
+    /// overrides it to make runs reproducible.
     fn seed(&self) -> u64 {
         // The standard library keys each `RandomState` from the operating system's source of randomness.
         std::collections::hash_map::RandomState::new().build_hasher().finish()

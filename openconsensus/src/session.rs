@@ -1,4 +1,4 @@
-//! Sessions: writes that can be asked for again without being carried out twice.
+//! Sessions, which deduplicate retried writes.
 
 mod numbers;
 mod table;
@@ -13,15 +13,14 @@ pub use numbers::{NumberedWrite, SessionNumbers};
 pub(crate) use table::Judged;
 pub use table::{SessionRow, Sessions};
 
-/// The name of a session, which is chosen by whoever begins it. Nobody has to be asked, and nothing is stored before the first
-/// write.
+/// A session id. Creating one needs no coordination, and nothing is stored until the first write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SessionId {
-    /// An entry that was applied on some node when the session began; the later, the better. A cluster keeps only the sessions that
-    /// were used lately. If it does not know a session that began before one that it has forgotten, it takes it for a forgotten one.
+    /// An index that was applied when the session started; later is better. An unknown session that is older than an
+    /// evicted one counts as expired.
     pub after: Index,
-    /// Chance. Two sessions that begin after the same entry differ in it.
+    /// A random number that distinguishes sessions with the same `after`.
     pub random: u64,
 }
 
@@ -31,16 +30,15 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// The name of one write of a session. Whoever does not know what has become of the write sends the same command once more under the
-/// same name, to any node. The command is carried out once, and each request gets the same answer.
+/// Identifies a write in a session. Retries with the same id, on any node, are applied once and get the same response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SessionWrite {
     /// The session.
     pub session: SessionId,
-    /// The writes of a session are counted from 1 on. They may overtake each other.
+    /// The sequence number, from 1. Writes may arrive out of order.
     pub number: u64,
-    /// The client will not ask again for any write with a lower number, so their answers are forgotten. Not above `number`.
+    /// The lowest number that the client may still retry; at most `number`. Earlier responses are discarded.
     pub oldest_open: u64,
 }
 
@@ -74,13 +72,13 @@ impl SessionWrite {
     ))
 )]
 pub struct SessionCommand<C: TypeConfig> {
-    /// What the session calls it.
+    /// Its session and sequence number.
     pub write: SessionWrite,
-    /// What is to be done.
+    /// The command.
     pub command: C::Command,
 }
 
-/// Commands in the order in which they are to be appended. `vec.into()` makes them of commands without a session.
+/// An ordered batch of commands. `vec.into()` creates one without sessions.
 #[derive(Debug)]
 pub struct Commands<C: TypeConfig> {
     commands: Vec<C::Command>,
@@ -118,7 +116,7 @@ impl<C: TypeConfig> Commands<C> {
         self.commands.push(command);
     }
 
-    /// The same commands, which are appended together if the condition holds then, and otherwise not at all.
+    /// Adds a precondition: the commands are appended together if it holds, and otherwise not at all.
     #[must_use]
     pub fn only_if(self, condition: impl Into<Option<Condition>>) -> Self {
         Self { condition: condition.into(), ..self }
@@ -128,7 +126,7 @@ impl<C: TypeConfig> Commands<C> {
         self.condition
     }
 
-    /// The commands, without what sessions call them.
+    /// Iterates over the commands alone.
     pub fn iter(&self) -> std::slice::Iter<'_, C::Command> {
         self.commands.iter()
     }

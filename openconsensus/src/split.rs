@@ -15,20 +15,18 @@ use crate::storage::{AppliedState, LogState, RaftLogStorage};
 use crate::type_config::TypeConfig;
 
 impl<C: TypeConfig> AppliedState<C> {
-    /// How far the state machines of a new group have come when it begins with a part of the state of this one. For state machines that
-    /// split their data while they apply a command: `at` is that command, and `membership` that of its group at this entry.
+    /// The initial applied state of a group that splits off while the command `at` is applied. `membership` is the
+    /// parent group's at that entry. All arguments must be the same on every node.
     ///
-    /// `nodes` names a new node beside each member, on the same host. The new group begins with these voters and learners, and its log
-    /// goes on behind `at`: so all that the state remembers of entries stays right. All nodes come to the same result, without a word.
+    /// `nodes` maps each member to a new node on the same host, with the same role. The new log continues after `at`,
+    /// so log ids stored in the state stay valid. The counterpart of `leader`, a voter of the parent group, leads
+    /// without an election. Put the proposing node's id in the command for this.
     ///
-    /// The new node beside `leader`, a voter of the old group, leads the new one from its first moment on, without an election. Take the node that
-    /// writes the command, and put its id into it: like all that is given here it must be the same on all nodes.
+    /// Before a new node is [opened](crate::Groups::open), its state machine must hold this state and
+    /// [`begin_split_off`] must have initialized its log.
     ///
-    /// The state machine of each new node must have this state when it is [opened](crate::Groups::open), and its log must have been
-    /// [begun](begin_split_off) with it.
-    ///
-    /// Returns `None` if `nodes` does not name exactly the members, `leader` does not vote, or the membership is changing. Refuse the
-    /// command then.
+    /// Returns `None`, and you must reject the command, if `nodes` does not list exactly the members, `leader` is not a
+    /// voter, or the membership is changing.
     pub fn split_off(
         membership: &Membership<C>,
         at: Stamp,
@@ -49,15 +47,15 @@ impl<C: TypeConfig> AppliedState<C> {
     }
 }
 
-/// Begins the log of a node whose group was [split off](AppliedState::split_off) with the state `applied`. Call it before the node is started for the
-/// first time, and again after a crash: a log that was begun stays as it is.
+/// Initializes the log of a [split-off](AppliedState::split_off) node. Call it before the node's first start, and again
+/// after a crash; it is idempotent.
 ///
-/// Call it for no node that was here before and was removed. It would have forgotten its votes. So remember durably which nodes were
-/// removed, before their logs are.
+/// Never call it for a node that was removed from this host, which would forget its votes. Record removals durably
+/// before deleting their logs.
 ///
 /// # Errors
 ///
-/// When the log cannot be read or written.
+/// The log cannot be read or written.
 pub async fn begin_split_off<C: TypeConfig>(
     applied: &AppliedState<C>,
     log: &mut impl RaftLogStorage<C>,

@@ -1,4 +1,4 @@
-//! Log storage and state machine: the traits, and what is promised on both sides.
+//! The log storage and state machine traits, and their contracts.
 
 use std::fmt;
 use std::future::Future;
@@ -15,15 +15,15 @@ use crate::runtime::{BoxFuture, MaybeSend, SnapshotStream};
 use crate::session::{Judged, SessionRow, Sessions};
 use crate::type_config::TypeConfig;
 
-/// What a log storage found when it was opened.
+/// The state of a log storage when it is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogState<C: TypeConfig> {
     /// The last hard state saved, its `commit` raised to the latest hint given to
     /// [`append`](RaftLogStorage::append). The default if none was saved.
     pub hard_state: HardState<C>,
-    /// The entry up to which the log was purged; [`LogId::ZERO`] when it never was.
+    /// The last purged entry, or [`LogId::ZERO`].
     pub purged: LogId,
-    /// The last entry, or `purged` when there is none behind it.
+    /// The last entry, or `purged` if the log is empty.
     pub last: LogId,
 }
 
@@ -41,9 +41,7 @@ impl<C: TypeConfig> LogState<C> {
             return Some(format!("the log ends at {last}, but is purged up to {purged}"));
         }
         if last.index == purged.index && last != purged {
-            return Some(format!(
-                "the log is empty behind {purged}, but its last entry is said to be {last}"
-            ));
+            return Some(format!("the log is empty after {purged}, but its last entry is said to be {last}"));
         }
         if last.term < purged.term {
             return Some(format!("the last entry {last} is of an earlier term than {purged} before it"));
@@ -67,47 +65,45 @@ impl<C: TypeConfig> LogState<C> {
     }
 }
 
-/// The log and the hard state of one node on its disk.
+/// Durable storage for one node's log and hard state.
 ///
-/// All writes come from one loop of the driver: one at a time, in order, never cancelled half-way, and each is durable
-/// when its future resolves. Readers run beside them. A storage does its I/O on a thread of its own or completes at
-/// once: it must not block the thread that polls it, because elections and heartbeats live there.
+/// Writes arrive one at a time, in order, and are never cancelled. Each must be durable when its future resolves.
+/// Readers run concurrently. Never block the polling thread, which also runs elections and heartbeats.
 ///
-/// An error of any method stops the node: it is not retried, and no later call is made. That is the only safe
-/// reaction to a failed write or sync, since nobody knows what reached the disk.
+/// Any error stops the node without a retry, because the disk's contents are unknown after a failed write or fsync.
+/// Return [`Unsupported`](io::ErrorKind::Unsupported), and change no file, for intact data that this program cannot
+/// decode. The node does not report that as corruption.
 ///
-/// See [the chapter of the guide](crate::guide::log_storage).
+/// See [the guide](crate::guide::log_storage).
 pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
-    /// Reads entries beside the writer.
+    /// Reads entries concurrently with writes.
     type Reader: RaftLogReader<C>;
 
-    /// A reader that sees what has been written whenever it is asked. Called at start.
+    /// Returns a reader that sees every completed write, including later ones. Called at start.
     fn reader(&self) -> Self::Reader;
 
-    /// What is stored. Called once, before any other method. A damaged store is an error that says what is damaged;
-    /// it is never taken for an empty one.
+    /// Loads the stored state. Called once, before any other I/O. A corrupt store must return an error that locates the
+    /// corruption; it must never appear empty.
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend;
 
-    /// Replaces the hard state as a whole: after a crash either the old or the new one is found.
+    /// Atomically replaces the hard state: a crash leaves the old or the new one.
     fn save_hard_state(&mut self, state: HardState<C>) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// Adds entries behind the last one: they start at `last.index + 1`. After a crash in the middle a start of them
-    /// may be found, never a hole.
+    /// Appends entries, starting at `last.index + 1`. A crash may leave a prefix of them, but never a gap.
     ///
-    /// `commit` is a hint that rides along: stored with the entries it lets a restarted node know more. A storage to
-    /// which that costs anything extra may drop it.
+    /// `commit` is a hint of the commit index that speeds up a restart. The store may drop it.
     fn append(
         &mut self,
         entries: Entries<C>,
         commit: Index,
     ) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// Removes the entries at and after `from`, which is above the purged index. After it they must not come back,
-    /// whatever is appended before a crash.
+    /// Removes the entries at and after `from`, which is above the purged index. They must never reappear, even if a
+    /// later append crashes.
     fn truncate(&mut self, from: Index) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// Removes the entries up to and including `upto`, and remembers it as the place before the first entry. When
-    /// `upto` is behind the last entry the log becomes empty, and the next entry is `upto.index + 1`.
+    /// Removes the entries up to and including `upto`, and records it as the last purged entry. If `upto` is at or
+    /// beyond the last entry, the log becomes empty and the next entry is `upto.index + 1`.
     fn purge(&mut self, upto: LogId) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
     /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start. The default,
@@ -117,23 +113,22 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     }
 }
 
-/// Reads entries of one log storage, beside its writer.
+/// Reads a log concurrently with its writer.
 pub trait RaftLogReader<C: TypeConfig>: Clone + MaybeSend + 'static {
-    /// Consecutive entries from `range.start` on: as many of `range` as fit into `bytes_max` (counted with
-    /// [`Entry::size_bytes`](crate::Entry::size_bytes)), but at least one if `range.start` is stored. Fewer than that
-    /// only where the log ends. Empty when `range` is, and when `range.start` is purged or not stored. May be called at
-    /// any time; entries that are being appended meanwhile may or may not be seen. All of them stood in the log at one
-    /// moment: a read beside a truncation never joins entries from before it to entries from after it.
+    /// Returns the longest stored prefix of `range` that fits in `bytes_max` (by
+    /// [`Entry::size_bytes`](crate::Entry::size_bytes)), but at least one entry if `range.start` is stored. The result
+    /// is empty if `range` is empty or `range.start` is purged or absent.
+    ///
+    /// May be called at any time, and may or may not see an append in flight. The result must be consistent: it never
+    /// mixes entries from before and after a truncation.
     fn read(
         &mut self,
         range: Range<Index>,
         bytes_max: u64,
     ) -> impl Future<Output = io::Result<Entries<C>>> + MaybeSend;
 
-    /// The memberships in the entries of `range` that are stored, all of them and in order, where the storage knows them
-    /// without looking at every entry; `None`, the default, where it does not. A node asks at start for those behind what
-    /// the state machine has applied, and looks at every entry itself where it gets `None`: with millions of entries that
-    /// is most of the time that it takes to start.
+    /// Returns all stored memberships in `range`, in order, or `None` (the default) if that needs a scan. With `None`,
+    /// a starting node reads every unapplied entry, which dominates start-up time for a long log.
     fn memberships(
         &mut self,
         _range: Range<Index>,
@@ -142,7 +137,7 @@ pub trait RaftLogReader<C: TypeConfig>: Clone + MaybeSend + 'static {
     }
 }
 
-/// How far a state machine has come.
+/// A state machine's position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -153,7 +148,7 @@ pub trait RaftLogReader<C: TypeConfig>: Clone + MaybeSend + 'static {
     ))
 )]
 pub struct AppliedState<C: TypeConfig> {
-    /// The last entry whose effect it contains, be it a command or not; [`LogId::ZERO`] before the first.
+    /// The last applied entry of any kind, or [`LogId::ZERO`].
     pub last_applied: LogId,
     /// The time of that entry.
     pub time: LogTime,
@@ -168,19 +163,19 @@ impl<C: TypeConfig> Default for AppliedState<C> {
 }
 
 impl<C: TypeConfig> SnapshotMeta<C> {
-    /// That of a snapshot of a state that has come so far. Give the size of its stream if you know it.
+    /// Describes a snapshot taken at `applied`. Pass the size of its stream if known.
     pub fn of(applied: &AppliedState<C>, size_bytes: Option<u64>) -> Self {
         let AppliedState { last_applied: last, time, membership } = applied.clone();
         Self { last, time, membership, size_bytes }
     }
 
-    /// How far a state machine has come that has installed the snapshot.
+    /// The applied state after installing this snapshot.
     pub fn applied_state(&self) -> AppliedState<C> {
         AppliedState { last_applied: self.last, time: self.time, membership: self.membership.clone() }
     }
 }
 
-/// Committed entries that follow each other, and what to remember with them.
+/// Consecutive committed entries, and the metadata to store with their effects.
 #[derive(Clone, Debug)]
 pub struct ApplyBatch<C: TypeConfig> {
     entries: Entries<C>,
@@ -193,22 +188,22 @@ pub struct ApplyBatch<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
-    /// The batch that takes a state machine from `before` over `entries`. None of them belongs to a session.
+    /// Creates a batch of `entries` that follows `before`, without sessions.
     ///
     /// # Panics
     ///
-    /// When `entries` do not follow `before.last_applied`, or a command belongs to a session.
+    /// If `entries` do not follow `before.last_applied`, or a command belongs to a session.
     pub fn new(before: &AppliedState<C>, entries: Entries<C>) -> Self {
         Self::begin(before, entries, None)
             .unwrap_or_else(|id| panic!("the command of entry {id} belongs to a session"))
     }
 
-    /// As [`new`](Self::new), where commands may belong to sessions. `sessions` are those after the entries before. Hand them the
-    /// responses when the batch is applied: [`Sessions::outcomes`].
+    /// Like [`new`](Self::new), but deduplicates against `sessions`, which must be as of `before`. After applying the
+    /// batch, pass the responses to [`Sessions::outcomes`].
     ///
     /// # Panics
     ///
-    /// When `entries` do not follow `before.last_applied`.
+    /// If `entries` do not follow `before.last_applied`.
     pub fn in_sessions(before: &AppliedState<C>, entries: Entries<C>, sessions: &mut Sessions<C>) -> Self {
         Self::begin(before, entries, Some(sessions)).expect("there are sessions")
     }
@@ -257,11 +252,10 @@ impl<C: TypeConfig> ApplyBatch<C> {
         Ok(Self { entries, commands, schema_version, applied_state, judged })
     }
 
-    /// The commands to be carried out, in order, each with the name and the time of its entry. Entries without a command are left
-    /// out, and so are commands of sessions that were carried out before.
+    /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session
+    /// writes.
     ///
-    /// Nodes may be given the same entries in other batches. So decide by the time of a command, which is the same on all of
-    /// them, and never by that of a batch.
+    /// Batch boundaries differ between nodes, so use each command's timestamp, never the batch's.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (Stamp, &C::Command)> {
         let skipped = self.judged.iter().flat_map(|judged| judged.skipped.iter());
         let mut skipped = skipped.map(|(index, _)| *index).peekable();
@@ -274,24 +268,23 @@ impl<C: TypeConfig> ApplyBatch<C> {
         (0..self.commands).map(move |_| commands.next().expect("they were counted"))
     }
 
-    /// How many [`commands`](Self::commands) there are.
+    /// The number of [`commands`](Self::commands).
     pub fn commands_len(&self) -> usize {
         self.commands
     }
 
-    /// All entries, also those that carry no command.
+    /// All entries, including those without a command.
     pub fn entries(&self) -> &Entries<C> {
         &self.entries
     }
 
-    /// What to store together with the effects of the batch, in the same transaction.
+    /// The applied state to store atomically with the batch's effects.
     pub fn applied_state(&self) -> &AppliedState<C> {
         &self.applied_state
     }
 
-    /// What to store of the sessions together with the effects of the batch, in the same transaction and in this order.
-    /// `responses` are those to its commands. Call it for every batch: one row records the schema version in use. A key to be removed may not be
-    /// there.
+    /// The changes to the session table, given the `responses` to the commands. Store them in order, atomically with the
+    /// batch's effects. Call it for every batch: one row records the schema version in use. A removed key may be absent.
     ///
     /// # Errors
     ///
@@ -318,7 +311,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
     }
 }
 
-/// A snapshot: what it covers, and its bytes.
+/// A snapshot's metadata and bytes.
 pub struct Snapshot<C: TypeConfig> {
     /// What it covers.
     pub meta: SnapshotMeta<C>,
@@ -332,85 +325,89 @@ impl<C: TypeConfig> fmt::Debug for Snapshot<C> {
     }
 }
 
-/// The application.
+/// The application's replicated state machine.
 ///
-/// Owned by one loop of the driver: calls come one at a time, in order, and are never cancelled. To read the state
-/// beside it, keep a handle of your own to what it stores, and call [`Raft::read`](crate::Raft::read) first.
+/// Calls arrive one at a time, in order, and are never cancelled. To read the state, keep your own handle to it and
+/// call [`Raft::read`](crate::Raft::read) first.
 ///
-/// A state machine may be persistent or volatile. A persistent one stores the applied state in the same transaction as
-/// the effects. A volatile one starts empty after a restart and gets the snapshot and then the log once more; its
-/// [`current_snapshot`](Self::current_snapshot) must then be as durable as the log, which is purged behind it.
+/// A *persistent* state machine stores the applied state atomically with the effects. A *volatile* one restarts empty,
+/// installs its snapshot and replays the log. Its [`current_snapshot`](Self::current_snapshot) must be as durable as
+/// the log, which is purged up to the snapshot.
 ///
-/// A failed call stops the node, and nothing is retried behind the application's back, with four exceptions about
-/// snapshots, which change nothing: one that cannot be built, one that cannot be read to be sent, one that comes damaged
-/// from a leader, and one for which there is no room.
+/// An error stops the node without a retry, except for four that leave the state unchanged: a failed snapshot build, an
+/// unreadable current snapshot, and a received snapshot that is corrupt or does not fit. Return
+/// [`Unsupported`](io::ErrorKind::Unsupported), and change no file, for intact data that this program cannot decode.
+/// The node does not report that as corruption.
 ///
-/// How many snapshots are kept is the state machine's affair. One is enough: the core only ever asks for the current
-/// one. One that is still being read when another takes its place is removed afterwards. What a crash leaves behind of
-/// a snapshot that was being built or received is removed at the next start.
+/// Only the current snapshot is needed. Remove a superseded one after its readers finish, and partial ones at the next
+/// start.
 ///
-/// See [the chapter of the guide](crate::guide::state_machine).
+/// See [the guide](crate::guide::state_machine).
 pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
-    /// How far it has come. Called once, before any other method.
+    /// Returns the last applied entry and its membership. Called once, before any other method.
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend;
 
-    /// The sessions whose [rows](ApplyBatch::session_rows) it has stored: [`Sessions::load`] reads them. Called once behind
-    /// [`applied_state`](Self::applied_state), and again when a snapshot was installed, which must contain all rows.
+    /// Loads the stored [session rows](ApplyBatch::session_rows) with [`Sessions::load`]. Called after
+    /// [`applied_state`](Self::applied_state) and after each snapshot install, so snapshots must contain all rows.
     ///
-    /// The default, `None`, is for state machines that store no rows. Then no write can be made in a session.
+    /// The default, `None`, disables session writes.
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
         std::future::ready(Ok(None))
     }
 
-    /// Resolves with the error when the state machine fails by itself, between two calls: when it syncs in the background
-    /// and the disk refuses, say. Called once, behind [`applied_state`](Self::applied_state); the future is polled whenever
-    /// no other call is under way. Once it has resolved, no further call is made and the node stops: otherwise it would go
-    /// on leading, and every read would fail. It never resolves as long as the state machine works. A state machine that
-    /// does nothing between its calls needs only the default, which never resolves.
+    /// Returns a future that resolves if background work, such as an fsync, fails. The node then stops without further
+    /// calls, instead of leading with an unreadable state. The default never resolves.
+    ///
+    /// Called once, after [`applied_state`](Self::applied_state). The future is polled between other calls.
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
         Box::pin(std::future::pending())
     }
 
-    /// Applies the commands of a batch: all of them or, on an error, none. Must do the same on every node, so it
-    /// depends on nothing but the state and the commands: no clock, no randomness, no order of a hash map.
+    /// Applies all commands of a batch or, on error, none. It must be deterministic: no clock, randomness or hash map
+    /// order.
     ///
-    /// Returns one response for each of [`ApplyBatch::commands`], in order, and remembers
-    /// [`ApplyBatch::applied_state`]. It need not be durable on return: what is lost in a crash is applied again.
+    /// Returns one response for each of [`ApplyBatch::commands`], in order, and stores [`ApplyBatch::applied_state`].
+    /// The effects need not be durable on return: entries lost in a crash are applied again.
     fn apply(
         &mut self,
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend;
 
-    /// Takes a consistent view of the state now, which must be cheap; the future that is returned writes it out beside
-    /// further calls of `apply`. When it resolves, [`current_snapshot`](Self::current_snapshot) returns this snapshot
-    /// or a later one, also after a restart; the log may then be purged behind it. Called again without an `apply` in
-    /// between, it writes the same state once more: it is asked to where the current snapshot is damaged.
+    /// Captures a consistent view of the state, which must be cheap, and returns a future that writes it out
+    /// concurrently with `apply`.
     ///
-    /// A future that is dropped, or that returns an error because the disk is full, say, leaves the snapshot before it
-    /// in place and the state as it is. The node goes on after such an error, and tries again later.
+    /// Once the future succeeds, [`current_snapshot`](Self::current_snapshot) must return this snapshot or a later one,
+    /// even after a restart, and the log may be purged up to it. A repeated call must write the snapshot again even if
+    /// nothing was applied: that is how the node replaces a corrupt one.
+    ///
+    /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later.
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>>;
 
-    /// The latest snapshot that was built or installed. A stream that was returned stays readable when a later
-    /// snapshot takes its place. Called at start, and whenever a peer needs a snapshot.
+    /// Opens the latest built or installed snapshot. Called at start and whenever a peer needs one. The stream must
+    /// stay readable after a newer snapshot replaces it.
     ///
-    /// A snapshot that is damaged or gone is an error, of this call or of the stream, never a stream of wrong bytes: the
-    /// state machine checks what it has stored, with checksums, as it reads. After such an error the state is as before
-    /// and the node goes on: it builds another snapshot and sends that. Only where the state after a restart is older than
-    /// the snapshot, and the log does not have all between, the node refuses to start; so the error says which file is
-    /// damaged. A state machine whose state may be older than its snapshot, and is not empty, must know what even a
-    /// damaged snapshot covers: it returns that, with a stream that ends in an error.
+    /// Verify checksums while reading. A corrupt or missing snapshot must fail this call or the stream, with an error
+    /// that names the file, and leave the state unchanged. The node then builds another. It fails to start only if its
+    /// state is older than the snapshot and the log lacks the entries in between.
+    ///
+    /// If a non-empty state can be older than its snapshot, return the metadata even of a corrupt snapshot, with a
+    /// stream that fails.
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend;
 
-    /// Replaces the whole state by that of a snapshot, and makes it the current snapshot: all or nothing, also in a
-    /// crash. It is never older than the state.
+    /// Replaces the whole state with a snapshot and makes that the current snapshot, atomically even across a crash.
+    /// The snapshot is never older than the state.
     ///
-    /// When the stream of the snapshot ends in an error (the sender has died, say), this must return an error and the
-    /// state must be as before; the driver then does not take the error for one of the state machine. So it is when what
-    /// has come is damaged or makes no sense: an error of the kind [`InvalidData`](io::ErrorKind::InvalidData) says that
-    /// the state is as before and that the snapshot is to blame. One of the kind [`StorageFull`](io::ErrorKind::StorageFull)
-    /// says that the state is as before and that there is no room for the snapshot. Either is refused, the node goes on
-    /// voting and taking entries, and the leader sends a snapshot again, later and later. Any other error stops the node: a
-    /// state machine whose disk becomes full when it has begun to replace its state returns one.
+    /// # Errors
+    ///
+    /// In these cases, leave the state unchanged. The node keeps running, and the leader retries with backoff:
+    ///
+    /// * The stream fails: return any error.
+    /// * The snapshot is corrupt: return [`InvalidData`](io::ErrorKind::InvalidData).
+    /// * There is not enough free space: return [`StorageFull`](io::ErrorKind::StorageFull).
+    ///
+    /// Any other error stops the node. Return [`Unsupported`](io::ErrorKind::Unsupported), with the state unchanged,
+    /// for an intact snapshot that this program cannot decode. Once the state has begun to change, use none of these
+    /// three kinds.
     fn install_snapshot(&mut self, snapshot: Snapshot<C>)
     -> impl Future<Output = io::Result<()>> + MaybeSend;
 }

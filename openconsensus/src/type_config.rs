@@ -6,13 +6,12 @@ use std::hash::Hash;
 use crate::runtime::{MaybeSend, MaybeSync};
 use crate::schema::Schema;
 
-/// Names one of the groups that share a host.
+/// The id of a Raft group on a host.
 pub type GroupId = u64;
 
-/// The four types that an application chooses, and the size of one of them.
+/// The application's types, command sizes and schema versions.
 ///
-/// Implement it on a unit struct; the bounds on the struct itself are there so that generic types of this crate can
-/// derive their traits.
+/// Implement it on a unit struct. The supertraits let this crate's generic types derive theirs.
 ///
 /// ```
 /// use openconsensus::TypeConfig;
@@ -32,17 +31,18 @@ pub type GroupId = u64;
 /// }
 /// ```
 pub trait TypeConfig: Copy + Debug + Default + Eq + Ord + MaybeSend + MaybeSync + 'static {
-    /// What the state machine is asked to do: the payload of a log entry. It is never cloned.
+    /// The state machine's input, stored in a log entry. Only [`Session::write`](crate::Session::write) needs it to be
+    /// `Clone`.
     type Command: Debug + MaybeSend + MaybeSync + 'static;
 
-    /// What applying a command returned. The answers to writes in a [session](crate::Sessions) are stored until the client has them, and
-    /// sent in snapshots: keep them small, some KiB at most, and change their encoding as carefully as that of commands.
+    /// The result of applying a command. [Sessions](crate::Sessions) store responses, also in snapshots, so keep them
+    /// to a few KiB and evolve their encoding as carefully as that of commands.
     type Response: Clone + Debug + MaybeSend + MaybeSync + 'static;
 
-    /// The name of a node: unique in the cluster and never used again for another node.
+    /// A node's id: unique in the cluster and never reused.
     type NodeId: Copy + Debug + Display + Eq + Ord + Hash + MaybeSend + MaybeSync + 'static;
 
-    /// How to reach a node: an address, say. The library stores it in memberships and hands it to the network.
+    /// A node's address, or other contact details. Stored in the membership and passed to the network.
     type Node: Clone + Debug + Eq + MaybeSend + MaybeSync + 'static;
 
     /// The application's name and the schema versions that this build supports, for rolling upgrades. Nodes reject each other unless the
@@ -61,17 +61,15 @@ pub trait TypeConfig: Copy + Debug + Default + Eq + Ord + MaybeSend + MaybeSync 
         1
     }
 
-    /// The host of a node: the node that its other nodes are named after. Only those who run many groups in one process need this, see
-    /// [`Host`](crate::Host). The default: each node is a host of its own.
+    /// Maps a node id to the id of its [`Host`](crate::Host), for Multi-Raft. The default returns `id`.
     ///
-    /// Example: a host has at most one node of each group. When a group leaves host 3 and comes back, its node needs a new id. So nodes on
-    /// host 3 are called 3, 1003, 2003 and so on, and this returns `id % 1000`.
+    /// A host has at most one node per group, and a replica that returns to a host needs a new id. With `id % 1000`,
+    /// nodes 3, 1003 and 2003 are on host 3.
     fn host(id: Self::NodeId) -> Self::NodeId {
         id
     }
 
-    /// The size of `command` in bytes, encoded or in memory, whichever is larger. All limits in
-    /// [`Config`](crate::Config) that are in bytes count with it, so an estimate that is too small makes the node use
-    /// more memory than its limits say. Must always return the same number for the same command.
+    /// The size of `command` in bytes, encoded or in memory, whichever is larger. It must be deterministic. All byte
+    /// limits in [`Config`](crate::Config) use it, so an underestimate lets the node exceed them.
     fn command_bytes(command: &Self::Command) -> u64;
 }

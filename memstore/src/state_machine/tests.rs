@@ -149,7 +149,7 @@ fn a_damaged_snapshot_is_never_sent_as_good_and_the_same_state_takes_its_place()
     let chunks = read(&mut machine);
     let error = chunks.last().unwrap().as_ref().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-    assert!(error.to_string().contains("is damaged: its checksum is"), "{error}");
+    assert!(error.to_string().contains("is corrupt: its checksum is"), "{error}");
     // Nor is it restored from.
     let error =
         block_on(MemStateMachine::volatile(&disk).install_snapshot(current(&mut machine))).unwrap_err();

@@ -27,13 +27,13 @@ impl Config {
             "election_timeout_ms",
             election_min,
             10..=600_000,
-            "timers are coarse below and failover is slow above",
+            "shorter is below timer resolution, and longer makes failover slow",
         )?;
         check(
             "election_timeout_ms_max",
             self.election_timeout_ms_max(),
             election_min + election_min.div_ceil(2)..=1_200_000,
-            "timeouts that are drawn too close together split the vote",
+            "too narrow a range of timeouts would split the vote",
         )?;
         check(
             "heartbeat_interval_ms",
@@ -46,10 +46,10 @@ impl Config {
                 "lease_clock_drift_ppm_max",
                 drift,
                 1..=500_000,
-                "no two clocks go alike, and a lease must outlast the next heartbeat; use None for no leases",
+                "all clocks drift, and a lease must outlast the next heartbeat; use None for no leases",
             )?;
         }
-        let too_short_or_long = "too short to succeed, or so long that nobody would notice a failure";
+        let too_short_or_long = "too short to succeed, or too long to detect a failure";
         let day = 86_400_000;
         check(
             "write_stall_timeout_ms",
@@ -95,7 +95,7 @@ impl Config {
             "command_bytes_max",
             self.command_bytes_max,
             1..=self.uncommitted_bytes_max,
-            "a command that is larger than all that is admitted would wait for ever",
+            "a command larger than the write budget could never be admitted",
         )?;
         check("tail_bytes_max", self.tuning.tail_bytes_max, 0..=TIB, memory)?;
         check("receive_bytes_max", self.tuning.receive_bytes_max, KIB..=TIB, memory)?;
@@ -106,26 +106,26 @@ impl Config {
             ("snapshot_after_bytes", self.snapshot_after_bytes),
             ("snapshot_after_ms", self.tuning.snapshot_after_ms),
         ] {
-            check(name, limit.unwrap_or(1), 1..=NUMBER_MAX, "use None for no such snapshots")?;
+            check(name, limit.unwrap_or(1), 1..=NUMBER_MAX, "use None to disable this trigger")?;
         }
         check(
             "snapshot_jitter_percent",
             self.tuning.snapshot_jitter_percent,
             0..=50,
-            "snapshots must not come twice as often as they are asked for",
+            "jitter must not more than double the snapshot rate",
         )?;
         self.check_snapshots_at_once()?;
         check(
             "log_hold_entries_max",
             self.tuning.log_hold_entries_max,
             self.log_keep_entries..=u64::MAX,
-            "holding entries for a peer cannot mean keeping fewer than are kept anyway",
+            "it cannot be less than the entries that are always retained",
         )
     }
 
     fn check_snapshots_at_once(&self) -> Result<(), ConfigError> {
         let Tuning { snapshots_max, snapshots_per_peer_max, snapshot_progress_timeout_ms, .. } = self.tuning;
-        let number = "one must get through, and each takes memory and a connection";
+        let number = "at least one transfer must run, and each takes memory and a connection";
         check("snapshots_max", snapshots_max, 1..=1000, number)?;
         check("snapshots_per_peer_max", snapshots_per_peer_max, 1..=u64::MAX, number)?;
         // As many are sent as are installed, and each waits until all others have moved a piece.
@@ -134,20 +134,18 @@ impl Config {
             "snapshot_bytes_per_second_max",
             self.tuning.snapshot_bytes_per_second_max.unwrap_or(u64::MAX),
             (pieces * 2000).div_ceil(snapshot_progress_timeout_ms)..=u64::MAX,
-            "each transfer must move before its peer takes it for dead; use None for no limit",
+            "each transfer must progress before it times out; use None for no limit",
         )
     }
 }
 
 impl ValidConfig {
-    /// The configuration that takes the place of this one in a node that runs.
-    ///
-    /// With leases, `election_timeout_ms` must stay as it is, and leases cannot be turned on or off, or be given another
-    /// [`lease_clock_drift_ppm_max`](Config::lease_clock_drift_ppm_max).
+    /// Validates `next` as a run-time replacement for this configuration.
     ///
     /// # Errors
     ///
-    /// Those of [`Config::validate`], and the value that cannot change while the node runs.
+    /// As for [`Config::validate`]. Also if [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max)
+    /// changes, or if `election_timeout_ms` changes with leases enabled.
     pub fn change(&self, next: Config) -> Result<Self, ConfigError> {
         // A voter promises to elect nobody else for `election_timeout_ms`, and a leader reads by that promise. The voter
         // forgets it in a restart, and so votes for nobody for the `election_timeout_ms` that it is started with. What was
@@ -171,7 +169,7 @@ impl ValidConfig {
     }
 }
 
-const FIXED: &str = "leases rest on it, so it cannot change while the node runs; restart the node with it";
+const FIXED: &str = "leases depend on it, so it cannot change while the node runs; restart the node with it";
 
 /// Times are added to: so far from their end nothing overflows.
 const NUMBER_MAX: u64 = u64::MAX >> 16;

@@ -6,33 +6,31 @@ use crate::raft::WRITE_OVERHEAD_BYTES;
 use super::Config;
 
 impl Config {
-    /// The most bytes that a node with so many peers keeps in memory: the sum of all limits.
+    /// An upper bound on the memory of a node with `peers` peers: the sum of its limits.
     ///
-    /// | what waits where | limit | default | beyond it |
-    /// | --- | --- | --- | --- |
-    /// | one command | [`command_bytes_max`](Self::command_bytes_max) | 4 MiB | refused: `WriteError::TooLarge` |
-    /// | commands taken from the queue of writes and not answered | [`uncommitted_bytes_max`](Self::uncommitted_bytes_max) | 64 MiB | `write` waits in the queue, `try_write` gets `Busy` |
-    /// | entries in the log that are not committed or not durable, also those of earlier leaders | [`uncommitted_bytes_max`](Self::uncommitted_bytes_max) | 64 MiB | the leader appends no more: `write` waits, `try_write` gets `Busy`. A follower takes what its leader has in flight |
-    /// | stable entries kept for peers and state machine (the tail) | [`tail_bytes_max`](crate::Tuning::tail_bytes_max) | 32 MiB | the oldest leave memory, and are read from the log when needed |
-    /// | committed entries before the state machine | [`apply_bytes_max`](crate::Tuning::apply_bytes_max), and four times [`apply_entries_max`](crate::Tuning::apply_entries_max) | 32 MiB | they wait in the log |
-    /// | appends to one peer without an answer | [`inflight_bytes_max`](crate::Tuning::inflight_bytes_max), [`inflight_appends_max`](crate::Tuning::inflight_appends_max) | 16 MiB, 256 | the peer is sent no more |
-    /// | entries read for one peer that lags | one read at a time, of [`append_bytes_max`](crate::Tuning::append_bytes_max) | 1 MiB | the next read waits |
-    /// | one append, and one batch in memory | [`append_bytes_max`](crate::Tuning::append_bytes_max) | 1 MiB | cut; one larger entry goes alone |
-    /// | messages that have arrived | [`receive_bytes_max`](crate::Tuning::receive_bytes_max), as much again while they are looked at, and one call of each peer | 32 MiB | `receive` waits, so the network reads no further |
-    /// | messages that wait for this node's disk | one acknowledgement for each write under way | | bounded by what is appended |
-    /// | chunks of a snapshot | one of the application's in each direction | | the stream is read no further |
-    /// | bytes of snapshots that have left, and may have to leave again | 16 MiB for each peer, and for no more than [`snapshots_max`](crate::Tuning::snapshots_max) | 16 MiB a peer | a transfer that lacks more begins again |
-    /// | events of leadership for a slow listener | 256 | | whole leaderships are left out, and counted |
-    /// | entries as bytes, for the disk and all peers | as much again as all the entries above | | they come and go with their entries |
-    /// | what a network queues | limits of its own, such as [`RequestNetworkLimits`](crate::RequestNetworkLimits) | 32 MiB a peer and lane | dropped; the algorithm sends it again |
+    /// | buffer | limit | at the limit |
+    /// | --- | --- | --- |
+    /// | one command | [`command_bytes_max`](crate::Config::command_bytes_max) | `WriteError::TooLarge` |
+    /// | writes in flight | [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) | `write` waits, `try_write` returns `Busy` |
+    /// | entries not yet committed and durable | [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) | the same on a leader; a follower accepts what is in flight |
+    /// | entry cache | [`tail_bytes_max`](crate::Tuning::tail_bytes_max) | the oldest are evicted |
+    /// | apply queue | [`apply_bytes_max`](crate::Tuning::apply_bytes_max), and four times [`apply_entries_max`](crate::Tuning::apply_entries_max) | entries wait in the log |
+    /// | unacknowledged appends, per peer | [`inflight_bytes_max`](crate::Tuning::inflight_bytes_max), [`inflight_appends_max`](crate::Tuning::inflight_appends_max) | replication pauses |
+    /// | log reads, per lagging peer | one of [`append_bytes_max`](crate::Tuning::append_bytes_max) | the next read waits |
+    /// | one append or batch | [`append_bytes_max`](crate::Tuning::append_bytes_max) | it is split |
+    /// | received messages | twice [`receive_bytes_max`](crate::Tuning::receive_bytes_max), plus one call per peer | `receive` waits |
+    /// | acknowledgements awaiting fsync | one per write in flight | |
+    /// | snapshot chunks | one per direction | the stream pauses |
+    /// | snapshot resend buffers | 16 MiB per peer, for at most [`snapshots_max`](crate::Tuning::snapshots_max) | a transfer that lost more restarts |
+    /// | leadership events | 256 | whole terms are skipped and counted |
+    /// | encoded entries | as much again as all entries above | |
     ///
-    /// The sum does not contain what callers hold: commands in the queue of writes, about 100 bytes for each read and
-    /// request under way, and responses that nobody has taken. Example: 10,000 clients that each wait with a command of
-    /// 10 KiB hold 100 MiB beside the sum. Limit your clients if that matters.
+    /// A limit that is smaller than one command grows to fit it.
     ///
-    /// Nor does it contain the stores and the network, the terms and memberships of the log (a few bytes for each
-    /// election and change), and what the allocator adds. If one command is larger than a limit, that limit is as large
-    /// as the command: it must still get through.
+    /// The sum excludes what callers hold: queued commands, unclaimed responses, and about 100 bytes per pending read
+    /// or request. Limit client concurrency to bound those. It also excludes the stores, network queues (see
+    /// [`RequestNetworkLimits`](crate::RequestNetworkLimits)), a few bytes per term and membership, and allocator
+    /// overhead.
     ///
     /// ```
     /// use openconsensus::Config;

@@ -49,7 +49,7 @@ where
     let (applied, snapshot) = recover_state_machine(state_machine, &mut reader, &state).await?;
     if applied.last_applied.index < state.purged.index {
         return Err(damaged(format!(
-            "the state machine has applied entries up to {} and the log begins behind {}: the entries between are lost, \
+            "the state machine has applied entries up to {} and the log begins after {}: the entries between are lost, \
              and the latest snapshot ends with {snapshot}",
             applied.last_applied, state.purged
         )));
@@ -157,7 +157,7 @@ where
             // Nobody knows what it covers. A state that is not empty is a persistent one, which has what it covers.
             let is_needed =
                 applied.last_applied == LogId::ZERO || applied.last_applied.index < log.purged.index;
-            let lost = is_needed.then_some("what it covers is in it only");
+            let lost = is_needed.then_some("its entries exist nowhere else");
             return without_snapshot(applied, lost, "opening the current snapshot", &error);
         }
     };
@@ -183,7 +183,7 @@ where
         let is_in_log = log.purged.index <= applied.last_applied.index
             && meta.last.index <= log.last.index
             && entry_at(reader, meta.last.index).await? == meta.last;
-        let lost = (!is_in_log).then_some("the log does not have all that it covers");
+        let lost = (!is_in_log).then_some("the log lacks entries that it covers");
         return without_snapshot(applied, lost, "restoring the state from the current snapshot", &error);
     }
     Ok((meta.applied_state(), meta.last))
@@ -254,9 +254,9 @@ where
         }));
     }
     if in_log.is_some() {
-        log.truncate(applied.index).await.map_err(log_error("clearing the log behind a snapshot"))?;
+        log.truncate(applied.index).await.map_err(log_error("purging the log up to a snapshot"))?;
     }
-    log.purge(applied).await.map_err(log_error("clearing the log behind a snapshot"))?;
+    log.purge(applied).await.map_err(log_error("purging the log up to a snapshot"))?;
     state.purged = applied;
     state.last = applied;
     Ok(true)
@@ -370,9 +370,7 @@ where
 }
 
 fn missing(index: Index) -> StartError {
-    damaged(format!(
-        "entry {index} is missing from the log, although entries before and behind it are said to be there"
-    ))
+    damaged(format!("entry {index} is missing from the log, although entries before and after it are stored"))
 }
 
 /// `Damaged`, with what to do about it.

@@ -1,4 +1,4 @@
-//! A new cluster from what is left of an old one: from the stores of a node that has survived, or from a backup.
+//! Disaster recovery: creates a cluster from a survivor's stores or from a backup.
 
 use std::collections::BTreeMap;
 
@@ -16,25 +16,21 @@ use super::shared::Clock;
 /// How much of the log is read at once.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// The log that has most, and what is known of it: see [`latest_log`].
+/// The most up-to-date log, from [`latest_log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LatestLog {
-    /// Its place among those that were given.
+    /// Its position in the input.
     pub place: usize,
     /// Its last entry.
     pub last: LogId,
-    /// Nothing that was ever acknowledged is missing up to this entry. Behind it, something may be.
+    /// No acknowledged write up to this index is missing. Later ones may be.
     pub complete_upto: Index,
 }
 
-/// Finds out which of several survivors has most, so that [`recover_cluster`] can make a new cluster of it. `logs` are what their
-/// log storages have said when they were opened ([`load`](RaftLogStorage::load)). `None` when all of them are empty.
+/// Picks the most up-to-date survivor for [`recover_cluster`], given each one's result of
+/// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty.
 ///
-/// The log with the last entry of the highest term has most, and of several such logs the longest. Example: one log ends with entry
-/// 9 of term 2, the other with entry 7 of term 3. The second one has most. Entries 8 and 9 of the first one were never committed,
-/// or the leader of term 3 would have had them.
-///
-/// All logs must be of one cluster. Terms say nothing about two.
+/// As in an election, it compares the last entries by term, then by index. All logs must belong to the same cluster.
 pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
     let (place, log) = logs.iter().enumerate().max_by_key(|(_, log)| log.last)?;
     // What one of them knows to be committed, the latest has.
@@ -43,23 +39,21 @@ pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
     (log.last != LogId::ZERO).then_some(LatestLog { place, last: log.last, complete_upto })
 }
 
-/// Makes a new cluster of what one node has stored, when a majority of its old cluster is lost for good. The node, which must
-/// not run, is the only member of the new one and keeps its id. Start it afterwards with stores that are opened again, and add
-/// nodes with [`Raft::change_membership`](crate::Raft::change_membership).
+/// Creates a one-node cluster from a stopped survivor, after the quorum is permanently lost. The node keeps its id.
+/// Reopen its stores, start it, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
 ///
-/// All that the node has in its log counts as committed from then on. What was acknowledged and did not reach this node is lost: so
-/// choose the survivor that has most, with [`latest_log`]. Nodes of the old cluster that come back are refused, because they name
-/// another cluster; their ids may be given to new nodes.
+/// Its whole log becomes committed, and **acknowledged writes that it lacks are lost**, so choose it with
+/// [`latest_log`]. If its log is lost too, pass an empty one to recover only the state, as a last resort.
 ///
-/// The log may be lost too: give an empty one. Then the new cluster has what the state machine has. Whatever the log had and the state
-/// had not is lost, acknowledged or not, so do that only when no other node has as much.
+/// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
+/// clients.
 ///
-/// Work on a copy of the folder. When this returns an error or is broken off, the stores may belong to neither cluster, and may be
-/// given to this function again.
+/// Work on a copy of the data directory. After an error or interruption the stores may belong to neither cluster; call
+/// this again.
 ///
 /// # Errors
 ///
-/// [`RepairError::Empty`] when neither has anything, [`RepairError::Stores`] when the stores cannot be read or are damaged.
+/// [`RepairError::Empty`] if both stores are empty, and [`RepairError::Stores`] if they are unreadable or corrupt.
 pub async fn recover_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
@@ -91,16 +85,16 @@ where
     found_again(id, node, runtime, state, log, state_machine).await
 }
 
-/// Makes a new cluster of a snapshot that was taken with [`Raft::open_snapshot`](crate::Raft::open_snapshot). Node `id` is its
-/// only member. Its stores must be empty and not in use; start it afterwards with stores that are opened again, and add nodes with
-/// [`Raft::change_membership`](crate::Raft::change_membership).
+/// Creates a cluster with the single member `id` from a backup taken with
+/// [`Raft::open_snapshot`](crate::Raft::open_snapshot). The stores must be empty and unused. Reopen them, start the
+/// node, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
 ///
-/// Nodes of the cluster that the backup is of go on undisturbed: they and the new cluster refuse each other.
+/// The original cluster is unaffected: the two reject each other's messages.
 ///
 /// # Errors
 ///
-/// [`RepairError::NotEmpty`] when something is stored already: nothing has happened then. [`RepairError::Stores`] when the stores
-/// or the backup cannot be read: begin again, with empty stores.
+/// [`RepairError::NotEmpty`] if the stores hold data; nothing changed. [`RepairError::Stores`] if the stores or the
+/// backup are unreadable; start over with empty stores.
 pub async fn restore_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,

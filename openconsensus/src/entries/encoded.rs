@@ -27,25 +27,24 @@ const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 const IN_SESSION: u8 = 3;
 
-/// Consecutive entries as records, in the order of their indexes.
+/// Consecutive entries, encoded as records.
 ///
-/// A record is, in little-endian numbers: the number of bytes that follow (4 bytes), the kind (1 byte: 0 blank, 1
-/// command, 2 membership, 3 command in a session), the term (8 bytes), the time in milliseconds since 1970 (8 bytes), and the
-/// payload as its [`EntryCodec`] writes it. A command in a session has what the session calls it in front: four numbers of 8
-/// bytes, in the order of [`SessionWrite`]. The index is not in the record: it follows from that of the first entry, which
-/// whoever stores or sends records adds.
+/// A record holds, in little-endian: the length of the rest (4 bytes), the kind (1 byte: 0 blank, 1 command, 2
+/// membership, 3 session command), the term (8 bytes), the timestamp in Unix milliseconds (8 bytes), and the
+/// [`EntryCodec`]'s payload. A session command's payload starts with the four 8-byte fields of [`SessionWrite`].
+/// Records have no index: the store or network records the first one.
 #[derive(Clone, Debug, Default)]
 pub struct EncodedEntries {
     parts: Vec<Bytes>,
 }
 
 impl EncodedEntries {
-    /// The bytes of all records, in parts that follow each other. A record is whole in one part.
+    /// The bytes of all records, in order. No record spans two parts.
     pub fn parts(&self) -> &[Bytes] {
         &self.parts
     }
 
-    /// The parts, to keep.
+    /// Takes ownership of the parts.
     pub fn into_parts(self) -> Vec<Bytes> {
         self.parts
     }
@@ -57,23 +56,21 @@ impl EncodedEntries {
 }
 
 impl<C: TypeConfig> Entries<C> {
-    /// The entries as bytes. An allocation of entries is encoded when that is first asked of any view of it, and the bytes
-    /// are shared by all who ask later: the disk and each of the peers.
+    /// Encodes the entries. The result is cached per allocation, so the disk and all peers share one encoding.
     ///
     /// # Errors
     ///
-    /// When a payload cannot be encoded, or is larger than 4 GiB.
+    /// A payload cannot be encoded, or exceeds 4 GiB.
     pub fn encoded<K: EntryCodec<C>>(&self) -> Result<EncodedEntries, CodecError> {
         let parts = self.chunks().iter().map(Chunk::encoded::<K>).collect::<Result<_, _>>()?;
         Ok(EncodedEntries { parts })
     }
 
-    /// The entries from index `first` on whose records are all of `bytes`, in the form of [`EncodedEntries`]. The bytes are
-    /// kept: who asks for the encoding of these entries gets them back.
+    /// Decodes [`EncodedEntries`] records that start at index `first`, and caches `bytes` as their encoding.
     ///
     /// # Errors
     ///
-    /// When the bytes are not such records, terms fall, or an index is 0 or too large.
+    /// The records are malformed, terms decrease, or an index is out of range.
     pub fn decode<K: EntryCodec<C>>(first: Index, bytes: Bytes) -> Result<Self, CodecError> {
         let mut entries: Vec<Entry<C>> = Vec::new();
         let mut rest = bytes.clone();

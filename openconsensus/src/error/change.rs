@@ -1,4 +1,4 @@
-//! Why the membership or the leadership was not changed: every refusal names the rule, and what would be right.
+//! Errors of membership changes and leadership transfers.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::type_config::TypeConfig;
 
 use super::{Fatal, JoinError, LeaderHint, entry_or, hint};
 
-/// Why a membership change was refused, or what became of it.
+/// A rejected or unfinished membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -21,8 +21,8 @@ use super::{Fatal, JoinError, LeaderHint, entry_or, hint};
 )]
 #[non_exhaustive]
 pub enum ChangeMembershipError<C: TypeConfig> {
-    /// Not begun. No leader is known, or this node does not pass changes on to it, or only the leader knows enough for what is asked.
-    /// Retry on `leader`, or in a moment.
+    /// Rejected: no leader is known, forwarding is off, or the call works only on the leader. Retry on `leader`, or
+    /// shortly.
     #[error(
         "only the leader can do this, and this node does not lead; {}; retry there, or in a moment",
         hint(leader)
@@ -31,68 +31,63 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// Not begun: another change is not finished yet (one change at a time, Raft thesis 4.1). Retry later.
-    #[error(
-        "the change of membership at {pending} is not finished yet; one change at a time, retry when it is"
-    )]
+    /// Rejected: another change is not finished yet (one change at a time, Raft thesis 4.1). Retry later.
+    #[error("the membership change at {pending} is not finished yet; one change at a time, retry when it is")]
     InProgress {
-        /// The membership entry under way.
+        /// The pending membership entry.
         pending: LogId,
     },
-    /// Not begun: the leader has not committed an entry of its own term yet, and might not know the latest membership.
+    /// Rejected: the leader has not committed an entry of its own term yet, and might not know the latest membership.
     /// Retry in a moment.
     #[error(
         "a leader must commit an entry of its own term before it changes the membership; retry in a moment"
     )]
     NotReady,
-    /// Not begun: leadership is being transferred. Retry on the next leader.
-    #[error("nothing is changed while leadership is being transferred; retry on the next leader")]
+    /// Rejected: leadership is being transferred. Retry on the next leader.
+    #[error("the membership cannot change while leadership is being transferred; retry on the next leader")]
     Transferring,
-    /// Not begun: the membership is not the one that the caller expected.
+    /// Rejected: the membership is not the one that the caller expected.
     #[error(
-        "the membership in force is the one of entry {actual}, and the change was to be made only to that of {expected}; \
-         read it again and decide anew"
+        "the effective membership is at entry {actual}, but the change expected {expected}; read it again"
     )]
     Mismatch {
-        /// What the caller gave.
+        /// The log id that the caller expected.
         expected: LogId,
-        /// The entry of the membership in force.
+        /// The log id of the effective membership.
         actual: LogId,
     },
-    /// Not begun: a node that is named is not a member.
+    /// Rejected: a node that is named is not a member.
     #[error(
         "node {id} is not a member; members are {members:?}; name one of them, or add it as a learner first"
     )]
     UnknownNode {
         /// The node.
         id: C::NodeId,
-        /// Who is a member.
+        /// The current members.
         members: BTreeSet<C::NodeId>,
     },
-    /// Not begun: a node that is to be added is a member already.
-    #[error(
-        "node {id} is a member already; only nodes that are none can be added: name another one, or update its address"
-    )]
+    /// Rejected: a node that is to be added is a member already.
+    #[error("node {id} is a member already; use another id, or update its address")]
     AlreadyMember {
         /// The node.
         id: C::NodeId,
     },
-    /// Not begun: a node is named that the change does not fit.
+    /// Rejected: the change promotes a voter or demotes a learner.
     #[error("node {id} is {}; this change needs {}", role(*is_voter), role(!is_voter))]
     WrongRole {
         /// The node.
         id: C::NodeId,
-        /// Whether it is a voter, and should be a learner, or the other way round.
+        /// Whether the node is currently a voter.
         is_voter: bool,
     },
-    /// Not begun: several nodes are being replaced, and nobody remembers who is to take the place of this one. Name its successor
-    /// as the node to be replaced.
-    #[error("node {id} is being replaced already; this change needs the node that is to take its place")]
+    /// Rejected: several replacements are pending, so this node's successor is ambiguous. Name the successor as the
+    /// node to replace.
+    #[error("node {id} is being replaced already; name its successor instead")]
     BeingReplaced {
         /// The node.
         id: C::NodeId,
     },
-    /// Not begun: a learner is too far behind to vote (thesis 4.2.1). Wait until it has caught up.
+    /// Rejected: a learner is too far behind to vote (thesis 4.2.1). Wait until it has caught up.
     #[error(
         "learner {id} is {behind} entries behind, at most {limit} are allowed; wait until it has caught up"
     )]
@@ -104,67 +99,64 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max).
         limit: u64,
     },
-    /// Not begun: a learner that is to vote does not answer. Bring it up first; a voter that is not there would stop the
-    /// cluster from committing.
-    #[error("learner {id} does not answer; a node must be up before it can vote")]
+    /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it first.
+    #[error("learner {id} is unreachable; a node must be up before it can vote")]
     NotActive {
         /// The learner.
         id: C::NodeId,
     },
-    /// Not begun: a node that is to be added or to vote is not there, or not the right one.
+    /// Rejected: a new member or voter is unreachable or cannot join.
     #[error(transparent)]
     Join(JoinError<C>),
-    /// Not begun: nobody would be left to vote.
+    /// Rejected: no voter would remain.
     #[error("the change would leave no voter; keep at least one")]
     NoVoters,
-    /// Not begun: a voter is named without the way to reach it.
-    #[error("node {id} is to vote, but `nodes` does not say how it is reached; name every voter there")]
+    /// Rejected: a voter has no address.
+    #[error("voter {id} has no address in `nodes`; name every voter there")]
     NoNode {
         /// The voter.
         id: C::NodeId,
     },
-    /// Not begun: so many of the new voters have not answered for twice the longest election timeout that the rest are no
-    /// majority, and the cluster could commit nothing any more. Bring them up, or remove them first: that is never refused.
+    /// Rejected: no quorum of the new voters has responded within twice the maximum election timeout. Start the
+    /// unreachable voters, or remove those first.
     #[error(
-        "of the voters {voters:?} that there would be, {silent:?} do not answer, and the rest are no majority; bring them \
-         up, or remove them first"
+        "the new voters {voters:?} would have no quorum: {silent:?} are unreachable; start or remove them first"
     )]
+    #[doc(alias = "QuorumUnreachable")]
     QuorumSilent {
-        /// Who of them does not answer.
+        /// The unreachable voters.
         silent: BTreeSet<C::NodeId>,
-        /// Who would vote.
+        /// The proposed voters.
         voters: BTreeSet<C::NodeId>,
     },
-    /// Not begun: nothing would change.
-    #[error("the change would change nothing; the membership is like that already")]
+    /// Rejected: nothing would change.
+    #[error("the request would change nothing; the membership already matches it")]
     Empty,
-    /// Begun and undone, because its leader lost leadership and another entry was committed in its place. Nothing was changed. Safe to
-    /// retry.
+    /// The next leader truncated the change. Nothing changed, and it is safe to retry.
     #[error("undone by the next leader: nothing was changed; retry")]
     Dropped,
-    /// It may be carried out, now or later, or never: leadership was lost, or the leader that was asked has not answered. Look at the
-    /// membership.
+    /// The change may or may not commit: the leader was lost or did not respond. Check the membership.
     #[error(
-        "outcome unknown: {} may or may not be committed; look at the membership",
+        "outcome unknown: {} may or may not be committed; check the membership",
         entry_or(log_id, "the change")
     )]
     Unknown {
         /// The first entry of the change. [`LogId::ZERO`] if the leader has not said which one that is.
         log_id: LogId,
     },
-    /// Done, but the learner that was added has not caught up in the time given. It goes on catching up.
+    /// The learner was added but has not caught up yet. Replication continues.
     #[error(
         "learner {id} was added and has {matched} of {last} entries; it is still catching up, wait longer"
     )]
     StillCatchingUp {
         /// The learner.
         id: C::NodeId,
-        /// How far it is known to have the log.
+        /// Its match index.
         matched: Index,
-        /// Where the log ended.
+        /// The last index of the log.
         last: Index,
     },
-    /// The node has stopped. If the change was begun, its outcome is as open as with `Unknown`.
+    /// The node has stopped. The outcome of a change in flight is unknown.
     #[error(transparent)]
     #[cfg_attr(feature = "serde", serde(skip))]
     Fatal(#[from] Fatal),
@@ -185,18 +177,17 @@ pub(crate) fn check_member<C: TypeConfig>(
     Err(ChangeMembershipError::UnknownNode { id, members: membership.nodes().keys().copied().collect() })
 }
 
-/// What became of a transfer of leadership that did not succeed.
+/// A failed leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError<C: TypeConfig> {
-    /// Not begun: this node does not lead, and has heard of no leader that it could have asked. Retry later, or on
-    /// another node.
-    #[error("not begun: this node does not lead and found no leader to ask; {}", hint(leader))]
+    /// Rejected: this node found no leader. Retry later, or on another node.
+    #[error("transfer not started: this node is not the leader and found no leader to ask; {}", hint(leader))]
     NotLeader {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// Not begun: another transfer is under way (one at a time). Wait for its end.
+    /// Rejected: another transfer is in progress.
     #[error(
         "leadership is being transferred to node {target} already; one transfer at a time, retry when it has ended"
     )]
@@ -204,28 +195,26 @@ pub enum TransferError<C: TypeConfig> {
         /// Its target.
         target: C::NodeId,
     },
-    /// Not begun: the target is not a voter, or will not be one when the change of membership that is under way is done.
-    /// Name one of the voters.
+    /// Rejected: the target is not a voter, or a pending change takes its vote away.
     #[error(
         "node {target} does not vote, or is about to lose its vote; only voters can lead, name one of {voters:?}"
     )]
     NotAVoter {
         /// The target.
         target: C::NodeId,
-        /// Who is one.
+        /// The eligible voters.
         voters: BTreeSet<C::NodeId>,
     },
-    /// Not begun: there is no other voter. Add one first.
+    /// Rejected: there is no other voter. Add one first.
     #[error("there is no other voter that could lead; add a learner and promote it first")]
     NoTarget,
-    /// Not begun: the target has not answered the leader for the longest election timeout. Bring it up, or name another.
-    #[error("node {target} has not answered for an election timeout; bring it up or name another voter")]
+    /// Rejected: the target has not responded for the maximum election timeout. Start it, or choose another.
+    #[error("node {target} has not responded for an election timeout; bring it up or name another voter")]
     NotActive {
         /// The target.
         target: C::NodeId,
     },
-    /// Not begun: the target needs a snapshot, or lacks so many entries that bringing it up to date could take longer
-    /// than writes should wait. Retry when it has caught up, or name another.
+    /// Rejected: the target needs a snapshot or many entries, which would stall writes. Wait, or choose another.
     #[error(
         "node {target} is too far behind: it needs a snapshot or lacks {behind} unsent entries, at most {limit} are \
          allowed; wait until it has caught up or name another voter"
@@ -233,49 +222,44 @@ pub enum TransferError<C: TypeConfig> {
     TooFarBehind {
         /// The target.
         target: C::NodeId,
-        /// How many entries would have to be sent to it, those in a snapshot not counted.
+        /// The unsent entries, excluding those in a snapshot.
         behind: u64,
         /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max).
         limit: u64,
     },
-    /// The target did not take over within `transfer_timeout_ms`, or it fell silent, or somebody named another target
-    /// meanwhile. The old leader goes on leading.
+    /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. The leader is
+    /// unchanged.
     #[error(
-        "node {target} did not take over in time, so the old leader leads on; retry, or name another voter"
+        "node {target} did not take over in time, so the leader is unchanged; retry, or name another voter"
     )]
     TimedOut {
         /// The target.
         target: C::NodeId,
     },
-    /// The target was told to take over and cannot: its disk hangs, or it is installing a snapshot. The old leader leads
-    /// on.
+    /// The target's disk is stalled, or it is installing a snapshot. The leader is unchanged.
     #[error(
-        "node {target} cannot campaign now, because its disk hangs or it is installing a snapshot, so the old leader \
-         leads on; name another voter"
+        "node {target} cannot campaign now, because its disk is stalled or it is installing a snapshot, so the leader \
+         is unchanged; name another voter"
     )]
     Declined {
         /// The target.
         target: C::NodeId,
     },
-    /// Leadership ended, and another node than the target took over, or none in time.
-    #[error(
-        "leadership ended, but node {target} did not take over; {}; ask there if it is still wanted",
-        hint(leader)
-    )]
+    /// The leader stepped down, but the target did not take over in time.
+    #[error("leadership ended, but node {target} did not take over; {}; retry there if needed", hint(leader))]
     Failed {
         /// The target.
         target: C::NodeId,
-        /// Who leads now.
+        /// The current leader.
         leader: Option<LeaderHint<C>>,
     },
-    /// Another node was asked as the leader, and has not said in time what became of it. Leadership may have been handed
-    /// over, or still be: look who leads.
-    #[error("outcome unknown: the leader that was asked has not answered in time; {}", hint(leader))]
+    /// The leader did not report the outcome in time. Check which node leads.
+    #[error("outcome unknown: the leader did not respond in time; {}", hint(leader))]
     NotAnswered {
-        /// Who leads, as far as this node knows.
+        /// The last known leader.
         leader: Option<LeaderHint<C>>,
     },
-    /// The node has stopped. Whether leadership was handed over is to be seen from the others.
+    /// The node has stopped. Ask another node for the outcome.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
@@ -314,20 +298,20 @@ mod tests {
             E::InProgress { .. } => ("one change at a time", "retry when it is"),
             E::NotReady => ("must commit an entry of its own term", "retry in a moment"),
             E::Transferring => ("while leadership is being transferred", "retry on the next leader"),
-            E::Mismatch { .. } => ("only to that of", "read it again"),
+            E::Mismatch { .. } => ("the change expected", "read it again"),
             E::UnknownNode { .. } => ("not a member; members are", "add it as a learner first"),
-            E::AlreadyMember { .. } => ("only nodes that are none can be added", "update its address"),
+            E::AlreadyMember { .. } => ("is a member already", "update its address"),
             E::WrongRole { .. } => ("this change needs", "a learner"),
-            E::BeingReplaced { .. } => ("is being replaced already", "the node that is to take its place"),
+            E::BeingReplaced { .. } => ("is being replaced already", "name its successor"),
             E::NotCaughtUp { .. } => ("at most 10 are allowed", "wait until it has caught up"),
             E::NotActive { .. } => ("before it can vote", "must be up"),
             E::Join(error) => words_of_join(error),
             E::NoVoters => ("would leave no voter", "keep at least one"),
-            E::NoNode { .. } => ("does not say how it is reached", "name every voter"),
-            E::QuorumSilent { .. } => ("the rest are no majority", "bring them up, or remove them first"),
-            E::Empty => ("would change nothing", "like that already"),
+            E::NoNode { .. } => ("has no address", "name every voter"),
+            E::QuorumSilent { .. } => ("would have no quorum", "start or remove them first"),
+            E::Empty => ("would change nothing", "already matches"),
             E::Dropped => ("nothing was changed", "retry"),
-            E::Unknown { .. } => ("may or may not be committed", "look at the membership"),
+            E::Unknown { .. } => ("may or may not be committed", "check the membership"),
             E::StillCatchingUp { .. } => ("still catching up", "wait longer"),
             E::Fatal(_) => ("the node", "has been shut down"),
         }
@@ -340,12 +324,12 @@ mod tests {
             E::InProgress { .. } => ("one transfer at a time", "retry when it has ended"),
             E::NotAVoter { .. } => ("only voters can lead", "name one of {1}"),
             E::NoTarget => ("no other voter", "add a learner and promote it first"),
-            E::NotActive { .. } => ("has not answered for an election timeout", "name another voter"),
+            E::NotActive { .. } => ("has not responded for an election timeout", "name another voter"),
             E::TooFarBehind { .. } => ("at most 10 are allowed", "wait until it has caught up"),
             E::TimedOut { .. } => ("did not take over in time", "retry, or name another voter"),
             E::Declined { .. } => ("cannot campaign now", "name another voter"),
-            E::Failed { .. } => ("did not take over", "ask there"),
-            E::NotAnswered { .. } => ("has not answered in time", "node 7"),
+            E::Failed { .. } => ("did not take over", "retry there"),
+            E::NotAnswered { .. } => ("did not respond in time", "node 7"),
             E::Fatal(_) => ("the node", "has been shut down"),
         }
     }
@@ -357,7 +341,7 @@ mod tests {
             E::Empty => ("the membership is empty", "name at least one voter"),
             E::NotAMember { .. } => ("not in the membership", "initialize on one of its voters"),
             E::Join(error) => words_of_join(error),
-            E::Incomplete { .. } => ("do not vote yet", "will as soon as they have its log"),
+            E::Incomplete { .. } => ("do not vote yet", "start any that are down"),
             E::Fatal(_) => ("the node", "has been shut down"),
         }
     }
@@ -369,10 +353,10 @@ mod tests {
             }
             JoinError::Refused { .. } => ("cannot become a member before", "its address is wrong"),
             JoinError::NotEmpty { ours, .. } if ours.is_none() => {
-                ("can begin no other one", "replace it, under a new id")
+                ("cannot bootstrap another", "replace it, under a new id")
             }
-            JoinError::NotEmpty { .. } => ("A node that joins must be empty", "look at its address"),
-            JoinError::Founding { .. } => ("is beginning a cluster itself", "on one of its nodes only"),
+            JoinError::NotEmpty { .. } => ("A node that joins must be empty", "check its address"),
+            JoinError::Founding { .. } => ("is bootstrapping a cluster itself", "on one of its nodes only"),
             JoinError::IdUsed { .. } => ("was used before", "start the node under an id that was never used"),
         }
     }

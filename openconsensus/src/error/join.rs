@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::identity::ClusterId;
 use crate::type_config::TypeConfig;
 
-/// Why a node cannot become a member, of a new cluster or of one that runs. Nothing has been changed.
+/// Why a node cannot join a new or running cluster. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -17,25 +17,26 @@ use crate::type_config::TypeConfig;
 )]
 #[non_exhaustive]
 pub enum JoinError<C: TypeConfig> {
-    /// Some nodes have not said who they are, for twice the longest election timeout.
+    /// Some nodes did not respond within twice the maximum election timeout.
     #[error(
-        "nodes {nodes:?} do not answer; a node must run before it can become a member: start it with empty stores, look at \
-         its address, and try again{}",
+        "nodes {nodes:?} are unreachable; a node must run before it can become a member: start it with empty stores, \
+         check its address, and retry{}",
         because(reason.as_deref())
     )]
+    #[doc(alias = "Unreachable")]
     Silent {
-        /// Who has not answered.
+        /// The unreachable nodes.
         nodes: BTreeSet<C::NodeId>,
-        /// What the network says of the first of them that it could not reach.
+        /// The network's error for the first of them.
         reason: Option<String>,
     },
-    /// Somebody answers at the address of the node, and one side refuses the other. Another name of the cluster, a wrong address or a
-    /// wrong certificate does that.
+    /// The node is reachable but was rejected, or rejected this one: for example a wrong cluster name, address,
+    /// certificate or schema.
     #[error("node {id} cannot become a member before this is corrected: {reason}")]
     Refused {
         /// The node.
         id: C::NodeId,
-        /// What does not fit.
+        /// The mismatch.
         reason: String,
     },
     /// The node belongs to a cluster already. It would lose its data.
@@ -45,17 +46,18 @@ pub enum JoinError<C: TypeConfig> {
         id: C::NodeId,
         /// Its cluster.
         cluster: ClusterId,
-        /// The cluster that it was to join; [`ClusterId::NONE`] if that was to begin.
+        /// The cluster that it was to join, or [`ClusterId::NONE`] during bootstrap.
         ours: ClusterId,
     },
-    /// The node is beginning a cluster itself.
-    #[error("node {id} is beginning a cluster itself; initialize a cluster on one of its nodes only")]
+    /// The node is bootstrapping its own cluster.
+    #[error("node {id} is bootstrapping a cluster itself; initialize a cluster on one of its nodes only")]
+    #[doc(alias = "Bootstrapping")]
     Founding {
         /// The node.
         id: C::NodeId,
     },
-    /// The id was that of a member before, or is that of a member that has lost its data. Others may still speak to the old one, so
-    /// an id is never used again.
+    /// The id belonged to an earlier member, or its node lost its data. Ids are never reused, because peers may still
+    /// address the old node.
     #[error("the id {id} was used before in this cluster; start the node under an id that was never used")]
     IdUsed {
         /// The id.
@@ -70,12 +72,12 @@ fn because(reason: Option<&str>) -> String {
 /// What to do with a node that belongs to another cluster than `ours`.
 fn advice(ours: ClusterId) -> String {
     if ours.is_none() {
-        return ", and can begin no other one: if this node was a member there and has lost its data, replace it, under a new id; \
-                otherwise look at the address"
+        return ", and cannot bootstrap another: if this node was a member there and has lost its data, replace it, under a new id; \
+                otherwise check the address"
             .to_owned();
     }
     format!(
-        ", and this is cluster {ours}: look at its address. A node that joins must be empty: only if its data is of no use, start \
+        ", and this is cluster {ours}: check its address. A node that joins must be empty: only if its data is of no use, start \
          it with empty stores, under an id that was never used"
     )
 }

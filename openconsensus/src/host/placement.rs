@@ -1,4 +1,4 @@
-//! For those who decide on which hosts groups are: what has changed, and how a host is emptied.
+//! Support for placement drivers: change notifications and draining.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -19,7 +19,7 @@ use crate::type_config::{GroupId, TypeConfig};
 
 use super::Host;
 
-/// Says which groups of a host have changed: made by [`Host::changes`].
+/// Reports which groups of a host have changed. Created by [`Host::changes`].
 #[derive(Debug)]
 pub struct GroupChanges {
     seen: Arc<Seen>,
@@ -48,11 +48,11 @@ impl Watchers {
 }
 
 impl GroupChanges {
-    /// Waits until something has changed, and returns the groups of which that is true since the last call. The first call returns all that
-    /// are on the host.
+    /// Waits for changes and returns the groups that changed since the previous call. The first call returns all
+    /// groups.
     ///
-    /// What it is now, [`Host::get`] and [`Raft::metrics`] say: a group without a node here has left. It is one of these: whether the group
-    /// is here, the role of its node, its term, leader or membership, or its latest snapshot, which says how large it is.
+    /// A group changes when it is added or removed, or its role, term, leader, membership or snapshot changes. Read the
+    /// new state with [`Host::get`] and [`Raft::metrics`].
     pub async fn next(&mut self) -> BTreeSet<GroupId> {
         poll_fn(|cx| {
             self.seen.waker.register(cx.waker());
@@ -64,8 +64,7 @@ impl GroupChanges {
 }
 
 impl<C: TypeConfig> Host<C> {
-    /// Watches all groups of this host at once: for a scheduler that balances them, say. It takes memory for each group that has changed
-    /// since it was asked last, and not for each change.
+    /// Watches all groups of this host. Memory use grows with the number of changed groups, not of changes.
     pub fn changes(&self) -> GroupChanges {
         let seen = Arc::new(Seen::default());
         lock(&self.inner.common.watchers.0).push(Arc::downgrade(&seen));
@@ -74,10 +73,11 @@ impl<C: TypeConfig> Host<C> {
         GroupChanges { seen }
     }
 
-    /// Gives the leadership of all groups that this host leads to other voters, `at_once` of them at a time: before a restart, say. Others are
-    /// not led from here by that for good: keep whoever places leaders from giving them back.
+    /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a restart. The
+    /// host can be elected again, so keep your placement driver from moving leaders back.
     ///
-    /// Returns the groups that this host still leads, and why. Those without another voter are not among them.
+    /// Returns the failed transfers. Groups without another voter are not reported.
+    #[doc(alias = "transfer_leadership")]
     pub async fn hand_over(&self, at_once: usize) -> BTreeMap<GroupId, TransferError<C>> {
         let led = self.nodes().into_iter().filter(|(_, raft)| raft.leader() == Some(raft.id()));
         let hand_over = |(group, raft): (GroupId, Raft<C>)| async move {
@@ -94,12 +94,12 @@ impl<C: TypeConfig> Host<C> {
             .await
     }
 
-    /// Empties this host: gives all leaderships away, then lets other nodes take the places of its own, `at_once` of them at a time, and removes
-    /// their stores. `successor` is asked for each group who takes the place: a node on another host that was never a member, and how it
-    /// is reached. If it names none, the group goes on with one member less.
+    /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time, and deletes their stores.
+    /// For each group, `successor` returns an unused node id on another host and its address, or `None` to shrink the
+    /// group.
     ///
-    /// Returns the groups that are still here, and why: one whose only member is here and has no successor, say, or whose new node
-    /// did not have all data after `timeout`. Nothing is lost of these, and what has begun goes on: call it again.
+    /// Returns the groups that remain, with the reason: for example a sole member without a successor, or a replacement
+    /// that did not finish within `timeout`. Their data is kept and replacements continue, so call it again.
     pub async fn drain(
         &self,
         at_once: usize,
@@ -128,7 +128,9 @@ impl<C: TypeConfig> Host<C> {
         let changed = match metrics.standing {
             Standing::Removed => Ok(()),
             Standing::Outsider => {
-                return Err(AnyError::error("the node is no member yet: let it become one, or remove it"));
+                return Err(AnyError::error(
+                    "the node is not a member yet: add it, or remove it from the host",
+                ));
             }
             Standing::Voter | Standing::Learner => match successor(group, &metrics.membership.membership) {
                 Some((id, node)) => raft.replace(raft.id(), id, node, timeout).await.map(drop),

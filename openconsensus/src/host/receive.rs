@@ -1,4 +1,4 @@
-//! What arrives from other hosts, and for which node it is.
+//! Routes incoming messages to a host's nodes.
 
 use std::future::poll_fn;
 
@@ -13,11 +13,10 @@ use crate::type_config::{GroupId, TypeConfig};
 use super::{Found, Host};
 
 impl<C: TypeConfig> Host<C> {
-    /// Messages of another host have arrived, in this order. To be called by a network that has checked that `from` is the host that sends
-    /// them, and that they are for this one.
+    /// Delivers messages from another host, in order. The network must have checked the sender and the target host.
     ///
-    /// As [`Raft::receive`](crate::Raft::receive), it returns when there is room for more. A node that has stopped or does not get on holds
-    /// nobody up: it may have half of [`receive_bytes_max`](crate::Tuning::receive_bytes_max), and loses what is beyond that.
+    /// Applies backpressure like [`Raft::receive`]. A stalled node may queue half of
+    /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max); further messages to it are dropped.
     pub async fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) {
         let mut messages = messages.into_iter().peekable();
         while let Some(first) = messages.next() {
@@ -29,7 +28,7 @@ impl<C: TypeConfig> Host<C> {
             if C::host(nodes.from) != from {
                 tracing::warn!(
                     name: "raft.host.impostor", host = %self.id(), %from, node = %nodes.from,
-                    "a host speaks for a node of another one: the messages are dropped"
+                    "dropped messages that a host sent for a node of another host"
                 );
                 continue;
             }
@@ -90,11 +89,11 @@ impl<C: TypeConfig> Host<C> {
         }
     }
 
-    /// The leader of a group sends a snapshot from another host. As [`Raft::receive_snapshot`](crate::Raft::receive_snapshot).
+    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`].
     ///
     /// # Errors
     ///
-    /// When the group has no node here, or it has stopped.
+    /// The group has no running node here.
     pub async fn receive_snapshot(
         &self,
         request: InstallSnapshot<C>,
@@ -104,7 +103,7 @@ impl<C: TypeConfig> Host<C> {
         raft.receive_snapshot(request, data).await
     }
 
-    /// The network cannot reach another host at present. As [`Raft::report_unreachable`](crate::Raft::report_unreachable) for all nodes that do not rest.
+    /// Calls [`Raft::report_unreachable`] for `host` on all nodes that are not quiesced.
     pub fn report_unreachable(&self, host: C::NodeId) {
         let nodes = self.inner.nodes();
         nodes.values().filter(|raft| !raft.is_resting()).for_each(|raft| raft.report_unreachable(host));

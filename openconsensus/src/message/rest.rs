@@ -1,39 +1,42 @@
-//! What hosts with many groups need in messages: between which nodes they go, and what nodes with nothing to do say to each other.
+//! Multi-Raft messages: routing, quiescence and host heartbeats.
 
 use crate::entry::LogId;
 use crate::type_config::TypeConfig;
 
-/// How the nodes of a group go to rest. Then none of them sends anything until somebody wants something. See
-/// [`Host`](crate::Host).
+/// The quiescence protocol of a [`Host`](crate::Host). A quiesced group sends nothing until it has work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "Quiesce", alias = "quiescence")]
 pub enum Rest {
-    /// A heartbeat of a leader that has nothing to do. Whoever has the same log, all of it committed, may rest; others answer it as any
-    /// heartbeat.
+    /// An idle leader's request to quiesce. A follower with the same, fully committed log may accept; others treat it
+    /// as a heartbeat.
+    #[doc(alias = "QuiesceRequest")]
     Offered {
-        /// Which round of heartbeats this is; answers repeat it.
+        /// The heartbeat round, echoed in the response.
         round: u64,
         /// The last entry of the log.
         last: LogId,
     },
-    /// The sender rests.
+    /// The sender has quiesced.
+    #[doc(alias = "QuiesceAck")]
     Begun {
         /// As in the offer.
         round: u64,
         /// As in the offer.
         last: LogId,
     },
-    /// The sender rests no more. So should the receiver.
+    /// The sender has woken, and the receiver should too.
+    #[doc(alias = "Wake")]
     Over,
-    /// The host that sends this lives. It is about all groups at once, and hosts say it to each other as often as leaders send
-    /// heartbeats.
+    /// A host heartbeat, sent at the heartbeat interval on behalf of all groups.
+    #[doc(alias = "HostHeartbeat")]
     Beat {
-        /// Drawn at random when the host started: after a restart nobody there rests or leads any more.
+        /// A random id for this run of the host. A new one means that none of its nodes still leads or is quiesced.
         process: u64,
     },
 }
 
-/// The nodes between which a message goes, where a host has many.
+/// The route of a message between hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -43,6 +46,7 @@ pub enum Rest {
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
+#[doc(alias = "Route")]
 pub struct Between<C: TypeConfig> {
     /// The node that sends it.
     pub from: C::NodeId,

@@ -1,4 +1,4 @@
-//! What goes ahead of a snapshot, and the answer to it. Its bytes are a stream beside the messages.
+//! Snapshot headers and responses. The bytes travel in a separate stream.
 
 use crate::entry::{Index, LogId, LogTime, Term};
 use crate::identity::Recipient;
@@ -22,9 +22,9 @@ pub struct SnapshotMeta<C: TypeConfig> {
     pub last: LogId,
     /// The time of that entry.
     pub time: LogTime,
-    /// The membership in force at `last`: never a later one.
+    /// The membership as of `last`, never a later one.
     pub membership: MembershipAt<C>,
-    /// How many bytes its stream has, where that is known.
+    /// The size of its stream, if known.
     pub size_bytes: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ pub struct SnapshotMeta<C: TypeConfig> {
     ))
 )]
 pub struct InstallSnapshot<C: TypeConfig> {
-    /// For which store of which cluster it is.
+    /// The intended cluster and store.
     pub recipient: Recipient,
     /// The term of the leader.
     pub term: Term,
@@ -51,17 +51,18 @@ pub struct InstallSnapshot<C: TypeConfig> {
     pub part: SnapshotPart,
 }
 
-/// Which bytes of a snapshot a stream has. A transfer is one part, and one more after each time that it has broken off.
+/// The part of a snapshot that a stream carries. Each resumption of a transfer is a new part.
 ///
-/// The default is all of a snapshot, in a transfer that does not go on after a break.
+/// The default is a whole snapshot in a transfer that cannot resume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SnapshotPart {
-    /// Names the transfer among all that this leader begins in its term. 0: it does not go on after a break.
+    /// The transfer id, unique within the leader's term. 0 means that it cannot resume.
     pub transfer: u64,
-    /// So many bytes of the snapshot come before those of the stream.
+    /// The stream's byte offset in the snapshot.
     pub start: u64,
-    /// The stream is empty: the leader asks what the receiver has of the transfer.
+    /// Whether this is an empty stream that probes for the receiver's offset.
+    #[doc(alias = "is_offset_probe")]
     pub is_question: bool,
 }
 
@@ -81,27 +82,27 @@ impl<C: TypeConfig> InstallSnapshot<C> {
     }
 }
 
-/// What became of a snapshot that was sent.
+/// The response to a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct InstallSnapshotResponse {
     /// The term of the receiver.
     pub term: Term,
-    /// The receiver now has everything up to this index, durably. `None` when it refused or could not install.
+    /// The index that the receiver now has durably, or `None` if it did not install the snapshot.
     pub installed: Option<Index>,
-    /// What the receiver has of a transfer that is not over: it waits for the rest.
+    /// The progress of an unfinished transfer.
     pub received: Option<ReceivedSnapshot>,
 }
 
-/// What a receiver has of a snapshot.
+/// The prefix of a snapshot that a receiver has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReceivedSnapshot {
-    /// So many bytes, from the first one on.
+    /// Its length.
     pub bytes: u64,
-    /// Their checksum, which only nodes understand: the leader goes on only if its own bytes have the same.
+    /// Its opaque checksum. The leader resumes only if its own prefix matches.
     pub checksum: u64,
-    /// It takes none before other snapshots are installed.
+    /// Whether the receiver must finish other installs first.
     pub waits: bool,
 }
 

@@ -1,16 +1,15 @@
-//! What a write may be bound to, and what a leader says to one that a peer has passed on.
+//! Write preconditions, and responses to forwarded writes.
 
 use crate::entry::{Index, LogId, Term};
 
-/// What must hold when the leader appends a command; otherwise the command is refused. See
-/// [`Raft::write_if`](crate::Raft::write_if).
+/// A precondition that the leader checks when it appends a command. See [`Raft::write_if`](crate::Raft::write_if).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "Precondition")]
 pub enum Condition {
-    /// The leader leads in this term. For what only the leader of a term may do: if another one has taken over, it is not done.
+    /// The leader is in this term. This fences the work of a deposed leader.
     Term(Term),
-    /// The log has nothing behind this entry. For what was decided by the state after this entry: if anybody has written since, it is
-    /// not done. The first entry of a new leader counts too.
+    /// The log has no entry after this index, not even a new leader's no-op.
     NothingAfter(Index),
 }
 
@@ -23,20 +22,20 @@ pub enum WriteAnswer {
         /// The entry of the first one. The others follow it.
         first: LogId,
     },
-    /// They are not, because there is no room.
+    /// Rejected: too many bytes are uncommitted.
     Busy {
         /// Bytes of entries that are not committed, or not durable.
         bytes: u64,
-        /// How many there may be.
+        /// The limit.
         limit: u64,
     },
-    /// They are not, because their condition does not hold.
+    /// Rejected: the precondition failed.
     Outdated {
         /// The term of the leader.
         term: Term,
         /// The last entry of its log.
         last: Index,
     },
-    /// They are not, because it is handing over its leadership.
+    /// Rejected: leadership is being transferred.
     NotLeader,
 }

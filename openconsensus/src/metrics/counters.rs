@@ -3,7 +3,7 @@
 use crate::message::{Body, Message};
 use crate::type_config::TypeConfig;
 
-/// How often something has happened since the node was started.
+/// Event counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Counters {
@@ -11,49 +11,47 @@ pub struct Counters {
     pub elections_started: u64,
     /// Elections that this node won.
     pub elections_won: u64,
-    /// Times that conflicting entries were cut from the log.
+    /// Truncations of conflicting entries.
     pub truncations: u64,
     /// Snapshots built here.
     pub snapshots_built: u64,
     /// Snapshots that could not be built here.
     pub snapshots_failed: u64,
-    /// Times that the current snapshot could not be read, so that another one was built in its place.
+    /// Failed reads of the current snapshot, each of which triggers a rebuild.
     pub snapshots_damaged: u64,
     /// Snapshots received and installed.
     pub snapshots_installed: u64,
-    /// Snapshots received and not installed: damaged, broken off, given up by their sender, or of no leader of this
-    /// cluster.
+    /// Received snapshots that were corrupt, interrupted, abandoned, or not from this cluster's leader.
     pub snapshots_refused: u64,
-    /// Snapshots sent whole.
+    /// Snapshots sent successfully.
     pub snapshots_sent: u64,
-    /// Snapshots that were not sent whole, or refused.
+    /// Snapshot sends that failed or were rejected.
     pub snapshots_unsent: u64,
     /// Commands appended as the leader.
     pub commands_appended: u64,
     /// Reads of old entries from the log storage for peers that lag.
     pub catch_up_reads: u64,
-    /// Transfers of leadership begun here as the leader, its own when it is removed or demoted among them.
+    /// Leadership transfers started by this leader, including those after its removal or demotion.
     pub transfers_begun: u64,
     /// Those after which the target was the first to lead.
     pub transfers_succeeded: u64,
     /// Those that the target declined, that took too long, or after which another node led.
     pub transfers_failed: u64,
-    /// Reads answered by the lease as the leader, of this node's clients and of peers. Those that arrived together count
-    /// as one, here and in `reads_by_round`.
+    /// Local and forwarded lease reads confirmed as leader. A batch counts once, as in `reads_by_round`.
     pub reads_by_lease: u64,
     /// Reads confirmed by a round of heartbeats as the leader.
     pub reads_by_round: u64,
-    /// Campaigns that were asked for and not begun, because a promise to a leader bound this node.
+    /// Requested campaigns that a lease promise blocked.
     pub campaigns_refused: u64,
     /// Times that the clock of this node was seen to have stopped or jumped. A leader's lease ends with each. Counted
     /// with leases only.
     pub clock_jumps: u64,
-    /// Messages that have left for peers.
+    /// Messages sent.
     pub sent: MessageCounters,
-    /// Messages that were refused because they are for another store, or name a term or an index that no cluster can have come
-    /// to: [`RaftMetrics::stranger`](crate::RaftMetrics::stranger).
+    /// Misdirected or invalid messages. [`RaftMetrics::stranger`](crate::RaftMetrics::stranger) names the latest
+    /// sender.
     pub messages_refused: u64,
-    /// Messages of peers that have been looked at.
+    /// Messages received and processed.
     pub received: MessageCounters,
 }
 
@@ -63,45 +61,45 @@ pub struct Counters {
 pub struct MessageCounters {
     /// Requests for votes and pre-votes.
     pub vote_requests: u64,
-    /// Answers to them.
+    /// Their responses.
     pub vote_responses: u64,
     /// Appends, with or without entries.
     pub appends: u64,
-    /// Answers to them.
+    /// Their responses.
     pub append_responses: u64,
     /// Heartbeats.
     pub heartbeats: u64,
-    /// Answers to them.
+    /// Their responses.
     pub heartbeat_responses: u64,
     /// Messages that only tell the commit index.
     pub commits: u64,
-    /// Reads that a follower asks its leader for.
+    /// Forwarded reads.
     pub read_requests: u64,
-    /// Answers to them.
+    /// Their responses.
     pub read_responses: u64,
-    /// Writes that a node passes on to its leader.
+    /// Forwarded writes.
     pub write_requests: u64,
-    /// Answers to them.
+    /// Their responses.
     pub write_responses: u64,
-    /// Changes of the membership that a node passes on to its leader.
+    /// Forwarded membership changes.
     pub change_requests: u64,
-    /// Answers to them.
+    /// Their responses.
     pub change_responses: u64,
     /// Requests to campaign at once.
     pub timeout_nows: u64,
-    /// Answers to them that decline.
+    /// Declined requests to campaign.
     pub timeout_nows_declined: u64,
     /// Requests to the leader to transfer its leadership.
     pub transfer_requests: u64,
-    /// Answers to them.
+    /// Their responses.
     pub transfer_responses: u64,
     /// Messages that tell a node that it was removed.
     pub removals: u64,
-    /// Questions who a node is.
+    /// Identity requests.
     pub identity_requests: u64,
-    /// Answers to them.
+    /// Their responses.
     pub identity_responses: u64,
-    /// Messages about nodes that have nothing to do, or again something.
+    /// Quiescence messages.
     pub rests: u64,
     /// Entries in all appends.
     pub entries: u64,

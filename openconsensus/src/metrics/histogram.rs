@@ -10,14 +10,12 @@ const STEPS_LOG2: u32 = STEPS.trailing_zeros();
 const VALUE_BITS: u32 = 42;
 const BUCKETS: usize = (VALUE_BITS - STEPS_LOG2 + 1) as usize * STEPS as usize;
 
-/// How often values of which size have occurred since the node was started.
+/// A cumulative log-linear histogram. Times are in nanoseconds, and [`since`](Self::since) gives the difference between
+/// two readings.
 ///
-/// Values up to 16 are counted each for itself, larger ones in buckets of which sixteen cover each doubling, up to
-/// 2⁴²: so a [`quantile`](Self::quantile) is never below the true one, and above it by at most a sixteenth. Count, sum and
-/// maximum are exact. Recording costs a few instructions. It takes 8 bytes for each bucket from the smallest value to the largest: 5 KB at
-/// most, and 1 KB for times from 10 microseconds to 3 milliseconds.
-///
-/// Times are in nanoseconds. What has happened between two looks at a node is [`since`](Self::since).
+/// Values up to 16 are exact. Larger ones, up to 2⁴², use sixteen buckets per doubling, so a
+/// [`quantile`](Self::quantile) overestimates by at most a sixteenth. Count, sum and maximum are exact. It takes 8
+/// bytes per bucket between the smallest and largest value, at most 5 KB.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Histogram {
     /// The bucket of the smallest value.
@@ -83,8 +81,8 @@ impl Histogram {
         self.max = self.max.max(other.max);
     }
 
-    /// What was counted after `earlier`, which was an earlier state of this one. Its maximum is that of the bucket of
-    /// its largest value: exact to a sixteenth.
+    /// The values recorded since `earlier`, a previous reading of this histogram. The maximum is accurate to a
+    /// sixteenth.
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = Self {
             count: self.count.saturating_sub(earlier.count),
@@ -122,8 +120,7 @@ impl Histogram {
         self.sum.checked_div(self.count).unwrap_or(0)
     }
 
-    /// The value that `q` of all values are not above, from 0 to 1; 0 when there is none. It is the true one or larger,
-    /// by at most a sixteenth.
+    /// The `q` quantile, for `q` from 0 to 1, or 0 if empty. It overestimates by at most a sixteenth.
     pub fn quantile(&self, q: f64) -> u64 {
         // The cast cuts off what lies outside, and NaN becomes 0.
         let rank = ((q * self.count as f64).ceil() as u64).clamp(1, self.count.max(1));
@@ -142,7 +139,7 @@ impl Histogram {
         self.quantile(0.5)
     }
 
-    /// What 99 of 100 values are not above.
+    /// The 99th percentile.
     pub fn p99(&self) -> u64 {
         self.quantile(0.99)
     }

@@ -4,17 +4,16 @@ use std::sync::{Arc, LazyLock};
 
 use super::histogram::Histogram;
 
-/// How long things have taken on this node since it was started, and how much went into one call. Cheap to clone.
+/// Latencies in nanoseconds and batch sizes since the node started. Cheap to clone.
 ///
-/// What happens to many commands at once is measured once and counts as often as there are commands. All times are in
-/// nanoseconds. Published with other metrics, but at most once in twenty times
+/// A batch is timed once and weighted by its number of commands. Published at most every twenty
 /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Histograms {
-    /// Writes that were asked of this node while it led.
+    /// Writes submitted to this node as leader.
     pub writes: WriteTimes,
-    /// Reads that were asked of this node.
+    /// Reads on this node.
     pub reads: ReadTimes,
     /// Calls of the log storage.
     pub disk: DiskTimes,
@@ -22,38 +21,36 @@ pub struct Histograms {
     pub apply: ApplyTimes,
 }
 
-/// The stages of a write. `queued`, then `stable` and `committed` side by side, then `applied`; `whole` spans them.
+/// The stages of a write: `queued`, then `stable` and `committed` concurrently, then `applied`. `whole` spans them all.
 ///
-/// A batch counts in a stage when its last command has come through, and commands that came together count as having
-/// come with the first of them.
+/// A batch is timed from its first command's arrival to its last command's completion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct WriteTimes {
-    /// From the call until the command is appended to the log of this leader, with the wait for room.
+    /// From the call to the leader's append, including backpressure.
     pub queued: Arc<Histogram>,
     /// From being appended until it is durable on this node.
     pub stable: Arc<Histogram>,
     /// From being appended until it is committed.
     pub committed: Arc<Histogram>,
-    /// From being committed until it is applied here and the caller has its answer.
+    /// From the commit to the local apply and the response.
     pub applied: Arc<Histogram>,
-    /// From the call until the caller has its answer.
+    /// From the call to the response.
     pub whole: Arc<Histogram>,
 }
 
-/// Reads, from the call until they may be served here: confirmed, and the state machine has come as far. Those that
-/// are sent away are not counted.
+/// The latency of successful reads, from the call until the read index is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct ReadTimes {
-    /// Asked for with [`Raft::read`](crate::Raft::read).
+    /// Calls of [`Raft::read`](crate::Raft::read).
     pub by_round: Arc<Histogram>,
-    /// Asked for with [`Freshness::LatestByLease`](crate::Freshness::LatestByLease), also where a round had to confirm them; the
-    /// counter [`reads_by_lease`](crate::Counters::reads_by_lease) says how often a lease was enough.
+    /// Reads with [`Freshness::LatestByLease`](crate::Freshness::LatestByLease), including those that fell back to a
+    /// heartbeat round. [`reads_by_lease`](crate::Counters::reads_by_lease) counts the others.
     pub by_lease: Arc<Histogram>,
 }
 
-/// Calls of the log storage, each from the call until it has returned: durable.
+/// The latency of log storage calls, including the fsync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct DiskTimes {
@@ -75,7 +72,7 @@ pub struct DiskTimes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct ApplyTimes {
-    /// How long one call took, with answering those who waited.
+    /// The duration of a call, including responding to the writers.
     pub call: Arc<Histogram>,
     /// How many entries were applied by one call.
     pub entries: Arc<Histogram>,

@@ -20,7 +20,7 @@ pub use histogram::Histogram;
 pub use histograms::{ApplyTimes, DiskTimes, Histograms, ReadTimes, WriteTimes};
 pub use queues::QueueMetrics;
 
-/// What a node is doing at present. Whether it is a learner follows from the membership.
+/// A node's Raft role. For learners, see [`Standing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum RoleName {
@@ -45,18 +45,18 @@ impl fmt::Display for RoleName {
     }
 }
 
-/// What a node is in its cluster, as far as it knows.
+/// A node's membership status, as it knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "MemberStatus")]
 pub enum Standing {
-    /// The membership in force names it as a voter.
+    /// A voter in the effective membership.
     Voter,
-    /// The membership in force names it as a learner.
+    /// A learner in the effective membership.
     Learner,
-    /// It was a member and is none any more: a membership in its log does not name it, or a member has told it so. It does
-    /// not campaign until it hears from a leader. Stop it.
+    /// Removed, according to its log or a peer. It does not campaign until it hears from a leader. Stop it.
     Removed,
-    /// No membership that it has seen since its start has named it: it is new, or it was removed before that start.
+    /// Not in any membership since its start: it is new, or was removed earlier.
     Outsider,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for Standing {
     }
 }
 
-/// How a leader sends to a peer.
+/// A peer's replication state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ProgressName {
@@ -79,7 +79,7 @@ pub enum ProgressName {
     Probe,
     /// Many appends in flight.
     Replicate,
-    /// Nothing but a snapshot.
+    /// It needs a snapshot.
     Snapshot,
 }
 
@@ -93,13 +93,13 @@ impl fmt::Display for ProgressName {
     }
 }
 
-/// What a leader knows of a peer.
+/// The leader's view of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct PeerMetrics {
-    /// How it is sent to.
+    /// Its replication state.
     pub progress: ProgressName,
-    /// Its log is known to equal the leader's, durably, up to here.
+    /// The match index: its durable log equals the leader's up to here.
     pub matched: Index,
     /// The next entry to be sent.
     pub next: Index,
@@ -108,41 +108,42 @@ pub struct PeerMetrics {
     /// Bytes of the entries that it is not known to have. `None` when some of them are not in memory any more, so that
     /// their size is not known.
     pub lag_bytes: Option<u64>,
-    /// Appends sent and not answered; limit `inflight_appends_max`.
+    /// Unacknowledged appends; limit `inflight_appends_max`.
     pub inflight_appends: u64,
     /// Bytes of the entries in them; limit `inflight_bytes_max`.
     pub inflight_bytes: u64,
-    /// How long ago it is known to have heard this leader, in milliseconds: what it has answered was sent then. `None` when
-    /// it has not answered this leader yet.
+    /// Milliseconds since the leader sent the latest message that this peer acknowledged. `None` before its first
+    /// response.
     pub contact_ms: Option<u64>,
-    /// Whether it is known to have heard this leader within the longest election timeout, or rests.
+    /// Whether that was within the maximum election timeout. A quiesced peer counts as active, even if it has since
+    /// failed.
     pub active: bool,
-    /// Whether the network has reported it as unreachable, and it has not answered since.
+    /// Whether the network reported it unreachable and it has not responded since.
     pub unreachable: bool,
-    /// Whether it has lost its store, or entries in it that it had acknowledged: its disk was replaced, say, or it was started from
-    /// an old copy of its folder. Nothing that it says counts, because it may have forgotten its vote too. Replace it, under a new
-    /// id.
+    /// Whether it has lost data and **needs replacing** under a new id: it was wiped or started from an old copy. The
+    /// leader ignores it, because it may also have forgotten a vote.
+    #[doc(alias = "data_lost")]
     pub replaced: bool,
-    /// The cluster of the node that answers at its address, if that is another cluster. Nothing that it says counts. Correct the
-    /// address.
+    /// Set if a node of another cluster responds at its address. The leader ignores it. Correct the address.
     pub other_cluster: Option<ClusterId>,
 }
 
-/// A node whose messages were refused, because they are for another store or another cluster, or make no sense.
+/// A sender whose messages were rejected as misdirected or invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[cfg_attr(feature = "serde", serde(bound(serialize = "C::NodeId: serde::Serialize")))]
+#[doc(alias = "RejectedSender")]
 pub struct Stranger<C: TypeConfig> {
-    /// How it calls itself.
+    /// The id that it claims.
     pub id: C::NodeId,
-    /// Whom it takes this node for.
+    /// The recipient that it addressed.
     pub recipient: Recipient,
-    /// Whether it named a term or an index that no cluster can have come to. It is broken, or not what it says: stop it. Its
-    /// messages would have deposed the leader for good.
+    /// Whether it sent an impossible term or index, which could have deposed the leader permanently. It is faulty or an
+    /// impostor: stop it.
     pub is_impossible: bool,
 }
 
-/// A node as seen from outside, at one moment. Published by [`Raft::metrics`](crate::Raft::metrics).
+/// A point-in-time view of a node, from [`Raft::metrics`](crate::Raft::metrics).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[cfg_attr(
@@ -152,20 +153,20 @@ pub struct Stranger<C: TypeConfig> {
 pub struct RaftMetrics<C: TypeConfig> {
     /// This node.
     pub id: C::NodeId,
-    /// Its store: another one after it has lost its disk.
+    /// Its store id, which changes if the disk is wiped.
     pub store: StoreId,
-    /// The last node whose messages were refused here, because they are for another store or another cluster, or make no sense.
-    /// [`Counters::messages_refused`] counts them. `None` when that was more than a minute ago.
+    /// The latest rejected sender in the past minute. [`Counters::messages_refused`] counts the messages.
     pub stranger: Option<Stranger<C>>,
-    /// What it does.
+    /// Its role.
     pub role: RoleName,
-    /// Whether it [rests](crate::Host), because there is nothing to do. Then it hears nothing of its peers.
+    /// Whether it is quiesced, on a [`Host`](crate::Host). Its contact times are then meaningless.
+    #[doc(alias = "is_quiesced")]
     pub is_resting: bool,
     /// Its term.
     pub term: Term,
     /// Its vote in `term`.
     pub voted_for: Option<C::NodeId>,
-    /// Who leads in `term`, as far as it knows.
+    /// The leader of `term`, if known.
     pub leader: Option<C::NodeId>,
     /// The last entry of its log.
     pub last: LogId,
@@ -177,10 +178,9 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub applied: LogId,
     /// The entry that the latest snapshot ends with; [`LogId::ZERO`] when there is none.
     pub snapshot: LogId,
-    /// Its size, where that is known: after a start it is not, until the next one.
+    /// Its size. Unknown after a restart, until the next snapshot.
     pub snapshot_bytes: Option<u64>,
-    /// How long ago it was built or installed, when these metrics were published; after a start, how long ago that was.
-    /// `None` without a snapshot.
+    /// Its age when these metrics were published, counted at most from the node's start. `None` without a snapshot.
     pub snapshot_age_ms: Option<u64>,
     /// Whether a snapshot is being built.
     pub is_building_snapshot: bool,
@@ -188,27 +188,25 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub is_installing_snapshot: bool,
     /// The entry up to which the log has been purged.
     pub purged: LogId,
-    /// About how many bytes the entries of the log have, those from before the start of the node not counted.
+    /// The approximate log size, excluding entries from before the node's start.
     pub log_bytes: u64,
-    /// The part of `log_bytes` that is behind the latest snapshot.
+    /// The part of `log_bytes` after the latest snapshot.
     pub log_bytes_since_snapshot: u64,
-    /// The membership in force, be it committed or not.
+    /// The effective membership, committed or not.
     pub membership: MembershipAt<C>,
-    /// What this node is in that membership.
+    /// This node's membership status.
     pub standing: Standing,
-    /// To whom this node, which leads, is handing over its leadership. Writes wait meanwhile.
+    /// The target of this leader's transfer. Writes wait meanwhile.
     pub transfer_to: Option<C::NodeId>,
     /// The leader's view of its peers; empty on other nodes.
     pub peers: BTreeMap<C::NodeId, PeerMetrics>,
-    /// On a leader, how long ago the latest moment is by which a quorum, this node among it, was heard of, in
-    /// milliseconds: 0 for a leader that is its own quorum. Before a quorum has answered it counts from the election.
-    /// `None` on other nodes. More than an election timeout means that writes do not get through.
+    /// On a leader, milliseconds since its last contact with a quorum, or since its election; 0 for a sole voter. More
+    /// than an election timeout means that writes cannot commit.
     pub quorum_contact_ms: Option<u64>,
-    /// On a follower, how long ago its leader was heard of, in milliseconds; `None` on other nodes, and before it was
-    /// heard.
+    /// On a follower that has heard from its leader, milliseconds since it last did.
     pub leader_contact_ms: Option<u64>,
-    /// For how many milliseconds more this leader may answer reads by its lease, at most
-    /// [`election_timeout_ms`](crate::Config::election_timeout_ms); `None` when it may not, and on other nodes.
+    /// On a leader with a lease, its remaining milliseconds; at most
+    /// [`election_timeout_ms`](crate::Config::election_timeout_ms).
     pub lease_ms: Option<u64>,
     /// Whether this node starts no elections on its own, see [`Raft::pause_elections`](crate::Raft::pause_elections).
     pub elections_paused: bool,
@@ -221,12 +219,11 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub disk_stalled: bool,
     /// Bytes of entries kept in memory: up to `tail_bytes_max` of stable ones, and all that are not stable yet.
     pub tail_bytes: u64,
-    /// What waits in it.
+    /// Queue sizes.
     pub queues: QueueMetrics,
-    /// What has happened since start.
+    /// Event counts since the start.
     pub counters: Counters,
-    /// How long the stages of writes and reads, and the calls of the stores, have taken since start. Measured by
-    /// [`Raft`](crate::Raft); empty in the metrics of an engine alone.
+    /// Latencies since the start. [`Raft`](crate::Raft) measures them, so they are empty for a bare engine.
     pub histograms: Arc<Histograms>,
     /// Why the node has stopped, if it has.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -234,7 +231,7 @@ pub struct RaftMetrics<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> RaftMetrics<C> {
-    /// Whether this node votes in the membership in force.
+    /// Whether this node is a voter in the effective membership.
     pub fn is_voter(&self) -> bool {
         self.membership.membership.is_voter(self.id)
     }

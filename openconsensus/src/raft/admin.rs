@@ -1,4 +1,4 @@
-//! Administration: beginning a cluster, its membership, leadership, snapshots.
+//! Administration: bootstrap, leadership, snapshots and configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,21 +27,19 @@ use super::Raft;
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<C: TypeConfig> Raft<C> {
-    /// Begins a cluster with `nodes` as its voters, this node among them. To be called on one of them only. The others must run
-    /// with empty stores: they are asked who they are, and refused if they belong to a cluster already.
+    /// Bootstraps a cluster whose voters are `nodes`, which must include this node. Call it on one node, while the
+    /// others are running with empty stores. It is safe to
+    /// [call at every start](crate::guide::getting_started#a-process-for-each-node).
     ///
-    /// Returns when all of them vote. This node leads then, unless something has gone wrong meanwhile. Writes wait until then, so that
-    /// none is on fewer disks than the number of nodes promises.
-    ///
-    /// Where all nodes are started in the same way, let the one with the lowest id call this at every start:
-    /// [the guide](crate::guide::getting_started#a-process-for-each-node) shows how.
+    /// Returns when all nodes are voters, normally with this node as the leader. Do not write before then: this node
+    /// holds its own writes back, but a forwarded write can be acknowledged before a quorum of `nodes` has it.
     ///
     /// # Errors
     ///
-    /// * [`InitializeError::AlreadyInitialized`] when this node belongs to a cluster: nothing is to be done then.
-    /// * [`InitializeError::Join`] when another node is not there, or cannot become a member. Nothing has been written: put that
-    ///   right and call this again.
-    /// * [`InitializeError::Incomplete`] when the cluster has begun, and some nodes do not vote after ten seconds.
+    /// * [`InitializeError::AlreadyInitialized`]: this node already belongs to a cluster.
+    /// * [`InitializeError::Join`]: another node is unreachable or cannot join. Nothing was written; fix it and retry.
+    /// * [`InitializeError::Incomplete`]: the cluster exists, but some nodes are not voters after ten seconds.
+    #[doc(alias = "bootstrap")]
     pub async fn initialize(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Result<(), InitializeError<C>> {
         self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
         let voters: BTreeSet<_> = nodes.keys().copied().collect();
@@ -67,26 +65,21 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Hands leadership over to `target` and returns the new leader (Raft thesis, 3.10). Without a target the leader chooses
-    /// the voter with most of the log among those that answer and need no snapshot.
+    /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the leader picks
+    /// the most up-to-date responsive voter that needs no snapshot.
     ///
-    /// You may ask any node: one that does not lead asks its leader, waits for one if it knows none, and asks again when
-    /// messages are lost. If `target` leads already, nothing happens.
+    /// Works on any node: a follower waits for a leader and forwards the request. Does nothing if `target` already
+    /// leads.
     ///
-    /// The leader refuses a target that could not take over soon. Otherwise writes wait in the queue while the leader
-    /// brings the target up to date. Then it tells the target to take over, and repeats that with each heartbeat. With a
-    /// target that has caught up, this takes about a round trip. If the target falls silent, or has not taken over within
-    /// [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms), the old leader goes on leading and takes the writes
-    /// that have waited.
-    ///
-    /// Until the target has been told to take over, another call may name another target, or the leader itself to call
-    /// the transfer off. [`transfer_to`](RaftMetrics::transfer_to) names the target of a transfer that is under way.
+    /// Writes wait while the target catches up and takes over, usually for about a round trip. The leader resumes if
+    /// the target stops responding or [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms) passes. Until the
+    /// target has been told to campaign, another call can name a different target, or the leader to cancel.
+    /// [`transfer_to`](crate::RaftMetrics::transfer_to) shows the current target.
     ///
     /// # Errors
     ///
-    /// [`TransferError`] says whether the leader leads on and why. Only [`TransferError::Failed`],
-    /// [`TransferError::NotAnswered`] and [`Fatal`] leave open whether leadership has changed. An answer comes after
-    /// `2 * (transfer_timeout_ms + election_timeout_ms_max)` at the latest.
+    /// The leader is unchanged, except possibly after [`TransferError::Failed`], [`TransferError::NotAnswered`] and
+    /// [`Fatal`]. The call returns within `2 * (transfer_timeout_ms + election_timeout_ms_max)`.
     pub async fn transfer_leadership(
         &self,
         target: Option<C::NodeId>,
@@ -98,14 +91,15 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Stops this node as [`shutdown`](Self::shutdown) does. If it leads, it hands over first and waits for its successor, so that
-    /// the cluster need not wait for an election timeout. Returns the successor; `None` if this node did not lead, or is the
-    /// only voter. The node stays a member and may be started again.
+    /// Shuts down gracefully: transfers leadership if this node leads, then calls [`shutdown`](Self::shutdown). The
+    /// node remains a member and may be restarted. Returns the successor, or `None` if this node was not the leader or
+    /// is the only voter.
     ///
     /// # Errors
     ///
-    /// Why nobody has taken over. The node has stopped all the same, and the others elect a leader. An answer comes as late as
-    /// that of [`transfer_leadership`](Self::transfer_leadership); if that is too late for you, drop the call and shut down.
+    /// The transfer failed. The node has stopped anyway, and the others elect a leader. This can take as long as
+    /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`.
+    #[doc(alias = "graceful_shutdown")]
     pub async fn leave(&self) -> Result<Option<C::NodeId>, TransferError<C>> {
         let successor = match self.ask(Input::HandOver { request: UNNAMED }).await {
             Ok(Reply::Transferred { leader }) => Ok(Some(leader)),
@@ -118,13 +112,12 @@ impl<C: TypeConfig> Raft<C> {
         successor
     }
 
-    /// Builds a snapshot now (Raft paper, section 7) and returns what it covers when it is durable. Works on every node,
-    /// also on learners; each builds its own. If one is being built already, its result is returned; and if nothing has
-    /// been applied since the last one that this node has built or installed since its start, that one is returned.
+    /// Builds a snapshot on this node (Raft paper, section 7) and returns its metadata once it is durable. It joins a
+    /// build in progress, and reuses a snapshot from this run if nothing has been applied since.
     ///
     /// # Errors
     ///
-    /// [`SnapshotError`] says why there is no new one. [`SnapshotError::Failed`] leaves the one before in place.
+    /// See [`SnapshotError`]. The previous snapshot remains.
     pub async fn snapshot(&self) -> Result<SnapshotMeta<C>, SnapshotError> {
         match self.ask(Input::BuildSnapshot { request: UNNAMED }).await? {
             Reply::SnapshotBuilt(meta) => Ok(meta),
@@ -133,17 +126,16 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Builds a snapshot as [`snapshot`](Self::snapshot) does, and opens it: for a backup, from which
-    /// [`restore_cluster`](crate::restore_cluster) makes a new cluster. It has the state at one moment, and can be read at any pace:
-    /// what this node builds or installs later does not change it.
+    /// Builds a [`snapshot`](Self::snapshot) and opens it as a backup for [`restore_cluster`](crate::restore_cluster).
+    /// Later snapshots do not affect the stream.
     ///
-    /// It has the entry at `upto` and all before it. Pass what [`read`](Self::read) returns: then it has every write that was
-    /// acknowledged before that call. With 0 it has what this node has, which may be old: for a cluster without a majority.
+    /// It covers at least the entry `upto`. Pass the result of [`read`](Self::read) to include every acknowledged
+    /// write, or 0 to accept a stale state when there is no quorum.
     ///
     /// # Errors
     ///
-    /// As for [`snapshot`](Self::snapshot). [`SnapshotError::Failed`] also when the snapshot cannot be read: retry, since another
-    /// one is built then; and when this node has not applied the entry at `upto`.
+    /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied `upto`, or if
+    /// the snapshot is unreadable, in which case a retry builds another.
     pub async fn open_snapshot(&self, upto: Index) -> Result<Snapshot<C>, SnapshotError> {
         let mut last = self.snapshot().await?.last;
         if last.index < upto {
@@ -151,7 +143,8 @@ impl<C: TypeConfig> Raft<C> {
             last = self.snapshot().await?.last;
         }
         if last.index < upto {
-            let error = AnyError::error(format!("entry {upto} is wanted, and only {last} has been applied"));
+            let error =
+                AnyError::error(format!("entry {upto} was requested, but only {last} has been applied"));
             return Err(SnapshotError::Failed(error));
         }
         let (reader, opened) = oneshot::channel();
@@ -160,18 +153,18 @@ impl<C: TypeConfig> Raft<C> {
         opened.map_err(|error| SnapshotError::Failed(AnyError::new(&error)))
     }
 
-    /// Purges the log of this node up to and including the entry at `upto`, and returns the last entry that is purged
-    /// when that is durable: a later one than was asked for if more was purged already. Meant for a disk that is full;
-    /// otherwise the log is purged by itself behind each snapshot.
+    /// Durably purges the local log up to and including `upto`. Returns the last purged entry, which may be a later
+    /// one. Use it to free disk space; log compaction is otherwise automatic.
     ///
-    /// It goes beyond what [`log_keep_entries`](crate::Config::log_keep_entries),
+    /// It overrides [`log_keep_entries`](crate::Config::log_keep_entries),
     /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) and
-    /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max) keep for peers: one that still needs these entries
-    /// gets a snapshot instead. It never goes beyond the latest snapshot, nor beyond one that is being sent.
+    /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max), so lagging peers may need a snapshot. It never
+    /// purges beyond the latest snapshot or one that is being sent.
     ///
     /// # Errors
     ///
-    /// [`PurgeError`] says why nothing was purged, and how far the log can be.
+    /// Nothing was purged. [`PurgeError`] gives the highest index allowed.
+    #[doc(alias = "compact", alias = "log_compaction")]
     pub async fn purge_log(&self, upto: Index) -> Result<LogId, PurgeError> {
         match self.ask(Input::PurgeLog { request: UNNAMED, upto }).await? {
             Reply::LogPurged { upto } => Ok(upto),
@@ -180,93 +173,84 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Does now what this node does at its next election timeout. With [`pre_vote`](crate::Tuning::pre_vote) it first
-    /// asks the other voters whether it could win. They say no while they hear a leader, and then nothing happens. Does
-    /// nothing on a leader and on a node that is not a voter.
+    /// Campaigns now, as if the election timeout had passed. With [`pre_vote`](crate::Tuning::pre_vote), this cannot
+    /// depose a healthy leader. Does nothing on a leader or non-voter.
     ///
     /// # Errors
     ///
-    /// Only when the node has stopped.
+    /// The node has stopped.
     pub fn campaign(&self) -> Result<(), Fatal> {
         self.push(Item::input(Input::Campaign))
     }
 
-    /// Starts an election now, even if that deposes a leader that is well. For emergencies and tests: otherwise use
-    /// [`transfer_leadership`](Self::transfer_leadership). Does nothing on a leader and on a node that is not a voter.
+    /// Starts an election even if that deposes a healthy leader. For emergencies and tests; prefer
+    /// [`transfer_leadership`](Self::transfer_leadership). Does nothing on a leader or non-voter.
     ///
-    /// With leases, nothing happens while this node is bound by a promise to a leader: for
-    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) after the last heartbeat of that leader has arrived,
-    /// and for as long after a restart. [`campaigns_refused`](crate::Counters::campaigns_refused) counts these cases. So
-    /// a leader that is well can only be asked to hand over.
+    /// With leases, it also does nothing for [`election_timeout_ms`](crate::Config::election_timeout_ms) after a
+    /// heartbeat or a restart. [`campaigns_refused`](crate::Counters::campaigns_refused) counts those calls.
     ///
     /// # Errors
     ///
-    /// Only when the node has stopped.
+    /// The node has stopped.
     pub fn force_campaign(&self) -> Result<(), Fatal> {
         self.push(Item::input(Input::ForceCampaign))
     }
 
-    /// Lets this node start no elections on its own (`true`), or start them again (`false`). Not remembered over a
-    /// restart; shown as [`elections_paused`](crate::RaftMetrics::elections_paused).
+    /// Pauses or resumes this node's automatic campaigns, for example during maintenance. Not persisted; shown as
+    /// [`elections_paused`](crate::RaftMetrics::elections_paused).
     ///
-    /// Meanwhile it votes for others, follows and leads as before, and [`campaign`](Self::campaign) and a transfer of
-    /// leadership to it still work. A campaign for votes that is under way may still be won; one that has only asked for
-    /// pre-votes ends. Meant for maintenance of a node that should not become the leader. With all voters paused nobody
-    /// takes over from a leader that fails: the cluster stands still until one is resumed.
+    /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers still work.
+    /// An election in progress may still succeed, but a pre-vote is abandoned. With all voters paused there is no
+    /// failover.
     ///
     /// # Errors
     ///
-    /// Only when the node has stopped.
+    /// The node has stopped.
     pub fn pause_elections(&self, paused: bool) -> Result<(), Fatal> {
         self.push(Item::input(Input::PauseElections { paused }))
     }
 
-    /// Lets this node send no periodic heartbeats while it leads (`true`), or send them again (`false`). Not remembered
-    /// over a restart; shown as [`heartbeats_paused`](crate::RaftMetrics::heartbeats_paused).
+    /// Pauses or resumes this node's periodic heartbeats, for tests or to end its leadership without a transfer. Not
+    /// persisted; shown as [`heartbeats_paused`](crate::RaftMetrics::heartbeats_paused).
     ///
-    /// Appends, commits and the rounds of heartbeats that reads need are still sent. A leader that has nothing to send
-    /// is not heard any more: its followers elect another after their election timeouts, and with
-    /// [`check_quorum`](crate::Tuning::check_quorum) it gives up its leadership by itself. Appends that are lost are not
-    /// sent again until the next heartbeat. Meant for tests, and for a leader that is to be given up without a
-    /// transfer.
+    /// Appends, commits and ReadIndex rounds continue, but lost appends are not resent until the next heartbeat. The
+    /// followers of an idle leader elect another, and with [`check_quorum`](crate::Tuning::check_quorum) it steps down.
     ///
     /// # Errors
     ///
-    /// Only when the node has stopped.
+    /// The node has stopped.
     pub fn pause_heartbeats(&self, paused: bool) -> Result<(), Fatal> {
         self.push(Item::input(Input::PauseHeartbeats { paused }))
     }
 
-    /// Changes the timeouts and limits of this node while it runs. `config` has all values, not only those that change. Not
-    /// remembered over a restart: change what you give to [`start`](Self::start) too.
+    /// Replaces this node's whole configuration at run time. Not persisted, so also update what you pass to
+    /// [`start`](Self::start).
     ///
-    /// What has begun keeps the deadline that it has. [The guide](crate::guide::limits) says in which order to change the
-    /// timeouts of several nodes.
+    /// Operations in flight keep their deadlines. [The guide](crate::guide::limits) gives the order for changing
+    /// timeouts across nodes.
     ///
     /// # Errors
     ///
-    /// A value is wrong, or cannot change while the node runs: with leases, those that leases rest on
-    /// ([`ValidConfig::change`](crate::ValidConfig::change)). Nothing has changed then.
+    /// A value is invalid, or leases depend on it ([`ValidConfig::change`](crate::ValidConfig::change)). Nothing
+    /// changed.
     pub fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {
         self.shared().reconfigure(config)
     }
 
-    /// The timeouts and limits of this node at this moment.
+    /// The current configuration.
     pub fn config(&self) -> Config {
         self.shared().config().clone().into()
     }
 
-    /// Lets this node forget who leads, so that it may vote for another at once: otherwise it refuses to, for
-    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) since it last heard of its leader (thesis
-    /// 4.2.3). For operators who know better than timeouts that the leader is gone, followed by
-    /// [`campaign`](Self::campaign) on one of the others. What etcd/raft calls ForgetLeader.
+    /// Forgets the leader, so that this node may vote at once instead of after
+    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) (thesis 4.2.3; ForgetLeader in etcd/raft). Use it
+    /// when you know that the leader is dead, then call [`campaign`](Self::campaign) on another voter.
     ///
-    /// Term, vote and log stay as they are, and so does the time of its own next election. A leader that lives is known
-    /// again with its next message. On a node that knows of no leader nothing happens.
+    /// The term, vote, log and election timer are unchanged. The next message from a live leader undoes it.
     ///
     /// # Errors
     ///
-    /// [`ForgetLeaderError::Leading`] on the leader, and [`ForgetLeaderError::Leases`] where leases are configured.
+    /// [`ForgetLeaderError::Leading`] on the leader, and [`ForgetLeaderError::Leases`] if leases are enabled.
     pub async fn forget_leader(&self) -> Result<(), ForgetLeaderError> {
         match self.ask(Input::ForgetLeader { request: UNNAMED }).await? {
             Reply::LeaderForgotten => Ok(()),

@@ -56,12 +56,10 @@ impl Latest<Leadership> {
     }
 }
 
-/// Tells how the leadership of this node begins, becomes ready and ends. Made by [`Raft::leadership`](crate::Raft::leadership);
-/// it does not keep the node alive.
+/// This node's leadership events, from [`Raft::leadership`](crate::Raft::leadership). Does not keep the node alive.
 ///
-/// Whoever has been told that a leadership has begun is told that it has ended, and that before the next one begins. You need
-/// not look at the metrics too. A leadership that has begun and ended before you looked is not told at all, and
-/// [`missed`](Self::missed) counts it: there is nothing left to do about it.
+/// Every reported `Started` is followed by a `Stopped` before the next `Started`. A leadership that starts and ends
+/// between polls is skipped, and counted in [`missed`](Self::missed).
 ///
 /// ```no_run
 /// # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>) {
@@ -92,16 +90,13 @@ impl LeadershipWatch {
         Self { watch: Watch::new(source), told: None, starts: starts - u64::from(current.is_some()) }
     }
 
-    /// The next event; `None` when the node has stopped and the end of its leadership has been told. The first ones tell of a
-    /// leadership that had begun before this watch was made and goes on.
-    ///
-    /// Nothing is lost when the future is dropped.
+    /// Returns the next event, or `None` once the node has stopped and its last event was delivered. A new watch first
+    /// reports any current leadership. Cancel-safe.
     pub async fn next(&mut self) -> Option<LeadershipEvent> {
         poll_fn(|cx| self.poll_event(cx)).await
     }
 
-    /// How many leaderships have begun and ended since this watch was made and will never be told, because nobody looked in
-    /// time.
+    /// The number of leaderships that this watch skipped.
     pub fn missed(&self) -> u64 {
         let now = self.watch.source.latest();
         let is_next =

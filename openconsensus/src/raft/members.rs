@@ -17,17 +17,18 @@ use super::Raft;
 use super::admin::{UNNAMED, unexpected};
 
 impl<C: TypeConfig> Raft<C> {
-    /// Changes the membership and returns the entry of the one that is in force then. You may ask any member: one that does not lead
-    /// passes the change on to its leader, unless [`forward_writes`](crate::Config::forward_writes) is off.
+    /// Changes the membership and returns the log id of the result. Followers forward the request unless
+    /// [`forward_writes`](crate::Config::forward_writes) is off.
     ///
-    /// Where more than one voter changes, the cluster goes through a joint membership by itself (Raft paper, section
-    /// 6). With `expected`, the change is refused unless the membership in force came with that entry, so that two
-    /// operators cannot undo each other's work.
+    /// A change of more than one voter uses joint consensus (Raft paper, section 6). With `expected`, it fails unless
+    /// the effective membership has that log id, which guards against concurrent operators.
     ///
     /// # Errors
     ///
-    /// All but [`ChangeMembershipError::Unknown`] and [`ChangeMembershipError::Fatal`] mean that nothing was changed. If the
-    /// leader is lost meanwhile, it may take [`read_timeout_ms`](crate::Tuning::read_timeout_ms) until an answer comes.
+    /// Nothing changed, except possibly after [`ChangeMembershipError::Unknown`] and [`ChangeMembershipError::Fatal`].
+    /// If the leader is lost, the error usually comes within [`read_timeout_ms`](crate::Tuning::read_timeout_ms). Add
+    /// your own timeout: a truncated change gets no response if this node is re-elected and then stays idle.
+    #[doc(alias = "joint_consensus", alias = "conf_change")]
     pub async fn change_membership(
         &self,
         change: MembershipChange<C>,
@@ -41,17 +42,17 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Adds a node that receives the log and does not vote, and returns the entry of the membership that names it. Adding a learner
-    /// that is one already, reached in the same way, only waits.
+    /// Adds a non-voting member and returns the log id of the membership. Repeating the call with the same address only
+    /// waits.
     ///
-    /// With `wait`, returns when the learner is known to have the log up to
-    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) entries, so that it may be promoted. Only the leader
-    /// knows that: another node refuses before anything is changed.
+    /// With `wait`, it returns once the learner is within
+    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) entries and can be promoted. Only the
+    /// leader accepts `wait`.
     ///
     /// # Errors
     ///
-    /// As for [`change_membership`](Self::change_membership). [`ChangeMembershipError::StillCatchingUp`] means that
-    /// the learner was added, but has not caught up within `wait` or while this node led.
+    /// As for [`change_membership`](Self::change_membership). [`ChangeMembershipError::StillCatchingUp`] means that the
+    /// learner was added, but the wait or this node's leadership ended first.
     pub async fn add_learner(
         &self,
         id: C::NodeId,
@@ -87,15 +88,14 @@ impl<C: TypeConfig> Raft<C> {
         Ok(log_id)
     }
 
-    /// Waits until a learner is known to have the log up to
-    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) entries, so that it may be promoted. On the
-    /// leader only. [`watch_learner`](Self::watch_learner) also tells how far it has come.
+    /// Waits on the leader until a learner is within
+    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) entries and can be promoted.
     ///
     /// # Errors
     ///
-    /// [`ChangeMembershipError::StillCatchingUp`] when it has not within `timeout`, or this node leads no more: it goes on
-    /// catching up, and waiting again is safe. [`ChangeMembershipError::NotLeader`] and
-    /// [`ChangeMembershipError::UnknownNode`] when there is nothing to wait for.
+    /// [`ChangeMembershipError::StillCatchingUp`] if `timeout` or this node's leadership ends first; it is safe to wait
+    /// again. [`ChangeMembershipError::NotLeader`] on a follower, and [`ChangeMembershipError::UnknownNode`] for a
+    /// non-member.
     pub async fn wait_for_learner(
         &self,
         id: C::NodeId,
@@ -104,8 +104,8 @@ impl<C: TypeConfig> Raft<C> {
         self.watch_learner(id, timeout, |_| {}).await
     }
 
-    /// As [`wait_for_learner`](Self::wait_for_learner), and calls `progress` with what the leader knows of the learner, at
-    /// first and whenever that changes: how far it has come, and whether it is being sent a snapshot.
+    /// Like [`wait_for_learner`](Self::wait_for_learner), and calls `progress` initially and whenever the learner's
+    /// progress changes.
     ///
     /// # Errors
     ///
@@ -145,7 +145,7 @@ impl<C: TypeConfig> Raft<C> {
         Err(ChangeMembershipError::StillCatchingUp { id, matched, last: metrics.last.index })
     }
 
-    /// Lets learners that have caught up vote. Short for [`MembershipChange::Promote`].
+    /// Promotes caught-up learners to voters. Short for [`MembershipChange::Promote`].
     ///
     /// # Errors
     ///
@@ -158,16 +158,16 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(MembershipChange::Promote(ids), None).await
     }
 
-    /// Puts node `new` in the place of member `old`, which may be lost or damaged: adds it, waits until it has the log, lets it vote
-    /// if `old` votes, and removes `old`. `new` must run with empty stores, under an id that nobody has had.
+    /// Replaces the member `old`, which may be down: adds `new`, waits until it catches up, gives it the role of `old`
+    /// and removes `old`. Returns the log id of the final membership.
     ///
-    /// Returns when all that is done, with the entry of the membership. The cluster does it by itself, also under another leader: if
-    /// this call is broken off, make it again. It only waits then. If `new` dies before it is done, call this with another one.
-    /// `new` may also be a learner that has been added before, in the place of a voter.
+    /// `new` must be running with empty stores and an unused id, or be an existing learner that replaces a voter. The
+    /// replacement survives leader changes, and repeating the call only waits. If `new` fails first, call again with
+    /// another node.
     ///
     /// # Errors
     ///
-    /// [`ChangeMembershipError::StillCatchingUp`] when it is not done after `timeout`, and goes on. All others as for
+    /// [`ChangeMembershipError::StillCatchingUp`] after `timeout`; the replacement continues. Otherwise as for
     /// [`change_membership`](Self::change_membership).
     pub async fn replace(
         &self,

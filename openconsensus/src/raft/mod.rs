@@ -35,17 +35,14 @@ pub use wait::Wait;
 pub(crate) use watch::Latest;
 pub use watch::MetricsWatch;
 
-/// A node of a cluster: the handle through which an application writes, reads, changes the membership and watches, and
-/// through which a network hands in what has arrived.
+/// The handle of a Raft node. Applications use it to write, read, administer and monitor, and networks use it to
+/// deliver messages.
 ///
-/// It is cheap to clone. Dropping the last clone stops the node, as [`shutdown`](Self::shutdown) does, but without
-/// waiting for its end.
+/// Cheap to clone and usable from any task. Dropping the last clone stops the node, like [`shutdown`](Self::shutdown)
+/// but without waiting. Dropping a method's future does not generally cancel the operation: a write may still commit.
 ///
-/// Every method may be called from any task at any time. A future that is dropped before it resolves gives up the
-/// answer, not what was asked for: a write may still be carried out.
-///
-/// The [guide](crate::guide) says more of [writes](crate::guide::writes), [reads](crate::guide::reads),
-/// [memberships](crate::guide::membership) and [errors](crate::guide::errors).
+/// See the guide on [writes](crate::guide::writes), [reads](crate::guide::reads),
+/// [membership](crate::guide::membership) and [errors](crate::guide::errors).
 pub struct Raft<C: TypeConfig> {
     node: Arc<NodeHandle<C>>,
 }
@@ -62,17 +59,15 @@ impl<C: TypeConfig> Drop for NodeHandle<C> {
 }
 
 impl<C: TypeConfig> Raft<C> {
-    /// Starts a node: recovers what its stores hold and begins as a follower, or, with empty stores, waits to be
-    /// initialized or to be added to a cluster.
+    /// Recovers a node from its stores and starts it as a follower. With empty stores, it waits to be initialized or
+    /// added to a cluster.
     ///
-    /// `id` is the name of the node in its cluster; it must be the one that the stores were used with before. Returns
-    /// when the node takes part, which may be long before it has caught up.
+    /// `id` must be the same at every start. The call returns before the node has caught up.
     ///
     /// # Errors
     ///
-    /// Each names what is wrong and what to do about it. The stores are closed then. Nothing was changed, but for what
-    /// a crash had interrupted: restoring a state machine from its own snapshot, and clearing a log that ends before
-    /// it.
+    /// The stores are closed and unchanged, apart from crash recovery: restoring the state from its own snapshot, and
+    /// clearing a log that ends before that snapshot.
     pub async fn start<R, N, L, S>(
         id: C::NodeId,
         config: Config,
@@ -139,7 +134,7 @@ impl<C: TypeConfig> Raft<C> {
         &self.node.shared
     }
 
-    /// The name of this node.
+    /// This node's id.
     pub fn id(&self) -> C::NodeId {
         self.shared().id
     }
@@ -148,16 +143,14 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().inbox.push(item).map_err(|_refused| self.shared().reason())
     }
 
-    /// The latest metrics, and a way to wait for later ones. They are published at most every
-    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms), changes of role, term and leader at once. Works on a
-    /// node that has stopped too: [`fatal`](crate::RaftMetrics::fatal) then says why. What to look at stands in
-    /// [the guide](crate::guide::observing).
+    /// Watches this node's [metrics](crate::guide::observing). Changes of role, term and leader are published at once,
+    /// others at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
+    /// [`fatal`](crate::RaftMetrics::fatal) gives the reason.
     pub fn metrics(&self) -> MetricsWatch<C> {
         MetricsWatch::new(self.shared().watch.clone())
     }
 
-    /// Tells when this node begins to lead, when it is [ready](crate::LeadershipEvent::Ready), and when it leads no more: for
-    /// work that only the leader does.
+    /// Reports when this node is elected, is [ready](crate::LeadershipEvent::Ready), and steps down.
     pub fn leadership(&self) -> LeadershipWatch {
         LeadershipWatch::new(self.shared().leadership.clone())
     }
@@ -167,20 +160,17 @@ impl<C: TypeConfig> Raft<C> {
         Wait::new(self.metrics(), self.shared().clock.clone(), timeout)
     }
 
-    /// Stops the node and answers every waiter. Returns when all its tasks have ended and its stores and network are
-    /// dropped, so that the stores can be opened again at once. Calls in progress and later ones return
-    /// [`Fatal::Stopped`], writes that were appended and not answered
+    /// Stops the node. Returns once its tasks have ended and its stores and network are dropped, so the stores can be
+    /// reopened at once. Pending and later calls return [`Fatal::Stopped`], and appended writes
     /// [`WriteError::Unknown`](crate::WriteError::Unknown).
     ///
-    /// A call of the storage or the state machine that is under way is waited for, not interrupted. If this node leads,
-    /// the others need an election: [`leave`](Self::leave) hands over first.
+    /// It waits for store calls in flight. Stopping a leader causes an election, which [`leave`](Self::leave) avoids.
     pub async fn shutdown(&self) {
         self.shared().stop(Fatal::Stopped);
         self.shared().tasks.ended().await;
     }
 
-    /// A handle that does not keep the node alive. For a network that reports unreachable peers, say, and that the node
-    /// itself owns.
+    /// Returns a handle that does not keep the node alive, for components that the node owns, such as its network.
     pub fn downgrade(&self) -> WeakRaft<C> {
         WeakRaft { node: Arc::downgrade(&self.node) }
     }
@@ -192,7 +182,7 @@ pub struct WeakRaft<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> WeakRaft<C> {
-    /// A handle, while there still is one.
+    /// Returns a [`Raft`], unless all were dropped.
     pub fn upgrade(&self) -> Option<Raft<C>> {
         self.node.upgrade().map(|node| Raft { node })
     }

@@ -1,4 +1,4 @@
-//! Reads: what the state of a node must have in it before somebody looks.
+//! Reads and their consistency levels.
 
 use std::time::Duration;
 
@@ -11,54 +11,51 @@ use crate::type_config::TypeConfig;
 
 use super::Raft;
 
-/// What a read must see. See [`Raft::read_with`].
+/// The consistency level of a read. See [`Raft::read_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Every write that was acknowledged anywhere before the call: the read is linearizable. The leader asks a quorum whether it
-    /// still leads, once for all reads that wait.
+    /// Linearizable (ReadIndex): sees every write acknowledged before the call. Pending reads share one heartbeat
+    /// round.
     Latest,
-    /// The same, but a leader that holds a lease confirms it at once, without a round of messages. Where the leader has no lease at the
-    /// moment, or leases are not configured, it is confirmed as `Latest` is.
+    /// A lease read (thesis 6.4.1): like `Latest`, but a leader with a lease skips the heartbeat round. Without a lease
+    /// it falls back to `Latest`.
     ///
-    /// The guarantee then rests on clocks. It may miss writes while the speeds of two clocks differ by more than
-    /// [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), or while a clock stands still with its machine and nobody
-    /// notices. It rests on nothing else: pauses of processes, elections, transfers, restarts and changes of the membership do not harm
-    /// it. See thesis 6.4.1. [`lease_ms`](crate::RaftMetrics::lease_ms) shows whether the leader has a lease, the counters
-    /// [`reads_by_lease` and `reads_by_round`](crate::Counters) how often it was of use.
+    /// It may be stale if clock rates differ by more than
+    /// [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), or if a machine's suspension goes
+    /// undetected. Process pauses, elections, transfers, restarts and membership changes are safe. See
+    /// [`lease_ms`](crate::RaftMetrics::lease_ms) and [`reads_by_lease`](crate::Counters::reads_by_lease).
+    #[doc(alias = "LeaseRead")]
     LatestByLease,
-    /// Every write that was acknowledged so long before the call. The leader is asked only if no such read of this node was confirmed
-    /// within that time. Time in which the machine was suspended may not count.
+    /// Bounded staleness: sees every write acknowledged at least this long before the call. Contacts the leader only if
+    /// no such read on this node was confirmed within that time. Time spent suspended may not count.
     Within(Duration),
-    /// The entry at this index, and all before it. Nobody is asked. Example: the state machine returns the index of each command
-    /// ([`ApplyBatch::commands`](crate::ApplyBatch::commands) tells it), and a client that has written entry 70 reads it on any node with
-    /// `Entry(70)`.
+    /// Sees all entries up to this index, without contacting the leader. For read-your-writes, have the state machine
+    /// return each command's index from [`ApplyBatch::commands`](crate::ApplyBatch::commands).
     Entry(Index),
-    /// Whatever this node has. Nobody is asked, and nothing is waited for.
+    /// A stale read of the local state. Never waits.
     Local,
 }
 
 impl<C: TypeConfig> Raft<C> {
-    /// Waits until this node may be read from linearizably: after it the state machine of this node contains every
-    /// write that was acknowledged anywhere before the call. Works on any node; a follower asks its leader. Short for
-    /// [`read_with`](Self::read_with) and [`Freshness::Latest`].
+    /// Waits until the local state machine contains every write acknowledged before the call, so that reading it is
+    /// linearizable. Works on any node. Short for [`read_with`](Self::read_with) and [`Freshness::Latest`].
     ///
     /// # Errors
     ///
     /// As for [`read_with`](Self::read_with).
+    #[doc(alias = "read_index", alias = "linearizable_read")]
     pub async fn read(&self) -> Result<Index, ReadError<C>> {
         self.read_with(Freshness::Latest).await
     }
 
-    /// Waits until the state machine of this node has what the read must see. Works on any node.
-    ///
-    /// Returns an index up to which the state machine has applied at least. The state itself is read through a handle
-    /// of the application's own.
+    /// Waits until the local state machine satisfies `freshness`, and returns a lower bound on its applied index. Then
+    /// read the state through your own handle. Works on any node.
     ///
     /// # Errors
     ///
-    /// [`ReadError::NotConfirmed`] when no leader has confirmed it within
-    /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), [`ReadError::Behind`] when this node cannot follow. Reads are always
-    /// safe to retry.
+    /// [`ReadError::NotConfirmed`] if no leader confirms the read within
+    /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), or [`ReadError::Behind`] if this node lags. Reads are
+    /// always safe to retry.
     pub async fn read_with(&self, freshness: Freshness) -> Result<Index, ReadError<C>> {
         match freshness {
             Freshness::Latest => self.read_latest(false).await,

@@ -13,16 +13,15 @@ use super::Raft;
 use super::admin::{UNNAMED, unexpected};
 
 impl<C: TypeConfig> Raft<C> {
-    /// Messages of a peer have arrived, in this order. To be called by a network that has checked that `from` belongs
-    /// to the same cluster and meant this node.
+    /// Delivers a peer's messages, in order. The network must have checked the sender's cluster and the target node.
     ///
-    /// The messages are queued at once, however many wait there. But the call returns only when no more than
-    /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max) bytes of messages wait to be looked at. Read nothing more
-    /// from the peer until then, and the sender slows down.
+    /// The messages are queued at once, but the call waits until at most
+    /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max) is unprocessed. For backpressure, read nothing more from
+    /// the peer until it returns.
     ///
     /// # Errors
     ///
-    /// Only when the node has stopped.
+    /// The node has stopped.
     pub async fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> Result<(), Fatal> {
         if messages.is_empty() {
             return Ok(());
@@ -44,7 +43,7 @@ impl<C: TypeConfig> Raft<C> {
         let fitting = messages.iter().take_while(fits).count();
         let count = messages.len() - fitting;
         if 0 < count {
-            tracing::debug!(name: "raft.messages.lost", node = %self.id(), %from, count, "messages are lost: too many wait");
+            tracing::debug!(name: "raft.messages.lost", node = %self.id(), %from, count, "dropped messages: the queue is full");
             drop(messages.split_off(fitting));
         }
         if !messages.is_empty() {
@@ -58,16 +57,16 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Item::Receive { from, messages, counted: self.shared().received.count(bytes) })
     }
 
-    /// A leader sends a snapshot, or a part of one. Resolves with what to answer: when the snapshot is installed or refused, or when the
-    /// leader has begun another part.
+    /// Delivers a snapshot, or part of one. Returns the response once it is installed or rejected, or the leader starts
+    /// another part.
     ///
-    /// `data` must end in an error when the transfer breaks off. Then the node waits for
-    /// [`snapshot_progress_timeout_ms`](crate::Tuning::snapshot_progress_timeout_ms) until the leader calls again and brings the rest. An error of
-    /// the kind [`InvalidData`](std::io::ErrorKind::InvalidData) says that bytes were damaged: then all of them are sent again.
+    /// `data` must end with an error if the transfer is interrupted. The node then waits
+    /// [`snapshot_progress_timeout_ms`](crate::Tuning::snapshot_progress_timeout_ms) for the leader to resume. An
+    /// [`InvalidData`](std::io::ErrorKind::InvalidData) error means corruption, and restarts the transfer.
     ///
     /// # Errors
     ///
-    /// Only when the node has stopped.
+    /// The node has stopped.
     pub async fn receive_snapshot(
         &self,
         mut request: InstallSnapshot<C>,
@@ -91,8 +90,8 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// The network cannot reach this peer at present: the leader sends it less until it answers again. Does nothing on
-    /// a node that has stopped.
+    /// Reports that `peer` is unreachable, so that the leader only probes it until it responds. Does nothing on a
+    /// stopped node.
     pub fn report_unreachable(&self, peer: C::NodeId) {
         let _ = self.push(Item::input(Input::Unreachable { peer }));
     }

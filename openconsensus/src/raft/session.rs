@@ -1,4 +1,4 @@
-//! Writes in a session: each is carried out once, however often it is asked for.
+//! Exactly-once writes.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
@@ -11,22 +11,22 @@ use crate::type_config::TypeConfig;
 
 use super::Raft;
 
-/// Writes of one client, each of which is carried out once.
+/// A client session with exactly-once writes.
 ///
-/// If this node cannot tell what has become of a write, the session writes again under the same number, until there is an answer. See
-/// [`Sessions`](crate::Sessions) for how long a session lasts. If it is over, another one begins by itself.
+/// It retries a write under the same sequence number until the outcome is known. When it [expires](crate::Sessions), it
+/// starts a new session automatically.
 #[derive(Debug)]
+#[doc(alias = "exactly_once", alias = "deduplication")]
 pub struct Session<C: TypeConfig> {
     raft: Raft<C>,
     numbers: Mutex<Arc<SessionNumbers>>,
 }
 
 impl<C: TypeConfig> Raft<C> {
-    /// Begins a session for a client of this node. It costs nothing before its first write.
+    /// Creates a session for a local client. It costs nothing until its first write.
     ///
-    /// Keep one for each client, and use it for all its writes, also for several at the same time. A server may keep one for all who
-    /// ask it. Clients that follow the leader from node to node number their writes themselves: see
-    /// [`write_in_session`](Self::write_in_session).
+    /// A session supports concurrent writes, so a server may share one among its callers. Remote clients that fail over
+    /// between nodes use [`write_in_session`](Self::write_in_session).
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) {
@@ -34,9 +34,9 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// let session = raft.session();
     /// match session.write(&"add 1".to_owned()).await {
-    ///     Ok(response) => println!("carried out once: {response:?}"),
-    ///     Err(error @ WriteError::Unknown { .. }) => println!("carried out once or not at all: {error}"),
-    ///     Err(error) => println!("certainly not carried out: {error}"),
+    ///     Ok(response) => println!("applied once: {response:?}"),
+    ///     Err(error @ WriteError::Unknown { .. }) => println!("applied at most once: {error}"),
+    ///     Err(error) => println!("not applied: {error}"),
     /// }
     /// # }
     /// ```
@@ -48,21 +48,20 @@ impl<C: TypeConfig> Raft<C> {
         Arc::new(SessionNumbers::new(self.new_session()))
     }
 
-    /// The name for a session of a client that is on another machine. The client numbers its writes with [`SessionNumbers`]. Ask a node
-    /// that is up to date: a session of one that lags behind may be over at once.
+    /// Creates a session id for a remote client, which numbers its writes with [`SessionNumbers`]. Call it on an
+    /// up-to-date node: an id from a lagging one may already count as expired.
     pub fn new_session(&self) -> SessionId {
         let after = self.shared().watch.latest().applied.index;
         SessionId { after, random: self.shared().clock.random_bits() as u64 }
     }
 
-    /// As [`write`](Self::write), for a write that a session has numbered. If the outcome is unknown, or no answer has reached the client,
-    /// send the same command under the same number again, here or to another node. Wait for each answer longer than for the one before:
-    /// a client that always gives up after 20 ms never gets one where a write takes 50. For many commands see
-    /// [`write_many`](Self::write_many).
+    /// Like [`write`](Self::write), but deduplicated by its sequence number. After an unknown outcome or a lost
+    /// response, retry the same command and number on any node. Increase the client's timeout with each attempt, or a
+    /// slow write may never get its response. For several commands, see [`write_many`](Self::write_many).
     ///
     /// # Errors
     ///
-    /// As for [`write`](Self::write), and [`WriteError::SessionOver`] or [`WriteError::NoSessions`].
+    /// As for [`write`](Self::write), plus [`WriteError::SessionOver`] and [`WriteError::NoSessions`].
     pub async fn write_in_session(
         &self,
         write: SessionWrite,
@@ -78,16 +77,17 @@ impl<C: TypeConfig> Raft<C> {
 }
 
 impl<C: TypeConfig> Session<C> {
-    /// Replicates a command and returns what applying it has returned. The command is cloned for each attempt.
+    /// Replicates a command exactly once and returns its response. Each attempt clones the command.
     ///
-    /// It goes on until the outcome is known, also while there is no leader. If you drop the future, the command may be carried out once,
-    /// or not at all.
+    /// It retries until the outcome is known, even while there is no leader. If you drop the future, the command is
+    /// applied at most once.
     ///
     /// # Errors
     ///
-    /// As for [`write`](Raft::write), without `Busy`, `Transferring` and `Dropped`. [`WriteError::Unknown`] comes only when this node has
-    /// stopped. Without [`forward_writes`](crate::Config::forward_writes) it also comes when another node leads and this one has not
-    /// learned the outcome, and `NotLeader` when another one leads.
+    /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::Unknown`] means that
+    /// an attempt may have committed and no retry can tell: this node stopped, the session expired, or its stored
+    /// response is unreadable. With [`forward_writes`](crate::Config::forward_writes) off, another node taking over
+    /// also causes `Unknown` or `NotLeader`.
     pub async fn write(&self, command: &C::Command) -> Result<C::Response, WriteError<C>>
     where
         C::Command: Clone,

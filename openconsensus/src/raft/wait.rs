@@ -15,13 +15,11 @@ use crate::type_config::TypeConfig;
 
 use super::MetricsWatch;
 
-/// Waits for conditions of the metrics of a node. The time limit runs anew for each call. It does not keep the node
-/// alive.
+/// Waits for conditions on a node's metrics. The timeout applies to each call. Does not keep the node alive.
 ///
 /// # Errors
 ///
-/// All methods return [`WaitError::TimedOut`] with what was seen last, or [`WaitError::Fatal`] when the node stops
-/// before the condition holds.
+/// All methods return [`WaitError::TimedOut`] with the latest metrics, or [`WaitError::Fatal`] if the node stops first.
 pub struct Wait<C: TypeConfig> {
     watch: MetricsWatch<C>,
     clock: Arc<dyn Clock>,
@@ -33,10 +31,9 @@ impl<C: TypeConfig> Wait<C> {
         Self { watch, clock, timeout }
     }
 
-    /// Waits until `is_true` holds, and returns the metrics for which it does. `condition` names it in the error.
+    /// Waits until `is_true` holds and returns those metrics. `condition` describes it in the error.
     ///
-    /// A node that has stopped satisfies no condition. Only metrics that are published are looked at, and those that
-    /// follow each other too fast are skipped: a condition that holds for a moment may be missed.
+    /// Metrics are sampled, so a brief condition may be missed. A stopped node satisfies no condition.
     pub async fn until(
         &self,
         condition: &str,
@@ -103,7 +100,7 @@ impl<C: TypeConfig> Wait<C> {
             .map(drop)
     }
 
-    /// Waits until the membership in force on this node satisfies a condition, which is named in the error.
+    /// Waits until the effective membership satisfies a condition, which the error names.
     pub async fn membership(
         &self,
         condition: &str,

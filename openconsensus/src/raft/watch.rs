@@ -124,8 +124,7 @@ impl<T> Watch<T> {
     }
 }
 
-/// The latest metrics of a node, and a way to wait for later ones. Cheap to clone; each clone has seen what its
-/// original had seen. It does not keep the node alive.
+/// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node alive.
 pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<RaftMetrics<C>>,
 }
@@ -136,18 +135,16 @@ impl<C: TypeConfig> MetricsWatch<C> {
         Self { watch: Watch::new(source) }
     }
 
-    /// The latest metrics. [`changed`](Self::changed) does not return them because of this call: it waits for later
-    /// ones than *it* has returned.
+    /// Returns the latest metrics, without marking them as seen for [`changed`](Self::changed).
     pub fn latest(&self) -> Arc<RaftMetrics<C>> {
         self.watch.source.latest()
     }
 
-    /// Waits until there are metrics that this method has not returned yet, and returns the latest: at once on its
-    /// first call. What was published in between is skipped.
+    /// Waits for metrics that this method has not yet returned, and returns the latest. The first call returns at once.
     ///
-    /// Metrics are published at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms), changes of
-    /// role, term and leader at once. When the node stops, it publishes its last metrics with
-    /// [`fatal`](RaftMetrics::fatal) set; after those this method waits for ever.
+    /// Changes of role, term and leader are published at once, others at most every
+    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). A stopped node publishes final metrics with
+    /// [`fatal`](crate::RaftMetrics::fatal) set; after those, this never resolves.
     pub async fn changed(&mut self) -> Arc<RaftMetrics<C>> {
         poll_fn(|cx| self.watch.poll_changed(cx)).await
     }

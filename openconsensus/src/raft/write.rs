@@ -1,4 +1,4 @@
-//! Writes: one command or many, by callers who wait for their turn or want to be told at once.
+//! Single, batched and conditional writes.
 
 use std::future::poll_fn;
 use std::iter::Peekable;
@@ -12,20 +12,19 @@ use crate::type_config::TypeConfig;
 use super::Raft;
 
 impl<C: TypeConfig> Raft<C> {
-    /// Replicates a command and returns what applying it on this node has returned. Works on any node: one that does not lead passes
-    /// the command on to its leader, unless [`forward_writes`](crate::Config::forward_writes) is off. It answers with what it has
-    /// applied itself. If that takes it longer than [`read_timeout_ms`](crate::Tuning::read_timeout_ms), the outcome is
-    /// [`Unknown`](WriteError::Unknown).
+    /// Replicates a command and returns its response once this node has applied it.
     ///
-    /// All writes of a node stand in one queue. A command waits there while
-    /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes of earlier commands have no answer, and
-    /// while leadership is being transferred. If you drop the future while its command is still in the queue, the command
-    /// will never be carried out.
+    /// A follower forwards it to the leader unless [`forward_writes`](crate::Config::forward_writes) is off, and
+    /// returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
+    /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
+    ///
+    /// Writes queue while [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes are in flight, and
+    /// during a leadership transfer. Dropping the future cancels a write only while it is queued.
     ///
     /// # Errors
     ///
-    /// Every variant says what became of the command and what to do. Only [`WriteError::Unknown`] leaves open whether
-    /// it was carried out.
+    /// Only after [`WriteError::Unknown`] can the command have been applied, now or later.
+    #[doc(alias = "propose")]
     pub async fn write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
@@ -33,13 +32,12 @@ impl<C: TypeConfig> Raft<C> {
         poll_fn(|cx| answer.poll(cx)).await
     }
 
-    /// As [`write`](Self::write), but never waits in the queue. Where `write` would have to, this returns
-    /// [`WriteError::Busy`] or [`WriteError::Transferring`] at once, and the command will never be carried out. Otherwise
-    /// it waits for the outcome as `write` does.
+    /// Like [`write`](Self::write), but fails instead of waiting in the queue.
     ///
     /// # Errors
     ///
-    /// As for [`write`](Self::write), and the two named above.
+    /// As for [`write`](Self::write). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once, with nothing
+    /// appended.
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
@@ -48,10 +46,10 @@ impl<C: TypeConfig> Raft<C> {
         poll_fn(|cx| answer.poll(cx)).await
     }
 
-    /// Replicates a command if the condition holds when the leader appends it, and returns what applying it has returned.
+    /// Like [`write`](Self::write), but only if the precondition holds when the leader appends the command.
     ///
-    /// With [`Condition::Term`] a node does what only the leader may do: if it leads no more, even without knowing it, nothing happens.
-    /// With [`Condition::NothingAfter`] a client changes what it has read, if nobody has written anything since:
+    /// [`Condition::Term`] fences a deposed leader. [`Condition::NothingAfter`] gives optimistic concurrency over the
+    /// whole log; for a condition on one key, compare in the state machine.
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) -> Result<(), Box<dyn std::error::Error>> {
@@ -71,8 +69,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// As for [`write`](Self::write), and [`WriteError::Outdated`]. The condition looks at the whole log: for a condition on a part of
-    /// the state, let the state machine decide by what the command says.
+    /// As for [`write`](Self::write), plus [`WriteError::Outdated`].
     pub async fn write_if(
         &self,
         condition: Condition,
@@ -83,24 +80,18 @@ impl<C: TypeConfig> Raft<C> {
         Ok(responses.pop().expect("one command has one response"))
     }
 
-    /// Replicates commands in their order and returns their responses.
+    /// Replicates commands in order and returns their responses. This is not atomic, and other writes may interleave.
     ///
-    /// They are not a transaction: other writes may come between them, and after a failure some may have been carried
-    /// out. If that is possible, the error is [`WriteError::Unknown`] with the first entry whose outcome is open, also
-    /// where a later command was certainly dropped. Any other error means that none was carried out.
+    /// A large call is written in sequential parts of [`append_bytes_max`](crate::Tuning::append_bytes_max), so that it
+    /// does not starve other writers. Commands with a precondition are appended together.
     ///
-    /// Commands of more than [`append_bytes_max`](crate::Tuning::append_bytes_max) bytes are written in parts, each when
-    /// the one before it is answered. So a small write of somebody else does not wait for the whole of a large import.
-    /// Example: with the default of 1 MiB, 100 MiB are written in about 100 parts.
-    ///
-    /// Those with a condition are written all at once.
-    ///
-    /// Give a `Vec` of commands, or [`Commands`] that sessions have numbered. After an error the latter may be written again, all of
-    /// them. One session may have [`OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes open at a time.
+    /// Pass a `Vec`, or [`Commands`] numbered by sessions, which are safe to retry as a whole. A session may have
+    /// [`OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes open.
     ///
     /// # Errors
     ///
-    /// As for [`write`](Self::write). A command that is too large refuses all of them before any is written.
+    /// [`WriteError::Unknown`] means that some commands may have been applied, and names the first undecided entry. Any
+    /// other error means that none was. One oversized or unencodable command rejects them all.
     pub async fn write_many(
         &self,
         commands: impl Into<Commands<C>>,
@@ -131,14 +122,13 @@ impl<C: TypeConfig> Raft<C> {
         Ok(responses)
     }
 
-    /// As [`write_many`](Self::write_many), but never waits in the queue. Either all commands are on their way at once,
-    /// or [`WriteError::Busy`] or [`WriteError::Transferring`] says at once that none of them will ever be carried out.
-    /// Several commands of more than [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes together are
-    /// always refused: send fewer.
+    /// Like [`write_many`](Self::write_many), but admits all commands at once or none. Several commands that together
+    /// exceed [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) are always rejected.
     ///
     /// # Errors
     ///
-    /// As for [`write_many`](Self::write_many), and the two named above.
+    /// As for [`write_many`](Self::write_many). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once,
+    /// with nothing appended.
     pub async fn try_write_many(
         &self,
         commands: impl Into<Commands<C>>,

@@ -17,20 +17,15 @@ use super::Raft;
 const COMMANDS_PER_POLL_MAX: usize = 1024;
 
 impl<C: TypeConfig> Raft<C> {
-    /// Replicates commands in their order, and returns a stream of what becomes of each: one outcome for each command, in
-    /// the order of the commands, each as soon as it is known and all before it have been taken.
+    /// Pipelines commands and yields their outcomes in order.
     ///
-    /// Every command is a [`write`](Self::write) of its own: others may come between them, and each has an outcome of its
-    /// own, with the meaning that [`WriteError`] gives it. After one that failed the following ones are still written.
-    /// Those that are applied are applied in the order of the stream.
+    /// Each is a separate [`write`](Self::write): other writes may interleave, and a failure does not stop later
+    /// commands. Those that succeed are applied in stream order.
     ///
-    /// Nothing happens before the stream is polled. Then it takes commands from `commands` and queues them, until
-    /// [`append_bytes_max`](crate::Tuning::append_bytes_max) bytes of them are queued or have an outcome that you have
-    /// not taken. It takes more as you take outcomes. So `commands` may be larger than your memory. If you take no
-    /// outcomes, only this stream stands still.
+    /// The stream is lazy. It reads [`append_bytes_max`](crate::Tuning::append_bytes_max) ahead of the outcomes that
+    /// you have consumed, so the input may be larger than memory. A stream that is not polled blocks no other writer.
     ///
-    /// If you drop the stream, commands that are still in the queue will never be carried out. Those that were taken from
-    /// it may be. The stream keeps the node alive until then.
+    /// The stream keeps the node alive. Dropping it cancels queued commands; those in flight may still commit.
     ///
     /// ```no_run
     /// # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>, commands: Vec<C::Command>) {

@@ -153,7 +153,7 @@ where
         let failed = |why: &str| Err(NetworkError::Unreachable(AnyError::error(why)));
         select_biased! {
             result = delivery => result.unwrap_or_else(|_| failed("the transport has panicked")),
-            () = closed => failed("the network has gone"),
+            () = closed => failed("the network was dropped"),
             () = too_late => failed("the request took longer than request_timeout_ms"),
         }
     }

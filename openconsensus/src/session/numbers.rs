@@ -6,16 +6,16 @@ use std::sync::{Mutex, PoisonError};
 use super::table::OPEN_WRITES_MAX;
 use super::{SessionId, SessionWrite};
 
-/// Numbers the writes of one session, wherever its client lives.
+/// The client side of a session, which assigns sequence numbers.
 ///
 /// ```
 /// use openconsensus::{SessionId, SessionNumbers};
 ///
 /// let numbers = SessionNumbers::new(SessionId { after: 500, random: 0x1234 });
 /// let write = numbers.begin();
-/// // Send the command together with `write.name()`, and as often as it takes to get an answer.
+/// // Send the command together with `write.name()`, and retry until there is a response.
 /// assert_eq!(write.name().number, 1);
-/// // The answer is there, or nobody wants it any more.
+/// // The response has arrived, or is no longer needed.
 /// drop(write);
 /// assert_eq!(numbers.begin().name().number, 2);
 /// ```
@@ -31,7 +31,7 @@ struct State {
     open: BTreeSet<u64>,
 }
 
-/// A write whose client still wants its answer. When this is dropped, the cluster may forget the answer.
+/// An open write. Dropping it lets the cluster discard the response.
 #[derive(Debug)]
 pub struct NumberedWrite<'a> {
     numbers: &'a SessionNumbers,
@@ -39,18 +39,18 @@ pub struct NumberedWrite<'a> {
 }
 
 impl SessionNumbers {
-    /// Begins a session that nobody else has begun.
+    /// Starts a session. The id must be unused.
     pub fn new(session: SessionId) -> Self {
         Self { session, state: Mutex::default() }
     }
 
-    /// The name of the session.
+    /// The session id.
     pub fn session(&self) -> SessionId {
         self.session
     }
 
-    /// Whether further writes should be begun in this session. If not, begin another session. The cluster would soon refuse them, because
-    /// so many were begun since the oldest open one: half of [`Sessions::OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX).
+    /// Whether the session has capacity for more writes; if not, start another. False once half of
+    /// [`Sessions::OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes have started since the oldest open one.
     pub fn has_room(&self) -> bool {
         let state = self.lock();
         let oldest = state.open.first().copied().unwrap_or(state.last);
@@ -73,7 +73,7 @@ impl SessionNumbers {
 }
 
 impl NumberedWrite<'_> {
-    /// What to send with the command. Ask anew for each request: then the cluster learns sooner what it may forget.
+    /// The id to send with the command. Call it for each attempt, so that the cluster can discard old responses sooner.
     pub fn name(&self) -> SessionWrite {
         let oldest_open = self.numbers.lock().open.first().copied().unwrap_or(self.number);
         SessionWrite { session: self.numbers.session, number: self.number, oldest_open }

@@ -13,13 +13,10 @@ use crate::type_config::TypeConfig;
 
 use super::{SessionId, SessionWrite};
 
-/// The sessions of a cluster that were used lately, with the answers that their clients may ask for again.
+/// The session table: recent sessions and the responses that their clients may request again.
 ///
-/// It is part of the replicated state: it depends on nothing but the entries that were applied. So the limits below are the same on
-/// all nodes, and no configuration changes them.
-///
-/// The driver owns it. A state machine stores [rows](SessionRow) of it with the effects of each batch, and gives it back after a
-/// restart.
+/// It is replicated state, so its limits are constants. The driver owns it. The state machine stores its
+/// [rows](SessionRow) with each batch and loads them after a restart.
 #[derive(Clone, Debug)]
 pub struct Sessions<C: TypeConfig> {
     sessions: BTreeMap<SessionId, Session<C::Response>>,
@@ -63,7 +60,7 @@ enum Answer<R> {
     Unreadable(Option<Box<[u8]>>),
 }
 
-/// What a state machine stores of its sessions with the effects of a batch: a value under a key.
+/// A change to the stored session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionRow {
     /// The key. All keys have this length.
@@ -125,14 +122,14 @@ impl<C: TypeConfig> Default for Sessions<C> {
 }
 
 impl<C: TypeConfig> Sessions<C> {
-    /// A session is over when it was not used for so long: one hour, by the time of the log.
+    /// A session expires after an idle hour of log time.
     pub const IDLE: Duration = Duration::from_secs(3600);
 
-    /// So many answers are kept in all. Where there would be more, the session ends that was not used for the longest time. Each
-    /// session has one answer at least, and one for each write whose answer its client may still want.
+    /// The maximum stored responses; beyond it, the least recently used session is evicted. A session holds one per
+    /// open write, and at least one.
     pub const ANSWERS_MAX: usize = 100_000;
 
-    /// So many writes of one session may be open. Further ones are refused.
+    /// The maximum open writes per session. Further ones are rejected.
     pub const OPEN_WRITES_MAX: usize = OPEN_WRITES_MAX;
 
     pub(crate) fn schema_version(&self) -> u32 {
@@ -225,9 +222,8 @@ impl<C: TypeConfig> Sessions<C> {
         changes.has_ended_sessions = true;
     }
 
-    /// What to answer to each entry of `batch` that has a command, in their order. `responses` are those of the state machine, one
-    /// for each of [`ApplyBatch::commands`]. `None` says that the command was not carried out, because its session is over or has
-    /// forgotten the write.
+    /// The response for each command entry of `batch`, in order, given the state machine's `responses` to
+    /// [`ApplyBatch::commands`]. `None` means that the entry was not applied and its session has no response for it.
     pub fn outcomes(
         &mut self,
         batch: &ApplyBatch<C>,

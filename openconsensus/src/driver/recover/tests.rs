@@ -250,7 +250,7 @@ fn a_state_of_another_entry_than_the_log_has_is_refused() {
 #[test]
 fn a_state_that_lacks_purged_entries_is_refused() {
     let text = refusal(&purged(log(), at(3, 5)), &state_machine(at(1, 2), Some(at(1, 1))));
-    assert!(text.contains("applied entries up to 2(t1) and the log begins behind 5(t3)"), "{text}");
+    assert!(text.contains("applied entries up to 2(t1) and the log begins after 5(t3)"), "{text}");
 }
 
 #[test]
