@@ -264,4 +264,46 @@ mod tests {
             assert_eq!(config.validate().unwrap_err().name, *name);
         }
     }
+
+    #[test]
+    fn each_setting_accepts_exactly_its_documented_range() {
+        type Set = fn(&mut Config, u64);
+        let ranges: &[(&str, u64, u64, Set)] = &[
+            ("election_timeout_ms", 10, 600_000, |c, n| c.election_timeout_ms = n),
+            ("lease_clock_drift_ppm_max", 1, 500_000, |c, n| c.lease_clock_drift_ppm_max = Some(n)),
+            ("uncommitted_bytes_max", 1 << 10, 1 << 40, |c, n| c.uncommitted_bytes_max = n),
+            ("snapshot_after_entries", 1, u64::MAX, |c, n| c.snapshot_after_entries = Some(n)),
+            ("snapshot_after_bytes", 1, u64::MAX, |c, n| c.snapshot_after_bytes = Some(n)),
+            ("heartbeat_interval_ms", 1, 75, |c, n| c.tuning.heartbeat_interval_ms = Some(n)),
+            ("write_stall_timeout_ms", 10, 3_600_000, |c, n| c.tuning.write_stall_timeout_ms = n),
+            ("append_bytes_max", 1 << 10, 1 << 30, |c, n| c.tuning.append_bytes_max = n),
+            ("inflight_appends_max", 1, 1_000_000, |c, n| c.tuning.inflight_appends_max = n),
+            ("tail_bytes_max", 0, 1 << 40, |c, n| c.tuning.tail_bytes_max = n),
+            ("receive_bytes_max", 1 << 10, 1 << 40, |c, n| c.tuning.receive_bytes_max = n),
+            ("apply_entries_max", 1, 1_000_000, |c, n| c.tuning.apply_entries_max = n),
+            ("apply_bytes_max", 1 << 10, 1 << 40, |c, n| c.tuning.apply_bytes_max = n),
+            ("snapshot_after_ms", 1, u64::MAX, |c, n| c.tuning.snapshot_after_ms = Some(n)),
+            ("snapshot_jitter_percent", 0, 50, |c, n| c.tuning.snapshot_jitter_percent = n),
+            ("snapshot_progress_timeout_ms", 100, 3_600_000, |c, n| {
+                c.tuning.snapshot_progress_timeout_ms = n
+            }),
+            ("snapshot_install_timeout_ms", 100, 86_400_000, |c, n| c.tuning.snapshot_install_timeout_ms = n),
+            ("snapshots_max", 1, 1000, |c, n| c.tuning.snapshots_max = n),
+            ("snapshots_per_peer_max", 1, u64::MAX, |c, n| c.tuning.snapshots_per_peer_max = n),
+            ("transfer_timeout_ms", 10, 600_000, |c, n| c.tuning.transfer_timeout_ms = n),
+            ("write_outcome_timeout_ms", 0, 600_000, |c, n| c.tuning.write_outcome_timeout_ms = n),
+            ("read_timeout_ms", 10, 600_000, |c, n| c.tuning.read_timeout_ms = n),
+            ("metrics_interval_ms", 0, 60_000, |c, n| c.tuning.metrics_interval_ms = n),
+        ];
+        for &(name, min, max, set) in ranges {
+            let rejects = |value| {
+                let mut config = Config::default();
+                set(&mut config, value);
+                config.validate().is_err_and(|error| error.name == name)
+            };
+            assert!(!rejects(min) && !rejects(max), "{name} rejects a bound");
+            assert!(min.checked_sub(1).is_none_or(rejects), "{name} accepts less than {min}");
+            assert!(max.checked_add(1).is_none_or(rejects), "{name} accepts more than {max}");
+        }
+    }
 }
