@@ -72,6 +72,9 @@ pub struct Report {
     pub benchmark: String,
     /// How, when and where it was run.
     pub run: Run,
+    /// The Cargo profile of the build. Empty if the file does not record it.
+    #[serde(default)]
+    pub profile: String,
     /// What was measured.
     pub cases: Vec<Case>,
     /// Where the file goes.
@@ -147,7 +150,7 @@ impl Report {
         let run = Run {
             date,
             command: command.join(" "),
-            commit: commit(),
+            commit: commit(env!("CARGO_MANIFEST_DIR").as_ref()),
             rustc: env!("RUSTC_VERSION").to_owned(),
             debug_build: cfg!(debug_assertions),
             smoke: options.smoke,
@@ -157,7 +160,13 @@ impl Report {
             disk: None,
             versions: Vec::new(),
         };
-        Self { benchmark: benchmark.to_owned(), run, cases: Vec::new(), out: options.out.clone() }
+        Self {
+            benchmark: benchmark.to_owned(),
+            run,
+            profile: env!("BUILD_PROFILE").to_owned(),
+            cases: Vec::new(),
+            out: options.out.clone(),
+        }
     }
 
     /// Says which version of something it was compared with.
@@ -294,19 +303,17 @@ impl Measured {
     }
 }
 
-/// The commit of the folder of this source.
-fn commit() -> String {
+/// The commit of the checkout that holds `directory`. Files that a benchmark run writes do not count as changes.
+fn commit(directory: &Path) -> String {
+    const OUTPUTS: [&str; 3] = [":!/tests/bench/results", ":!/docs/benchmarks.md", ":!/README.md"];
     let git = |arguments: &[&str]| {
-        let output = std::process::Command::new("git")
-            .args(arguments)
-            .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .output();
+        let output = std::process::Command::new("git").args(arguments).current_dir(directory).output();
         let output = output.ok().filter(|output| output.status.success())?;
         String::from_utf8(output.stdout).ok()
     };
     let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "unknown".into() };
-    let is_changed =
-        git(&["status", "--porcelain", "--untracked-files=no"]).is_none_or(|status| !status.is_empty());
+    let status = [&["status", "--porcelain", "--untracked-files=no", "--", ":/"][..], &OUTPUTS].concat();
+    let is_changed = git(&status).is_none_or(|status| !status.is_empty());
     format!("{}{}", commit.trim(), if is_changed { " changed" } else { "" })
 }
 

@@ -1,64 +1,69 @@
-//! The results that were kept.
+//! Reads stored results, and rejects those that must not be published.
 
 use std::path::Path;
 
-use openconsensus_bench::{Failure, Report};
+use openconsensus_bench::{Failure, Report, Run};
 
-/// The benchmarks in the order in which they are shown, with what each is about.
-pub(crate) const BENCHMARKS: &[&str] = &[
-    "memory_cluster",
-    "engine",
-    "log_stores",
-    "etcd",
-    "scaling",
-    "failover",
-    "host_log",
-    "many_groups",
-    "memory_groups",
-];
+/// With fewer rounds, one outlier moves the median.
+const ROUNDS_MIN: usize = 3;
 
-/// The last run of each benchmark that was run.
-#[derive(Debug, Default)]
-pub(crate) struct Results {
-    reports: Vec<Report>,
+/// Reads all reports in `directory`, which need not exist.
+pub(crate) fn read(directory: &Path) -> Result<Vec<Report>, Failure> {
+    let mut reports = Vec::new();
+    if directory.exists() {
+        for entry in std::fs::read_dir(directory)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "json") {
+                reports.push(Report::read(&path)?);
+            }
+        }
+    }
+    reports.sort_by(|one, other| one.benchmark.cmp(&other.benchmark));
+    for report in &reports {
+        if let Some(flaw) = flaw(&report.run, &reports[0].run) {
+            return Err(format!("{}.json {flaw}; run `tests/bench/run --publish`", report.benchmark).into());
+        }
+    }
+    Ok(reports)
 }
 
-impl Results {
-    /// Reads all files of a folder, which need not be there.
-    ///
-    /// # Errors
-    ///
-    /// When a file is something else, or was not measured in earnest.
-    pub(crate) fn read(folder: &Path) -> Result<Self, Failure> {
-        let mut reports = Vec::new();
-        for name in BENCHMARKS {
-            let path = folder.join(format!("{name}.json"));
-            if !path.exists() {
-                continue;
-            }
-            let report = Report::read(&path)?;
-            if report.run.smoke || report.run.debug_build {
-                return Err(format!(
-                    "{name}.json was not measured in earnest: run it without --smoke, in release"
-                )
-                .into());
-            }
-            reports.push(report);
-        }
-        Ok(Self { reports })
+fn flaw(run: &Run, first: &Run) -> Option<&'static str> {
+    if run.smoke || run.debug_build {
+        Some("comes from a smoke run or a debug build")
+    } else if !run.commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        Some("was not measured on a clean checkout")
+    } else if run.rounds < ROUNDS_MIN {
+        Some("has too few rounds")
+    } else if (&run.machine, &run.rustc) != (&first.machine, &first.rustc) {
+        Some("differs from the other results in machine or compiler")
+    } else {
+        None
     }
+}
 
-    /// The run of a benchmark.
-    pub(crate) fn of(&self, benchmark: &str) -> Option<&Report> {
-        self.reports.iter().find(|report| report.benchmark == benchmark)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openconsensus_bench::Options;
 
-    pub(crate) fn all(&self) -> &[Report] {
-        &self.reports
-    }
-
-    #[cfg(test)]
-    pub(crate) fn with(reports: Vec<Report>) -> Self {
-        Self { reports }
+    #[test]
+    fn results_that_cannot_be_reproduced_are_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options { rounds: 3, seconds: 1.0, out: Some(directory.path().into()), smoke: false };
+        let store = |name, change: fn(&mut Run)| {
+            let mut report = Report::new(name, &options);
+            report.run = Run { debug_build: false, commit: "0123abc".into(), ..report.run };
+            change(&mut report.run);
+            report.finish().unwrap();
+            read(directory.path()).map(|reports| reports.len()).map_err(|error| error.to_string())
+        };
+        assert_eq!(store("engine", |_| ()), Ok(1));
+        assert_eq!(store("etcd", |_| ()), Ok(2));
+        let error = |change| store("etcd", change).unwrap_err();
+        assert!(error(|run| run.smoke = true).contains("smoke"));
+        assert!(error(|run| run.debug_build = true).contains("debug"));
+        assert!(error(|run| run.commit += " changed").contains("clean"));
+        assert!(error(|run| run.rounds = 2).contains("rounds"));
+        assert!(error(|run| run.machine.cores += 1).contains("machine"));
     }
 }

@@ -1,130 +1,109 @@
-//! Tables of results in Markdown.
+//! Renders figures as Markdown.
 
-use openconsensus_bench::{Case, Measured, Report, number};
+use openconsensus_bench::{Failure, Machine, Report, Run, Spread, number};
 
-/// What is shown of a benchmark: these values, if they were measured, in this order.
-const SHOWN: &[&str] = &[
-    "ops_per_s",
-    "keys_per_s",
-    "entries_per_s",
-    "syncs_per_s",
-    "mib_per_s",
-    "writes_per_s",
-    "cpu_us",
-    "cpu_ns",
-    "servers_cpu_us",
-    "client_cpu_us",
-    "p50_us",
-    "p99_us",
-    "p99_by_p50",
-    "slowest_client",
-    "fastest_client",
-    "allocations",
-    "allocated_bytes",
-    "log_syncs",
-    "disk_bytes",
-    "without_writes_ms",
-    "without_leader_ms",
-    "restart_to_caught_up_ms",
-    "idle_replica_kib",
-    "idle_cpu_percent",
-    "idle_pair_kib_per_s",
-    "hung_to_led_ms",
-    "killed_to_led_ms",
-    "restart_to_served_ms",
-    "wall_s",
-    "fed_s",
-    "resident_mib",
-    "peak_mib",
-    "resident_max_mib",
-    "p99_before_us",
-    "p99_during_us",
-];
+use crate::figures::{self, Figure};
 
-/// All cases of a benchmark; those with the same parameters stand in one table.
-pub(crate) fn of(report: &Report) -> String {
-    let mut text = String::new();
-    let names = |case: &Case| case.parameters.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
-    let mut kinds: Vec<Vec<String>> = Vec::new();
-    for case in &report.cases {
-        if !kinds.contains(&names(case)) {
-            kinds.push(names(case));
-        }
+const UNMEASURED: &str = "No results are stored. Run `tests/bench/run --publish`.";
+
+/// The text of the block `name`: `machine`, `headlines` or a benchmark.
+pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
+    let mut figures = figures::all();
+    figures.retain(|figure| figure.benchmark == name);
+    match name {
+        "machine" | "headlines" if reports.is_empty() => Ok(UNMEASURED.into()),
+        "machine" => Ok(machine(&reports[0].run)),
+        "headlines" => headlines(reports),
+        _ if figures.is_empty() => Err(format!("no figures are named {name}").into()),
+        _ => match reports.iter().find(|report| report.benchmark == name) {
+            Some(report) => Ok(format!("{}\n{}", table(report, &figures)?, provenance(report))),
+            None => Ok(UNMEASURED.into()),
+        },
     }
-    for kind in kinds {
-        let cases: Vec<&Case> = report.cases.iter().filter(|case| names(case) == kind).collect();
-        text.push_str(&table(&kind, &cases));
-        text.push('\n');
-    }
-    text
 }
 
-fn table(parameters: &[String], cases: &[&Case]) -> String {
-    let contenders = || cases.iter().flat_map(|case| &case.contenders);
-    let is_measured = |name: &&&str| contenders().any(|contender| contender.rounds(name).is_some());
-    let metrics: Vec<&str> = SHOWN.iter().filter(is_measured).copied().collect();
-    let compared = cases.iter().any(|case| 1 < case.contenders.len());
-
-    let words = |names: &[String]| names.iter().map(|name| name.replace('_', " ")).collect::<Vec<_>>();
-    let mut head = words(parameters);
-    head.push(String::new());
-    head.extend(metrics.iter().map(|name| unit(name)));
-    if compared {
-        head.push("first to this".into());
-    }
-    let mut text = row(&head);
-    let left = parameters.len() + 1;
-    let rule: Vec<String> = (0..head.len()).map(|at| if at < left { "---" } else { "--:" }.into()).collect();
-    text.push_str(&row(&rule));
-    for case in cases {
-        for (at, contender) in case.contenders.iter().enumerate() {
-            let value = |name: &String| match at {
-                0 => case.parameter(name).map(ToString::to_string).unwrap_or_default(),
-                _ => String::new(),
-            };
-            let mut cells: Vec<String> = parameters.iter().map(value).collect();
-            cells.push(contender.name.clone());
-            cells.extend(metrics.iter().enumerate().map(|(at, name)| cell(contender, name, at == 0)));
-            if compared {
-                cells.push(ratio(case, contender).unwrap_or_default());
-            }
-            text.push_str(&row(&cells));
-        }
-    }
-    text
+/// The values of one figure.
+struct Row<'a> {
+    ours: Spread,
+    comparison: Option<Comparison<'a>>,
 }
 
-/// The median, and of the first value also how far it reached.
-fn cell(contender: &Measured, metric: &str, is_first: bool) -> String {
-    let Some(spread) = contender.spread(metric) else { return String::new() };
-    if is_first && spread.min < spread.max {
-        format!("{} ({} to {})", number(spread.median), number(spread.min), number(spread.max))
-    } else if metric.starts_with("without_") {
-        format!("{}, worst {}", number(spread.median), number(spread.max))
+struct Comparison<'a> {
+    peer: &'a str,
+    theirs: f64,
+    ratio: Spread,
+}
+
+fn row<'a>(report: &'a Report, figure: &Figure) -> Result<Row<'a>, Failure> {
+    let missing = || format!("{}.json lacks a value for \"{}\"", report.benchmark, figure.label);
+    let case = report.case(figure.case.clone()).ok_or_else(missing)?;
+    let (first, others) = case.contenders.split_first().ok_or_else(missing)?;
+    let ours = first.spread(figure.metric).ok_or_else(missing)?;
+    let Some(peer) = figure.peer else { return Ok(Row { ours, comparison: None }) };
+    let comparisons = others.iter().filter(|other| other.name.starts_with(peer)).filter_map(|other| {
+        let ratio = case.ratio(&first.name, &other.name, figure.metric)?;
+        Some(Comparison { peer: &other.name, theirs: other.spread(figure.metric)?.median, ratio })
+    });
+    let best = comparisons.max_by(|one, other| one.theirs.total_cmp(&other.theirs)).ok_or_else(missing)?;
+    Ok(Row { ours, comparison: Some(best) })
+}
+
+fn table(report: &Report, figures: &[Figure]) -> Result<String, Failure> {
+    let mut text = String::from(if figures.iter().any(|figure| figure.peer.is_some()) {
+        "| measure | openconsensus | compared with | its result | ratio (range) |\n| --- | --: | --- | --: | --: |\n"
     } else {
-        number(spread.median)
+        "| measure | median (range) |\n| --- | --: |\n"
+    });
+    for figure in figures {
+        let Row { ours, comparison } = row(report, figure)?;
+        let cells = match comparison {
+            Some(Comparison { peer, theirs, ratio }) => {
+                format!("{} | {peer} | {} | {}", number(ours.median), number(theirs), with_range(ratio, " ×"))
+            }
+            None => with_range(ours, ""),
+        };
+        text += &format!("| {} | {cells} |\n", figure.label);
     }
+    Ok(text)
 }
 
-fn ratio(case: &Case, contender: &Measured) -> Option<String> {
-    let first = case.contenders.first().filter(|first| first.name != contender.name)?;
-    let metric =
-        SHOWN.iter().find(|name| first.rounds(name).is_some() && contender.rounds(name).is_some())?;
-    Some(format!("{} ×", number(case.ratio(&first.name, &contender.name, metric)?.median)))
+fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
+    format!("{}{unit} ({} to {})", number(median), number(min), number(max))
 }
 
-/// `ops_per_s` as `ops/s`, `p99_us` as `p99 µs`.
-fn unit(metric: &str) -> String {
-    let text = metric.replace("_per_s", "/s");
-    let text = match text.strip_suffix("_us") {
-        Some(name) => format!("{name} µs"),
-        None => text,
-    };
-    text.replace('_', " ")
+fn headlines(reports: &[Report]) -> Result<String, Failure> {
+    let mut text = format!(
+        "Median throughput ratios from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
+         | workload, three replicas | ratio | compared with |\n| --- | --: | --- |\n",
+        reports[0].run.machine.cores
+    );
+    for figure in figures::all().iter().filter(|figure| figure.is_headline) {
+        if let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
+            && let Some((comparison, peer)) = row(report, figure)?.comparison.zip(figure.peer)
+        {
+            text += &format!("| {} | {} × | {peer} |\n", figure.label, number(comparison.ratio.median));
+        }
+    }
+    Ok(text)
 }
 
-pub(crate) fn row(cells: &[String]) -> String {
-    format!("| {} |\n", cells.join(" | "))
+fn machine(run: &Run) -> String {
+    let Machine { processor, cores, memory_bytes, kernel } = &run.machine;
+    let kernel = kernel.split('-').next().unwrap_or_default();
+    let rustc = run.rustc.split(" (").next().unwrap_or_default();
+    format!(
+        "Machine: {cores} cores of {processor}, {} GiB of memory, Linux {kernel}, {rustc}.",
+        memory_bytes >> 30
+    )
+}
+
+fn provenance(Report { run, profile, .. }: &Report) -> String {
+    let command = run.command.split(" --out ").next().unwrap_or_default();
+    let mut facts =
+        vec![format!("`{command}`"), format!("commit {}", run.commit), format!("profile `{profile}`")];
+    facts.extend(run.disk.iter().map(|disk| disk.filesystem.clone()));
+    facts.extend(run.versions.iter().map(|(name, version)| format!("{name} {version}")));
+    facts.join(", ") + "."
 }
 
 #[cfg(test)]
@@ -132,20 +111,33 @@ mod tests {
     use super::*;
     use openconsensus_bench::{Options, Sample, parameters};
 
+    fn engine(contenders: &[(&str, f64)]) -> [Report; 1] {
+        let mut report = Report::new("engine", &Options { rounds: 1, seconds: 1.0, out: None, smoke: false });
+        for batch in [1, 256] {
+            let sample =
+                |&(name, rate): &(&str, f64)| (name.into(), vec![Sample::new().with("entries_per_s", rate)]);
+            report.add(
+                parameters! { payload_bytes: 256, batch: batch },
+                contenders.iter().map(sample).collect(),
+            );
+        }
+        [report]
+    }
+
     #[test]
-    fn a_table_has_a_line_for_each_contender() {
-        let options = Options { rounds: 2, seconds: 1.0, out: None, smoke: false };
-        let mut report = Report::new("memory_cluster", &options);
-        let samples =
-            |values: [f64; 2]| values.map(|value| Sample::new().with("ops_per_s", value).with("p99_us", 7.0));
-        let contenders = vec![
-            ("ours".to_owned(), samples([3000.0, 5000.0]).to_vec()),
-            ("theirs".to_owned(), samples([1000.0, 1000.0]).to_vec()),
-        ];
-        report.add(parameters! { clients: 64 }, contenders);
-        let text = of(&report);
-        let expected = "| clients |  | ops/s | p99 µs | first to this |\n| --- | --- | --: | --: | --: |\n\
-            | 64 | ours | 4000 (3000 to 5000) | 7.00 |  |\n|  | theirs | 1000 | 7.00 | 4.00 × |\n\n";
-        assert_eq!(text, expected);
+    fn the_fastest_mode_of_a_peer_counts_even_if_it_wins() {
+        let reports = engine(&[("ours", 200.0), ("raft-rs, a", 100.0), ("raft-rs, b", 400.0)]);
+        let text = block(&reports, "engine").unwrap();
+        assert!(text.contains("| 200 | raft-rs, b | 400 | 0.500 ×"), "{text}");
+        assert!(text.contains(&reports[0].run.commit), "{text}");
+        assert!(block(&reports, "headlines").unwrap().contains("| 0.500 × | raft-rs |"));
+    }
+
+    #[test]
+    fn a_missing_peer_or_an_unknown_block_is_an_error() {
+        let reports = engine(&[("ours", 200.0)]);
+        for name in ["engine", "headlines", "unknown"] {
+            assert!(block(&reports, name).is_err(), "{name}");
+        }
     }
 }

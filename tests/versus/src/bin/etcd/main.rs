@@ -38,6 +38,12 @@ struct Args {
     /// Only cases in whose name this occurs: a name is such as `put, 64 clients, 128 B`
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
+    /// Only cases with these numbers of clients
+    #[arg(long, value_delimiter = ',')]
+    clients: Vec<usize>,
+    /// Only cases with values of these sizes, in bytes
+    #[arg(long, value_delimiter = ',')]
+    payload: Vec<usize>,
     /// Over how many connections clients talk, or over one for each client if that is less
     #[arg(long, value_name = "N", default_value_t = 4)]
     connections: usize,
@@ -176,6 +182,8 @@ fn loads(args: &Args) -> Vec<(&'static str, Load)> {
     add("puts on a stream", Operation::Stream, &[64, 256], &[128, 1024]);
     loads.retain(|(name, load)| {
         format!("{name}, {} clients, {} B", load.clients, load.value_bytes).contains(&args.only)
+            && (args.clients.is_empty() || args.clients.contains(&load.clients))
+            && (args.payload.is_empty() || args.payload.contains(&load.value_bytes))
     });
     loads
 }

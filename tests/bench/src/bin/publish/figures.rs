@@ -1,0 +1,120 @@
+//! Which measurements are published. `tests/bench/run --publish` measures these cases.
+
+use openconsensus_bench::{Parameters, parameters};
+
+/// One row of a table: a metric of the first contender in one case.
+pub(crate) struct Figure {
+    pub(crate) benchmark: &'static str,
+    pub(crate) label: String,
+    pub(crate) case: Parameters,
+    pub(crate) metric: &'static str,
+    /// The contender to compare with, or the prefix of several, of which the one with the highest value counts.
+    pub(crate) peer: Option<&'static str>,
+    /// Whether the README shows it.
+    pub(crate) is_headline: bool,
+}
+
+impl Figure {
+    fn new(benchmark: &'static str, case: Parameters, metric: &'static str, label: String) -> Self {
+        Self { benchmark, label, case, metric, peer: None, is_headline: false }
+    }
+
+    fn against(self, peer: &'static str) -> Self {
+        Self { peer: Some(peer), ..self }
+    }
+
+    fn headline(self) -> Self {
+        Self { is_headline: true, ..self }
+    }
+}
+
+/// All figures, in the order in which they are shown.
+pub(crate) fn all() -> Vec<Figure> {
+    [end_to_end(), one_group(), logs(), multi_raft()].into_iter().flatten().collect()
+}
+
+fn with_clients(what: &str, clients: u64) -> String {
+    format!("{what}, {clients} client{}", if clients == 1 { "" } else { "s" })
+}
+
+fn end_to_end() -> Vec<Figure> {
+    let kv = |operation: &str, clients: u64, metric, what| {
+        let case = parameters! { operation: operation, clients: clients, value_bytes: 128 };
+        Figure::new("etcd", case, metric, with_clients(what, clients)).against("etcd")
+    };
+    let failover =
+        |metric, label: &str| Figure::new("failover", parameters! { nodes: 3 }, metric, label.into());
+    vec![
+        kv("put", 1, "keys_per_s", "durable puts/s").headline(),
+        kv("put", 64, "keys_per_s", "durable puts/s").headline(),
+        kv("put", 64, "p99_us", "p99 put latency in µs (lower is better)"),
+        kv("batches of 16 puts", 64, "keys_per_s", "puts/s in batches of 16"),
+        kv("puts on a stream", 64, "keys_per_s", "puts/s on one stream"),
+        kv("linearizable get", 1, "keys_per_s", "linearizable gets/s").headline(),
+        kv("linearizable get", 64, "keys_per_s", "linearizable gets/s").headline(),
+        failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
+        failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
+    ]
+}
+
+fn one_group() -> Vec<Figure> {
+    let cluster = |clients: u64| {
+        let case = parameters! { topology: "two threads", payload_bytes: 256, batch: 1, clients: clients };
+        Figure::new("memory_cluster", case, "ops_per_s", with_clients("in-memory writes/s", clients))
+            .against("openraft")
+    };
+    let engine = |batch: u64| {
+        let case = parameters! { payload_bytes: 256, batch: batch };
+        Figure::new("engine", case, "entries_per_s", format!("engine entries/s, batch size {batch}"))
+            .against("raft-rs")
+    };
+    vec![cluster(1).headline(), cluster(64), cluster(1024).headline(), engine(1).headline(), engine(256)]
+}
+
+fn logs() -> Vec<Figure> {
+    let mut figures = Vec::new();
+    for batch in [1, 256] {
+        for peer in ["raw file", "raft-engine", "fjall", "openconsensus on redb"] {
+            let label = format!("WAL entries/s, batch size {batch}");
+            figures.push(
+                Figure::new("log_stores", parameters! { batch: batch }, "entries_per_s", label).against(peer),
+            );
+        }
+    }
+    for (groups, label) in [(1, "entries/s, 1 group"), (10_000, "entries/s, 10000 groups")] {
+        figures.push(Figure::new("host_log", parameters! { groups: groups }, "ops_per_s", label.into()));
+    }
+    figures
+}
+
+fn multi_raft() -> Vec<Figure> {
+    let memory = |metric, label: &str| {
+        Figure::new("memory_groups", parameters! { groups: 1000 }, metric, label.into())
+    };
+    let writes = || memory("ops_per_s", "in-memory writes/s, 1000 groups");
+    let idle = || memory("idle_replica_kib", "KiB per new, idle replica (lower is better)");
+    let mut figures = vec![
+        writes().against("raft-rs").headline(),
+        writes().against("openraft"),
+        memory("p99_us", "p99 write latency in µs (lower is better)").against("raft-rs"),
+        idle().against("raft-rs"),
+        idle().against("openraft"),
+    ];
+    for (metric, what) in [
+        ("ops_per_s", "durable writes/s"),
+        ("idle_pair_kib_per_s", "idle traffic per pair of hosts in KiB/s"),
+        ("hung_to_led_ms", "ms from a disk stall to the last new leader"),
+        ("killed_to_led_ms", "ms from a host's kill to the last new leader"),
+        ("restart_to_served_ms", "ms from its restart to a read of every group"),
+    ] {
+        for groups in [1000, 10_000] {
+            figures.push(Figure::new(
+                "many_groups",
+                parameters! { groups: groups },
+                metric,
+                format!("{what}, {groups} groups"),
+            ));
+        }
+    }
+    figures
+}
