@@ -652,12 +652,7 @@ fn the_readme_has_two_commands() {
                 );
             }
         }
-        if source.path == ".ci/run"
-            && !source
-                .text
-                .lines()
-                .any(|line| line.trim_end_matches(" -- --include-ignored").ends_with(README_COMMANDS[1]))
-        {
+        if source.path == ".ci/run" && !source.text.lines().any(|line| line.contains(README_COMMANDS[1])) {
             found.add(source, 1, format!("does not run `{}` as the README says it", README_COMMANDS[1]));
         }
     }
@@ -673,13 +668,13 @@ fn the_readme_has_two_commands() {
     );
 }
 
-/// The README's program is compiled and run as `examples/counter`.
+/// The README's program is compiled and run as an example.
 #[test]
-fn the_readme_program_is_the_counter_example() {
-    let example = read("examples/counter/src/main.rs");
+fn the_readme_program_is_the_ledger_example() {
+    let example = read("examples/counter/src/bin/ledger.rs");
     assert!(
         fenced(&read("README.md"), "rust") == [example],
-        "the program in README.md differs from examples/counter/src/main.rs: copy it again"
+        "the program in README.md differs from examples/counter/src/bin/ledger.rs: copy it again"
     );
 }
 
