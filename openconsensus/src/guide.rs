@@ -1,16 +1,16 @@
-//! The guide: how to use this library, chapter by chapter, from the first three nodes to a disk that dies at night.
+//! The user guide.
 //!
 #![doc = include_str!("../guide/links.txt")]
 #![doc = include_str!("../guide/SUMMARY.md")]
 //!
-//! The reference are the items themselves: [`Raft`](crate::Raft), [`Config`](crate::Config), and the traits
+//! For the API reference, start at [`Raft`](crate::Raft), [`Config`](crate::Config), and the traits
 //! [`RaftLogStorage`](crate::RaftLogStorage), [`RaftStateMachine`](crate::RaftStateMachine),
 //! [`RaftNetwork`](crate::RaftNetwork) and [`AsyncRuntime`](crate::AsyncRuntime).
 
 /// Makes a module of each chapter.
 ///
-/// Chapters link to each other's files, which is right in a repository and in a book. Here `links.txt` stands before each of them and
-/// says where the same links lead in this documentation: of two definitions of a link, Markdown takes the first.
+/// Chapters link to each other's files. `links.txt` comes first and redirects those links for rustdoc, because Markdown uses the first
+/// definition of a link.
 ///
 /// The code of the chapters needs the stores and networks of the sister crates, on which this one must not depend. So it is tested in
 /// `openconsensus-tests`, and the chapters are left out when the doc tests of this crate are collected.
@@ -24,7 +24,8 @@ macro_rules! chapters {
 
 chapters! {
     choosing getting_started openraft
-    state_machine writes reads time errors groups
-    limits membership failures operating observing names
+    state_machine serialization writes reads time groups
+    limits membership upgrades failures operating observing
     log_storage network testing embedding
+    faq errors names glossary
 }

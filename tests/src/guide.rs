@@ -10,7 +10,8 @@ macro_rules! chapters {
 
 chapters! {
     choosing getting_started openraft
-    state_machine writes reads time errors groups
-    limits membership failures operating observing names
+    state_machine serialization writes reads time groups
+    limits membership upgrades failures operating observing
     log_storage network testing embedding
+    faq errors names glossary
 }
