@@ -1,10 +1,9 @@
-//! A new group that takes over a part of the state of another one: what its nodes begin with.
+//! The initial state of a group that splits off from another.
 //!
-//! It begins with a leader, and without an election: all its nodes begin in the term behind that of the entry that has split the old group, and in that term
-//! each of them has voted for the same node. Nobody else can be elected there.
+//! It needs no election: all its nodes start in the term after that of the split entry, having voted for the same node.
 //!
-//! Its leader must not begin that term twice: after a crash it would have forgotten what it has sent. So it saves its vote before it leads, and a node that has
-//! saved nothing since its log was begun knows by this that it has never led.
+//! That node must not lead the term twice, because a crash makes it forget what it sent. It therefore saves its vote
+//! before it leads: a node that has saved nothing since its log was initialized has never led.
 
 use std::collections::BTreeMap;
 use std::io;

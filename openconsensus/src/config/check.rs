@@ -266,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_accepts_exactly_its_documented_range() {
+    fn each_setting_accepts_exactly_its_range() {
         type Set = fn(&mut Config, u64);
         let ranges: &[(&str, u64, u64, Set)] = &[
             ("election_timeout_ms", 10, 600_000, |c, n| c.election_timeout_ms = n),
             ("lease_clock_drift_ppm_max", 1, 500_000, |c, n| c.lease_clock_drift_ppm_max = Some(n)),
             ("uncommitted_bytes_max", 1 << 10, 1 << 40, |c, n| c.uncommitted_bytes_max = n),
-            ("snapshot_after_entries", 1, u64::MAX, |c, n| c.snapshot_after_entries = Some(n)),
-            ("snapshot_after_bytes", 1, u64::MAX, |c, n| c.snapshot_after_bytes = Some(n)),
+            ("snapshot_after_entries", 1, NUMBER_MAX, |c, n| c.snapshot_after_entries = Some(n)),
+            ("snapshot_after_bytes", 1, NUMBER_MAX, |c, n| c.snapshot_after_bytes = Some(n)),
             ("heartbeat_interval_ms", 1, 75, |c, n| c.tuning.heartbeat_interval_ms = Some(n)),
             ("write_stall_timeout_ms", 10, 3_600_000, |c, n| c.tuning.write_stall_timeout_ms = n),
             ("append_bytes_max", 1 << 10, 1 << 30, |c, n| c.tuning.append_bytes_max = n),
@@ -282,7 +282,7 @@ mod tests {
             ("receive_bytes_max", 1 << 10, 1 << 40, |c, n| c.tuning.receive_bytes_max = n),
             ("apply_entries_max", 1, 1_000_000, |c, n| c.tuning.apply_entries_max = n),
             ("apply_bytes_max", 1 << 10, 1 << 40, |c, n| c.tuning.apply_bytes_max = n),
-            ("snapshot_after_ms", 1, u64::MAX, |c, n| c.tuning.snapshot_after_ms = Some(n)),
+            ("snapshot_after_ms", 1, NUMBER_MAX, |c, n| c.tuning.snapshot_after_ms = Some(n)),
             ("snapshot_jitter_percent", 0, 50, |c, n| c.tuning.snapshot_jitter_percent = n),
             ("snapshot_progress_timeout_ms", 100, 3_600_000, |c, n| {
                 c.tuning.snapshot_progress_timeout_ms = n
