@@ -276,8 +276,8 @@ async fn a_revoked_certificate_is_good_for_no_longer_than_a_connection_may_live(
     let authority = Authority::new();
     let files = [1, 2].map(|id| Files::new(authority.node(CLUSTER, id), &authority.pem()));
     let (one, two) = (start(1, &files[0].tls(CLUSTER)).await, start(2, &files[1].hasty_tls()).await);
-    one.send(&two, vec![heartbeat(1)]);
-    two.recorder.until("a first message", |heard| heard.urgent.contains_key(&1)).await;
+    let has_arrived = || two.recorder.heard().urgent.contains_key(&1);
+    one.heartbeat_until(2, &two.address, "a first message", has_arrived).await;
     files[1].write("ca.pem", &(authority.pem() + &authority.revoke(1)));
     let says = || one.network.last_error(2).map(|error| error.text).unwrap_or_default();
     let is_refused = || says().contains("it has been revoked");
