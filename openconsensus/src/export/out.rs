@@ -118,7 +118,7 @@ impl Out<'_> {
             let holds = peer.is_some_and(|peer| peer.progress == progress);
             self.gauge("openconsensus_peer_progress", &labels, flag(holds));
         }
-        let gauges: [(&'static str, f64); 10] = match peer {
+        let gauges: [(&'static str, f64); 11] = match peer {
             None => PEER_GAUGES.map(|name| (name, f64::NAN)),
             Some(peer) => {
                 let PeerMetrics {
@@ -146,6 +146,7 @@ impl Out<'_> {
                     *inflight_bytes as f64,
                     seconds(*contact_ms),
                     flag(*replaced),
+                    0.0,
                 ];
                 let mut values = values.into_iter();
                 PEER_GAUGES.map(|name| (name, values.next().unwrap_or(f64::NAN)))
@@ -171,12 +172,18 @@ impl Out<'_> {
             ("uncommitted", uncommitted_bytes),
             ("received", received_bytes),
             ("apply", apply_backlog_bytes),
+            // Deprecated, as is "readers": neither queue exists, but dashboards name them.
+            ("received_urgent", 0),
         ];
         for (queue, bytes) in bytes {
             self.gauge("openconsensus_queue_bytes", &[("queue", queue)], bytes as f64);
         }
-        let lengths =
-            [("writers", writers_waiting), ("reads", reads_under_way), ("requests", requests_under_way)];
+        let lengths = [
+            ("writers", writers_waiting),
+            ("reads", reads_under_way),
+            ("requests", requests_under_way),
+            ("readers", 0),
+        ];
         for (queue, length) in lengths {
             self.gauge("openconsensus_queue_length", &[("queue", queue)], length as f64);
         }
@@ -216,6 +223,8 @@ impl Out<'_> {
             ("openconsensus_catch_up_reads_total", catch_up_reads),
             ("openconsensus_clock_jumps_total", clock_jumps),
             ("openconsensus_messages_refused_total", messages_refused),
+            // Deprecated: the leader skips none.
+            ("openconsensus_heartbeats_skipped_total", &0),
         ];
         for (name, count) in simple {
             self.counter(name, &[], *count);
@@ -319,7 +328,7 @@ impl Out<'_> {
     }
 }
 
-const PEER_GAUGES: [&str; 10] = [
+const PEER_GAUGES: [&str; 11] = [
     "openconsensus_peer_active",
     "openconsensus_peer_unreachable",
     "openconsensus_peer_matched_index",
@@ -330,6 +339,7 @@ const PEER_GAUGES: [&str; 10] = [
     "openconsensus_peer_inflight_bytes",
     "openconsensus_peer_contact_seconds",
     "openconsensus_peer_replaced",
+    "openconsensus_peer_backoff_seconds",
 ];
 
 /// The three series of a histogram.

@@ -92,6 +92,7 @@ pub const SERIES: &[Series] = &[
     gauge("openconsensus_leader_contact_seconds", &[], "Time since this follower heard from its leader"),
     gauge("openconsensus_lease_seconds", &[], "Remaining leader lease"),
     gauge("openconsensus_peer_active", &["peer"], "1 while a peer responds to this leader, else 0"),
+    gauge("openconsensus_peer_backoff_seconds", &["peer"], "Deprecated: always 0"),
     gauge(
         "openconsensus_peer_progress",
         &["peer", "progress"],
@@ -119,6 +120,7 @@ pub const SERIES: &[Series] = &[
     counter("openconsensus_campaigns_refused_total", &[], "Campaigns blocked by a lease promise"),
     counter("openconsensus_transfers_total", &["what"], "Leadership transfers from this node, by outcome"),
     counter("openconsensus_truncations_total", &[], "Truncations of conflicting entries"),
+    counter("openconsensus_heartbeats_skipped_total", &[], "Deprecated: always 0"),
     counter("openconsensus_snapshots_total", &["what"], "Snapshots, by outcome"),
     counter("openconsensus_commands_appended_total", &[], "Commands appended as the leader"),
     counter("openconsensus_reads_confirmed_total", &["by"], "Batches of reads confirmed as the leader"),
