@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::{FutureExt, Stream};
-use openconsensus::{EntryCodec, Message, TypeConfig};
+use openconsensus::{Body, EntryCodec, Message, TypeConfig};
 use prost::Message as _;
 use tokio::sync::oneshot;
 
@@ -71,7 +71,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
     fn pack(&mut self, messages: Vec<Message<C>>, limit: usize) {
         let mut batch = Vec::with_capacity(messages.len());
         let mut batch_bytes = REQUEST_OVERHEAD_BYTES;
-        for message in messages {
+        let mut messages = VecDeque::from(messages);
+        while let Some(message) = messages.pop_front() {
             match sized::<C, K>(&message, limit) {
                 Ok((message, bytes)) => {
                     if limit < batch_bytes + bytes && !batch.is_empty() {
@@ -82,6 +83,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
                     batch.push(message);
                 }
                 Err(reason) => {
+                    if let Some((first, second)) = halves(&message) {
+                        messages.push_front(second);
+                        messages.push_front(first);
+                        continue;
+                    }
                     self.link().queue.count_dropped(1);
                     let text = format!("a message to node {} was dropped: {reason}", self.peer.id);
                     self.link().failed(PeerErrorKind::Unsendable, text);
@@ -92,6 +98,19 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
             self.ready.push_back(request(batch));
         }
     }
+}
+
+/// Splits an append of several entries. The leader sizes appends by the application's estimates, and would retransmit one that is too
+/// large for ever. A follower commits no further than the entries of a message, so both halves may carry the commit index.
+fn halves<C: TypeConfig>(message: &Message<C>) -> Option<(Message<C>, Message<C>)> {
+    let Body::Append { prev, entries, commit } = &message.body else { return None };
+    let range = entries.range();
+    let middle = range.start.midpoint(range.end);
+    let (first, second) = (entries.slice(range.start..middle), entries.slice(middle..range.end));
+    let between = first.last()?;
+    let append =
+        |prev, entries| Message { body: Body::Append { prev, entries, commit: *commit }, ..*message };
+    Some((append(*prev, first), append(between, second)))
 }
 
 /// A message as it travels, and how many bytes of a request it takes. Or why it cannot.
@@ -149,7 +168,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Stream for Frames<C, K> {
 #[cfg(test)]
 mod tests {
     use futures::executor::block_on_stream;
-    use openconsensus::{Body, Entry, LogId, Payload};
+    use openconsensus::{Entry, LogId, Payload};
 
     use super::*;
     use crate::config::GrpcConfig;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openconsensus::{CodecError, EntryCodec, TypeConfig};
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Extensions, Status};
 
@@ -13,9 +14,7 @@ use crate::connections::Caller;
 use crate::connector::Connector;
 use crate::endpoint::{self, ConnectError};
 use crate::proto;
-
-/// The version of the protocol that this crate speaks. See `proto/openconsensus/v1/raft.proto`.
-pub const WIRE_VERSION: u32 = 6;
+use crate::versions::{self, WIRE_VERSION};
 
 /// This node, as it presents itself to its peers.
 pub(crate) struct Local<C: TypeConfig> {
@@ -64,12 +63,13 @@ impl<C: TypeConfig> Local<C> {
     pub(crate) fn check<K: EntryCodec<C>>(
         &self,
         hello: Option<proto::Hello>,
+        metadata: &MetadataMap,
         connection: &Extensions,
     ) -> Result<C::NodeId, Status> {
         let Some(hello) = hello else {
             return Err(Status::invalid_argument("the first request of a call must carry a Hello"));
         };
-        self.check_fit(&hello).map_err(|difference| {
+        self.check_fit(&hello, metadata).map_err(|difference| {
             Status::failed_precondition(format!(
                 "node {} refuses node {}: {difference}",
                 self.id, hello.sender_id
@@ -90,13 +90,8 @@ impl<C: TypeConfig> Local<C> {
 
     /// The version comes first, for it decides what the rest means; the cluster before the recipient, for ids mean
     /// something only within a cluster.
-    fn check_fit(&self, hello: &proto::Hello) -> Result<(), String> {
-        if hello.wire_version != WIRE_VERSION {
-            return Err(format!(
-                "it speaks wire version {}, this node speaks wire version {WIRE_VERSION}; run compatible releases",
-                hello.wire_version
-            ));
-        }
+    fn check_fit(&self, hello: &proto::Hello, metadata: &MetadataMap) -> Result<(), String> {
+        versions::negotiate(&C::SCHEMA, metadata, hello.wire_version)?;
         if hello.cluster != self.config.cluster {
             return Err(format!(
                 "it belongs to cluster {:?}, this node to cluster {:?}; check the addresses and the cluster name of \
@@ -151,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_hello_for_this_node_is_accepted() {
-        let checked = local(2).check::<PostcardCodec>(Some(local(1).hello(2)), &Extensions::new());
+        let checked =
+            local(2).check::<PostcardCodec>(Some(local(1).hello(2)), &MetadataMap::new(), &Extensions::new());
         assert_eq!(checked.unwrap(), 1);
     }
 
@@ -159,7 +155,7 @@ mod tests {
     fn a_hello_that_does_not_fit_is_refused_with_both_values() {
         type Spoil = fn(&mut proto::Hello);
         let wrong: [(Spoil, [&str; 2]); 5] = [
-            (|hello| hello.wire_version = 7, ["wire version 7", "wire version 6"]),
+            (|hello| hello.wire_version = 8, ["wire version 8", "wire version 6"]),
             (|hello| hello.cluster = "bills".into(), ["cluster \"bills\"", "cluster \"orders\""]),
             (|hello| hello.recipient_id = "3".into(), ["reach node 3", "this is node 2"]),
             (|hello| hello.codec = "other".into(), ["\"other\"", "\"postcard/2\""]),
@@ -168,7 +164,9 @@ mod tests {
         for (spoil, names) in wrong {
             let mut hello = local(1).hello(2);
             spoil(&mut hello);
-            let status = local(2).check::<PostcardCodec>(Some(hello), &Extensions::new()).unwrap_err();
+            let status = local(2)
+                .check::<PostcardCodec>(Some(hello), &MetadataMap::new(), &Extensions::new())
+                .unwrap_err();
             assert_eq!(status.code(), Code::FailedPrecondition);
             for name in names {
                 assert!(status.message().contains(name), "{name} is missing in: {}", status.message());
@@ -186,10 +184,12 @@ mod tests {
         for (spoil, text) in wrong {
             let mut hello = local(1).hello(2);
             spoil(&mut hello);
-            let status = local(2).check::<PostcardCodec>(Some(hello), &Extensions::new()).unwrap_err();
+            let status = local(2)
+                .check::<PostcardCodec>(Some(hello), &MetadataMap::new(), &Extensions::new())
+                .unwrap_err();
             assert_eq!(status.code(), Code::InvalidArgument);
             assert!(status.message().contains(text), "{text} is missing in: {}", status.message());
         }
-        assert!(local(2).check::<PostcardCodec>(None, &Extensions::new()).is_err());
+        assert!(local(2).check::<PostcardCodec>(None, &MetadataMap::new(), &Extensions::new()).is_err());
     }
 }

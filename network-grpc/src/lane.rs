@@ -8,7 +8,7 @@ use openconsensus::{EntryCodec, TypeConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use crate::backoff::Backoff;
 use crate::endpoint::{Chain, ConnectError};
@@ -18,6 +18,8 @@ use crate::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{MessagesResponse, Welcome};
 use crate::report::Reporter;
+use crate::undecodable;
+use crate::versions::{self, WIRE_VERSION};
 
 /// Carries the messages of one lane to one peer, until the network is gone.
 pub(crate) struct LaneTask<C: TypeConfig, K> {
@@ -73,6 +75,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             let has_messages = tokio::select! {
                 biased;
                 () = self.link().queue.filled() => true,
+                () = self.link().wanted.notified() => false,
                 () = self.time_to_test(), if fresh.is_none() => false,
                 // The peer would close it if it were not used.
                 () = std::future::ready(()), if fresh.is_some() => false,
@@ -158,7 +161,6 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let since = Instant::now();
         *opened = Some(since);
         *limit = config.connect_timeout();
-        self.link().opened();
         tracing::debug!(peer = %self.peer.id, lane = ?self.lane, address = %target, "connected");
         tokio::select! {
             biased;
@@ -216,11 +218,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let refused = |status: Status| (kind(&status), describe(&status));
         let mut client =
             RaftClient::new(channel).max_decoding_message_size(self.local.config.message_bytes_max_usize());
-        let mut responses = client.messages(frames).await.map_err(refused)?.into_inner();
+        let mut request = Request::new(frames);
+        versions::announce(&C::SCHEMA, request.metadata_mut());
+        let (metadata, mut responses, _) = client.messages(request).await.map_err(refused)?.into_parts();
         let response = responses.message().await.map_err(refused)?;
         let Some(MessagesResponse { welcome: Some(Welcome { message_bytes_max }), .. }) = response else {
             return Err((PeerErrorKind::Broken, "it ended the call without a welcome".into()));
         };
+        // A peer of wire version 6 does not check the schema, so this side must.
+        let negotiated = versions::negotiate(&C::SCHEMA, &metadata, WIRE_VERSION);
+        self.link().opened(negotiated.map_err(|reason| (PeerErrorKind::Refused, reason))?);
+        if let Some(reason) =
+            metadata.get_bin(undecodable::REASON_KEY).and_then(|value| value.to_bytes().ok())
+        {
+            self.link().failed(PeerErrorKind::Refused, String::from_utf8_lossy(&reason).into_owned());
+        }
         let limit = message_bytes_max.min(self.local.config.message_bytes_max);
         // The receiver of this is gone only if the connection broke already, which the responses tell.
         let _sent = welcomed.send(usize::try_from(limit).unwrap_or(usize::MAX));

@@ -32,34 +32,38 @@
 //! }
 //! ```
 //!
-//! # What travels how
+//! # Connections
 //!
-//! Two nodes hold up to four connections: each is a client of the other, and sends appends on one connection and all
-//! other messages on a second one. The order of messages holds on each. Separate streams on one connection would share
-//! its fate: one lost packet of an append holds up whatever was sent after it. So votes and heartbeats have a
-//! connection of their own, and a follower that is slow to take appends still hears that its leader lives. A snapshot
-//! has a connection of its own while it travels.
+//! Each node is a client of each peer, with one connection for appends and one for all other messages. Each keeps its order. A lost
+//! packet or a slow follower therefore never delays votes and heartbeats. A snapshot transfer has its own connection.
 //!
-//! Every call begins with a [`Hello`](proto::Hello). A peer of another cluster, a peer that meant another node, and one
-//! that speaks another version or encoding are refused before a message is looked at, with a text that names both
-//! values. The caller writes it to its log and keeps it for [`GrpcNetwork::last_error`]; the node that refuses does the same for
-//! [`GrpcNetwork::refused_calls`].
+//! # Handshake
+//!
+//! Every call starts with a [`Hello`](proto::Hello), and both sides send this gRPC metadata:
+//!
+//! | key | example | if absent |
+//! | --- | --- | --- |
+//! | `openconsensus-wire` | `6-7`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
+//! | `openconsensus-schema` | `orders/1-2`: see [`Schema`](openconsensus::Schema) | undeclared, version 1 |
+//!
+//! A node rejects a peer that has another cluster name or codec, means another node, or has no wire or schema version in common. The
+//! error names both values. Both sides log it, and keep it for [`GrpcNetwork::last_error`] and [`GrpcNetwork::refused_calls`].
+//!
+//! A follower that cannot decode its leader's entries ignores that leader for the rest of the term, so the leader shows it as inactive.
+//! It sends the reason as the response metadata `openconsensus-undecodable-bin`.
 //!
 //! # Limits
 //!
-//! What waits for a peer is bounded in messages and bytes, what is in flight by HTTP/2 flow control, what is received
-//! by the size of a request; see [`GrpcConfig`]. Beyond it messages are dropped, which Raft repairs.
+//! [`GrpcConfig`] bounds each peer's queue, the bytes in flight and the size of a request. A full queue drops messages, which Raft
+//! retransmits. An append that exceeds a request is split.
 //!
-//! An application may serve its clients on the same port. However many clients connect, peers can still reach the node:
-//! the number of connections of clients is limited, and connections of peers do not count. A connection on which nobody
-//! makes a call is closed.
+//! An application may serve its clients on the same port. Client connections are limited and peers do not count towards that limit, so
+//! peers can always connect. A connection that makes no call is closed.
 //!
 //! # Security
 //!
-//! By default connections are neither encrypted nor authenticated: whoever reaches the port can speak for a node. Keep it
-//! inside a trusted network, or use TLS.
-//!
-//! With the feature `tls`, both sides of a connection show certificates, which name a node and its cluster:
+//! By default connections are neither encrypted nor authenticated: any process that reaches the port can impersonate a node. Use a
+//! trusted network, or mutual TLS with the feature `tls`. Certificates name a node and its cluster:
 //!
 //! ```
 //! # #[cfg(feature = "tls")]
@@ -77,18 +81,17 @@
 //! # }
 //! ```
 //!
-//! | DNS name in the certificate | whose it is |
+//! | DNS name in the certificate | holder |
 //! | --- | --- |
-//! | `node-3.counters.openconsensus` | node 3 of the cluster `counters`: its peers ask for it |
-//! | `node.counters.openconsensus` | every node of that cluster: its clients ask for it |
-//! | `client.counters.openconsensus` | whoever may call the application's own services there |
+//! | `node-3.counters.openconsensus` | node 3 of the cluster `counters`; peers verify this name |
+//! | `node.counters.openconsensus` | every node of that cluster; clients verify this name |
+//! | `client.counters.openconsensus` | a client of the application's own services |
 //!
-//! So a wrong node at a right address fails in the handshake, and nobody speaks for another node. Changed files are noticed
-//! without a restart, and connections are replaced often enough that they matter soon. `Tls` and `TlsConfig` say more.
+//! The wrong node at an address fails the TLS handshake. Changed files are reloaded without a restart, and connections have a maximum
+//! age. See `Tls` and `TlsConfig`.
 //!
-//! Those who have another way to reach a peer, a tunnel for example, make a [`Connector`] of it. On the other side
-//! [`GrpcService::into_server`] takes a place in any tonic server. [`GrpcService::with_check`] then holds what callers say against
-//! their certificates.
+//! For another transport, such as a tunnel, implement [`Connector`]. [`GrpcService::into_server`] adds the service to any tonic
+//! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there.
 //!
 //! # Threads
 //!
@@ -126,11 +129,12 @@ mod tls;
 #[cfg(not(feature = "tls"))]
 #[path = "no_tls.rs"]
 mod tls;
+mod undecodable;
+mod versions;
 
 pub use config::GrpcConfig;
 pub use connector::{ByteStream, Connector};
 pub use endpoint::{AddressError, Endpoint};
-pub use hello::WIRE_VERSION;
 pub use network::{GrpcNetwork, NewNetworkError};
 pub use peer::{PeerError, PeerErrorKind, PeerStatus};
 pub use refused::RefusedCalls;
@@ -139,5 +143,6 @@ pub use service::GrpcService;
 pub use services::Services;
 #[cfg(feature = "tls")]
 pub use tls::{Subject, Tls, TlsConfig, TlsError};
+pub use versions::{WIRE_VERSION, WIRE_VERSIONS};
 
-pub use openconsensus::{CodecError, EntryCodec, PostcardCodec};
+pub use openconsensus::{CodecError, EntryCodec, PostcardCodec, Receiver};

@@ -7,8 +7,9 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openconsensus::{
-    AnyError, CodecError, ConfigError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, PostcardCodec, RaftNetwork, Receiver, SnapshotStream, TypeConfig,
+    AnyError, BoxFuture, CodecError, CommandGuard, ConfigError, EntryCodec, InstallSnapshot,
+    InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, Receiver, Schema,
+    SnapshotStream, TypeConfig,
 };
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -16,7 +17,7 @@ use tokio::sync::watch;
 use crate::calls::Calls;
 use crate::config::GrpcConfig;
 use crate::connector::Connector;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{AddressError, Endpoint};
 use crate::hello::Local;
 use crate::lane::LaneTask;
 use crate::peer::{Lane, Peer, PeerError, PeerStatus};
@@ -59,12 +60,16 @@ pub enum NewNetworkError {
     /// A value of the configuration is wrong. Correct it.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The codec cannot encode the name of this node. Correct the codec.
-    #[error("the name of this node cannot be encoded: {0}")]
+    /// The codec cannot encode the id of this node. Correct the codec.
+    #[error("the id of this node cannot be encoded: {0}")]
     Codec(#[from] CodecError),
     /// There is no tokio runtime. Call it inside one.
     #[error("GrpcNetwork::new must be called inside a tokio runtime")]
     NoRuntime,
+    /// Never returned: the constructor takes no address.
+    #[deprecated(note = "the constructor takes no address")]
+    #[error(transparent)]
+    Address(#[from] AddressError),
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
@@ -123,7 +128,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         GrpcService::new(self.shared.clone(), receiver)
     }
 
-    /// How things stand with every peer that was sent to or heard of.
+    /// The status of every peer that this node has sent to or heard from.
     pub fn peers(&self) -> BTreeMap<C::NodeId, PeerStatus> {
         self.shared.peers().iter().map(|(id, peer)| (*id, peer.status())).collect()
     }
@@ -142,8 +147,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         if messages.is_empty() {
             return;
         }
-        let must_start = peer.link(lane).push(messages);
-        if must_start {
+        peer.link(lane).queue.push(messages);
+        self.start_lane(peer, lane);
+    }
+
+    fn start_lane(&self, peer: &Arc<Peer<C>>, lane: Lane) {
+        if peer.link(lane).must_start() {
             let task = LaneTask::<C, K> {
                 local: self.shared.local.clone(),
                 peer: peer.clone(),
@@ -210,6 +219,25 @@ where
 
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
         self.last_error(peer).map(|error| error.kind.with(AnyError::error(error.text)))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        Some(CommandGuard::of::<K>())
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        Some(self.shared.local.config.message_bytes_max)
+    }
+
+    fn peer_schema(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+    ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        let peer = self.shared.peer(&mut self.shared.peers(), peer);
+        peer.set_address(node.endpoint());
+        self.start_lane(&peer, Lane::Urgent);
+        Box::pin(async move { peer.link(Lane::Urgent).peer_schema().await })
     }
 }
 

@@ -4,13 +4,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use openconsensus::{AnyError, Message, NetworkError, TypeConfig};
+use openconsensus::{AnyError, NetworkError, Schema, TypeConfig};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::config::GrpcConfig;
 use crate::proto;
 use crate::queue::{Queue, WhenFull};
+use crate::undecodable::Undecodable;
+use crate::versions::Negotiated;
 
 /// What went wrong with a peer last.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,9 +31,9 @@ pub struct PeerError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerErrorKind {
-    /// Nobody answers at the address, or there is none. Attempts go on; start the peer or correct its address.
+    /// The address is invalid or does not respond. The network keeps retrying; start the peer or correct its address.
     Unreachable,
-    /// Somebody answers and will not listen: another cluster, another node, another version. Correct the
+    /// The peer rejected this node: the cluster, node id or version differs. Correct the
     /// configuration that the text names.
     Refused,
     /// The connection broke. It is opened again.
@@ -52,7 +54,7 @@ impl PeerErrorKind {
     }
 }
 
-/// How things stand with one peer, for people who look after a cluster.
+/// The state of the connections to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStatus {
@@ -70,6 +72,8 @@ pub struct PeerStatus {
     pub dropped_messages: u64,
     /// The latest failure that no later success has made obsolete.
     pub last_error: Option<PeerError>,
+    /// The negotiated wire version, while the peer is connected.
+    pub wire_version: Option<u32>,
 }
 
 /// The two lanes to a peer. Each has a connection of its own: neither flow control nor a lost packet of bulk data can
@@ -101,6 +105,7 @@ impl Lane {
 #[derive(Debug)]
 pub(crate) struct Peer<C: TypeConfig> {
     pub(crate) id: C::NodeId,
+    pub(crate) undecodable: Undecodable,
     urgent: Link<C>,
     bulk: Link<C>,
     address: watch::Sender<Option<Arc<str>>>,
@@ -111,7 +116,10 @@ pub(crate) struct Peer<C: TypeConfig> {
 pub(crate) struct Link<C: TypeConfig> {
     pub(crate) queue: Queue<C>,
     started: AtomicBool,
-    connected: AtomicBool,
+    /// Opens a call although no message is queued.
+    pub(crate) wanted: Notify,
+    /// The handshake of the open call. Watchers also wake when an attempt fails.
+    negotiated: watch::Sender<Option<Negotiated>>,
     is_backing_off: AtomicBool,
     heard: Notify,
     trouble: Mutex<Trouble>,
@@ -132,6 +140,7 @@ impl<C: TypeConfig> Peer<C> {
     pub(crate) fn new(id: C::NodeId, config: &GrpcConfig) -> Self {
         Self {
             id,
+            undecodable: Undecodable::default(),
             urgent: Link::new(config, WhenFull::DropOldest),
             bulk: Link::new(config, WhenFull::DropNewest),
             address: watch::Sender::new(None),
@@ -157,6 +166,7 @@ impl<C: TypeConfig> Peer<C> {
             let changes = current.as_deref() != Some(address);
             if changes {
                 *current = Some(address.into());
+                self.urgent.closed();
             }
             changes
         });
@@ -180,11 +190,12 @@ impl<C: TypeConfig> Peer<C> {
         let errors = [self.urgent.error(), self.bulk.error()];
         PeerStatus {
             address: self.address.borrow().as_deref().map(str::to_owned),
-            urgent_connected: self.urgent.connected.load(Ordering::Relaxed),
-            bulk_connected: self.bulk.connected.load(Ordering::Relaxed),
+            urgent_connected: self.urgent.wire_version().is_some(),
+            bulk_connected: self.bulk.wire_version().is_some(),
             queued_messages: urgent.0 + bulk.0,
             queued_bytes: urgent.1 + bulk.1,
             dropped_messages: urgent.2 + bulk.2,
+            wire_version: self.urgent.wire_version(),
             last_error: errors.into_iter().flatten().max_by_key(|error| error.at),
         }
     }
@@ -195,27 +206,46 @@ impl<C: TypeConfig> Link<C> {
         Self {
             queue: Queue::new(config.queue_messages_max, config.queue_bytes_max, when_full),
             started: AtomicBool::new(false),
-            connected: AtomicBool::new(false),
+            wanted: Notify::new(),
+            negotiated: watch::Sender::new(None),
             is_backing_off: AtomicBool::new(false),
             heard: Notify::new(),
             trouble: Mutex::default(),
         }
     }
 
-    /// Queues messages. Whether the task that carries them has yet to be started.
-    pub(crate) fn push(&self, messages: Vec<Message<C>>) -> bool {
-        self.queue.push(messages);
+    /// True for the one caller that has to start the task of this lane.
+    pub(crate) fn must_start(&self) -> bool {
         !self.started.load(Ordering::Relaxed) && !self.started.swap(true, Ordering::Relaxed)
     }
 
     /// The peer listens: what went wrong before is over.
-    pub(crate) fn opened(&self) {
-        self.connected.store(true, Ordering::Relaxed);
+    pub(crate) fn opened(&self, negotiated: Negotiated) {
+        self.negotiated.send_replace(Some(negotiated));
         *self.trouble() = Trouble::default();
     }
 
     pub(crate) fn closed(&self) {
-        self.connected.store(false, Ordering::Relaxed);
+        self.negotiated.send_replace(None);
+    }
+
+    fn wire_version(&self) -> Option<u32> {
+        self.negotiated.borrow().as_ref().map(|negotiated| negotiated.wire_version)
+    }
+
+    /// The schema that the peer announced on the open call. Without a call it asks for one, and waits unless the last attempt failed.
+    pub(crate) async fn peer_schema(&self) -> Result<Schema, NetworkError> {
+        let mut negotiated = self.negotiated.subscribe();
+        loop {
+            if let Some(negotiated) = &*negotiated.borrow_and_update() {
+                return Ok(negotiated.peer_schema.clone());
+            }
+            self.wanted.notify_one();
+            if let Some(error) = self.error() {
+                return Err(error.kind.with(AnyError::error(error.text)));
+            }
+            negotiated.changed().await.expect("the link owns the sender");
+        }
     }
 
     /// Waits for `wait`, or until the peer is heard of, but at least for `min`: a peer that talks and cannot be
@@ -234,6 +264,7 @@ impl<C: TypeConfig> Link<C> {
     /// Remembers what went wrong, and writes it to the log if that has not been done lately.
     pub(crate) fn failed(&self, kind: PeerErrorKind, text: String) {
         self.trouble().add(kind, text);
+        self.negotiated.send_modify(|_| ());
     }
 
     /// Remembers what still is wrong with a peer that nothing is to be sent to. It may have left for good, so it is no
@@ -241,6 +272,7 @@ impl<C: TypeConfig> Link<C> {
     pub(crate) fn failed_again(&self, kind: PeerErrorKind, text: String) {
         tracing::debug!("{text}");
         self.trouble().error = Some(PeerError { kind, text, at: SystemTime::now() });
+        self.negotiated.send_modify(|_| ());
     }
 
     /// Whether something went wrong that no later success has made obsolete.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use openconsensus::{
 use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::calls::Call;
@@ -29,6 +31,7 @@ use crate::proto::{
 };
 use crate::refused::Refused;
 use crate::snapshot_receive::Incoming;
+use crate::{undecodable, versions};
 
 /// The receiving side of the transport, made by [`GrpcNetwork::service`](crate::GrpcNetwork::service): checks who
 /// speaks, decodes, and hands to the node. Cheap to clone; clones are one service.
@@ -109,10 +112,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
     }
 
     /// Checks who speaks.
-    fn welcome(&self, hello: Option<Hello>, connection: &Extensions) -> Result<Arc<Peer<C>>, Status> {
+    fn welcome(
+        &self,
+        hello: Option<Hello>,
+        metadata: &MetadataMap,
+        connection: &Extensions,
+    ) -> Result<Arc<Peer<C>>, Status> {
         let shared = &self.inner.shared;
         let introduce = || {
-            let id = shared.local.check::<K>(hello, connection)?;
+            let id = shared.local.check::<K>(hello, metadata, connection)?;
             let checked = self.check.as_ref().map_or(Ok(()), |check| check(connection, id));
             checked.map_err(|reason| {
                 Status::unauthenticated(format!("node {} refuses node {id}: {reason}", shared.local.id))
@@ -177,6 +185,8 @@ impl<C: TypeConfig> Inner<C> {
         &self,
         mut call: Call<C>,
         peer: &Peer<C>,
+        address: Option<SocketAddr>,
+        reported_undecodable: bool,
         requests: &mut Streaming<MessagesRequest>,
     ) -> Result<(), Status> {
         self.unless_closed(call.turn()).await?;
@@ -191,7 +201,7 @@ impl<C: TypeConfig> Inner<C> {
                 request = requests.message() => request.map_err(|status| self.explain(&status))?,
             };
             let Some(request) = request else { return Ok(()) };
-            let messages = decode::<C, K>(request)
+            let messages = decode::<C, K>(peer, request)
                 .map_err(|reason| Status::invalid_argument(format!("from node {}: {reason}", peer.id)))?;
             peer.heard();
             let receiver = self.receiver()?;
@@ -203,7 +213,25 @@ impl<C: TypeConfig> Inner<C> {
             received.map_err(|fatal| {
                 Status::unavailable(format!("node {} has stopped: {fatal}", self.shared.local.id))
             })?;
+            let reason = self.undecodable(peer);
+            if let Some(reason) = &reason {
+                self.shared.refused.add(address, reason);
+            }
+            if reason.is_some() != reported_undecodable {
+                // The metadata of the next call tells the peer.
+                return Err(Status::aborted(reason.unwrap_or_else(|| "it accepts entries again".into())));
+            }
         }
+    }
+
+    /// Why this node drops messages of `peer`, if it does.
+    fn undecodable(&self, peer: &Peer<C>) -> Option<String> {
+        let (id, reason) = (self.shared.local.id, peer.undecodable.reason()?);
+        Some(format!(
+            "node {id} cannot decode the entries of node {}, which a newer or different program wrote: {reason}; \
+             upgrade node {id} and keep its data",
+            peer.id
+        ))
     }
 
     /// Names the limit of this node beside the reason of a request that could not be read.
@@ -216,16 +244,20 @@ impl<C: TypeConfig> Inner<C> {
 }
 
 /// The messages of a request, or what is wrong with it.
-fn decode<C: TypeConfig, K: EntryCodec<C>>(request: MessagesRequest) -> Result<Vec<Message<C>>, String> {
+fn decode<C: TypeConfig, K: EntryCodec<C>>(
+    peer: &Peer<C>,
+    request: MessagesRequest,
+) -> Result<Vec<Message<C>>, String> {
     let Some(messages_request::Kind::Batch(Batch { messages })) = request.kind else {
         return Err("after the first request only batches may follow".into());
     };
     let bytes: usize = messages.iter().map(RaftMessage::encoded_len).sum();
     let decode = |mut message: RaftMessage| {
         message.detach_entries(bytes);
-        message.into_message::<C, K>().map_err(|error| format!("a message cannot be decoded: {error}"))
+        let decoded = peer.undecodable.decode::<C, K>(message);
+        decoded.map_err(|error| format!("a message cannot be decoded: {error}")).transpose()
     };
-    messages.into_iter().map(decode).collect()
+    messages.into_iter().filter_map(decode).collect()
 }
 
 /// Whether a leader is the peer that sends its snapshot, or a node on it where hosts have many.
@@ -246,14 +278,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         request: Request<Streaming<MessagesRequest>>,
     ) -> Result<Response<Self::MessagesStream>, Status> {
         let inner = self.inner.clone();
-        let (_, connection, mut requests) = request.into_parts();
+        let (metadata, connection, mut requests) = request.into_parts();
         let first = inner.first(&connection, &mut requests).await?;
         let Some(messages_request::Kind::Start(start)) = first.kind else {
             return Err(Status::invalid_argument("the first request of a call must introduce its sender"));
         };
         let lane = Lane::from_proto(start.lane());
         let process = start.hello.as_ref().map_or(0, |hello| hello.sender_process);
-        let peer = self.welcome(start.hello, &connection)?;
+        let peer = self.welcome(start.hello, &metadata, &connection)?;
         let Some(lane) = lane else {
             return Err(Status::invalid_argument(format!("lane {} is unknown", start.lane)));
         };
@@ -262,10 +294,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         let (call, answers) = inner.shared.calls.begin(peer.id, process, lane);
         let welcome = Welcome { message_bytes_max: inner.shared.local.config.message_bytes_max };
         let welcome = MessagesResponse { welcome: Some(welcome), message: None };
+        let mut metadata = MetadataMap::new();
+        versions::announce(&C::SCHEMA, &mut metadata);
+        let (address, reason) = (Caller::address(&connection), inner.undecodable(&peer));
+        if let Some(reason) = &reason {
+            metadata.insert_bin(undecodable::REASON_KEY, MetadataValue::from_bytes(reason.as_bytes()));
+        }
 
         // The connection polls the stream of answers, and thereby listens: when it breaks, all of it is dropped.
         let listening = stream::once(async move {
-            let end = inner.listen::<K>(call, &peer, &mut requests).await;
+            let end = inner.listen::<K>(call, &peer, address, reason.is_some(), &mut requests).await;
             end.inspect_err(
                 |status| tracing::debug!(peer = %peer.id, ?lane, "call ended: {}", status.message()),
             )
@@ -277,7 +315,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
             Ok(MessagesResponse { welcome: None, message: Some(message) })
         });
         // The answers end with the call.
-        Ok(Response::new(stream::iter([Ok(welcome)]).chain(stream::select(end, answers)).boxed()))
+        let responses = stream::iter([Ok(welcome)]).chain(stream::select(end, answers)).boxed();
+        Ok(Response::from_parts(metadata, responses, Extensions::default()))
     }
 
     async fn install_snapshot(
@@ -285,12 +324,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         request: Request<Streaming<InstallSnapshotRequest>>,
     ) -> Result<Response<InstallSnapshotResponse>, Status> {
         let inner = &self.inner;
-        let (_, connection, mut requests) = request.into_parts();
+        let (metadata, connection, mut requests) = request.into_parts();
         let first = inner.first(&connection, &mut requests).await?;
         let Some(install_snapshot_request::Kind::Start(start)) = first.kind else {
             return Err(Status::invalid_argument("the first request of a call must introduce its sender"));
         };
-        let peer = self.welcome(start.hello, &connection)?;
+        let peer = self.welcome(start.hello, &metadata, &connection)?;
         let meta = start
             .meta
             .ok_or_else(|| Status::invalid_argument("the first request must say what the snapshot covers"))?;

@@ -13,6 +13,7 @@ use crate::hello::Local;
 use crate::lane::describe;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind};
+use crate::versions;
 
 /// A snapshot on its way to a peer. The connection is its own so that it takes no room in the flow of appends, and so
 /// that nothing of it is left when it is given up.
@@ -40,7 +41,8 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
             .map_err(|error| error.kind().with(describe_to(error.to_string())))?;
         let failure = Arc::new(OnceLock::new());
         let chunk_bytes_max = usize::try_from(local.config.snapshot_chunk_bytes).unwrap_or(usize::MAX);
-        let requests = requests(start, data, chunk_bytes_max, failure.clone());
+        let mut requests = tonic::Request::new(requests(start, data, chunk_bytes_max, failure.clone()));
+        versions::announce(&C::SCHEMA, requests.metadata_mut());
         let result = RaftClient::new(channel).install_snapshot(requests).await;
         // What broke here explains what the peer says about it.
         if let Some(reason) = failure.get() {

@@ -4,7 +4,8 @@ use std::io;
 use std::ops::Range;
 
 use openconsensus::{
-    Entries, HardState, Index, LogId, LogState, MaybeSync, RaftLogReader, RaftLogStorage, TypeConfig,
+    CommandGuard, Entries, HardState, Index, LogId, LogState, MaybeSync, RaftLogReader, RaftLogStorage,
+    TypeConfig,
 };
 
 use crate::store_faults::StoreFaults;
@@ -63,6 +64,10 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Faul
         let number = self.faults.before_write(&what).await?;
         self.inner.truncate(from).await?;
         self.faults.after_write(number, &what).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        self.inner.command_guard()
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {

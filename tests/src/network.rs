@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus::{
-    InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError, Raft, RaftNetwork, Receiver,
-    SnapshotStream, TypeConfig,
+    BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError, Raft, RaftNetwork,
+    Receiver, Schema, SnapshotStream, TypeConfig,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -292,6 +292,15 @@ impl<C: TypeConfig> RaftNetwork<C> for MemNetworkNode<C> {
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
         transfer::run(self.hub.clone(), (self.id, peer), request, data)
+    }
+
+    /// All nodes of the network have the same `C`.
+    fn peer_schema(
+        &self,
+        _peer: C::NodeId,
+        _node: &C::Node,
+    ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        Box::pin(std::future::ready(Ok(C::SCHEMA)))
     }
 }
 

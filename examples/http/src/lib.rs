@@ -21,8 +21,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use openconsensus::{
-    AnyError, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Receiver, RequestTransport,
-    SnapshotStream, TypeConfig, snapshot_stream,
+    AnyError, CodecError, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
+    Receiver, RequestTransport, Schema, SnapshotStream, TypeConfig, snapshot_stream,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -53,7 +53,7 @@ impl Http {
     }
 
     /// Sends `head` and a body, and returns what the peer answers.
-    async fn post<T: DeserializeOwned>(
+    async fn post<C: TypeConfig, T: DeserializeOwned>(
         &self,
         (peer, address): (u64, &str),
         path: &str,
@@ -64,6 +64,7 @@ impl Http {
             .header("cluster", &self.cluster)
             .header("from", self.id)
             .header("to", peer)
+            .header("schema", C::SCHEMA.to_string())
             .header("head", head);
         let request = request.body(body).map_err(|error| aborted(&error))?;
         let response = self.client.request(request).await.map_err(|error| {
@@ -89,6 +90,7 @@ fn aborted(error: &(impl Error + 'static)) -> NetworkError {
 impl<C> RequestTransport<C> for Http
 where
     C: TypeConfig<NodeId = u64, Node = String>,
+    C::Command: Serialize + DeserializeOwned,
     Message<C>: Serialize,
     InstallSnapshot<C>: Serialize,
 {
@@ -100,7 +102,7 @@ where
     ) -> Result<(), NetworkError> {
         let messages = serde_json::to_vec(&messages).map_err(|error| aborted(&error))?;
         let body = Full::from(messages).map_err(|never: Infallible| match never {}).boxed_unsync();
-        self.post((peer, address), "messages", "", body).await
+        self.post::<C, _>((peer, address), "messages", "", body).await
     }
 
     async fn deliver_snapshot(
@@ -113,7 +115,24 @@ where
         let head = serde_json::to_string(&request).map_err(|error| aborted(&error))?;
         // If the stream fails, the connection breaks in the middle of the body, and so does the stream of the peer.
         let body = StreamBody::new(data.map_ok(Frame::data)).boxed_unsync();
-        self.post((peer, address), "snapshot", &head, body).await
+        self.post::<C, _>((peer, address), "snapshot", &head, body).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        Some(CommandGuard::of_serde_format(
+            "json",
+            |command, out| serde_json::to_writer(out, command).map_err(CodecError::new),
+            |bytes| serde_json::from_slice(&bytes).map_err(CodecError::new),
+        ))
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        Some(MESSAGES_BYTES_MAX as u64)
+    }
+
+    async fn peer_schema(&self, peer: u64, address: &String) -> Result<Schema, NetworkError> {
+        let schema = self.post::<C, String>((peer, address), "schema", "", Body::default()).await?;
+        schema.parse().map_err(|error| aborted(&error))
     }
 }
 
@@ -165,7 +184,9 @@ where
     if theirs != cluster || to != id.to_string() {
         anyhow::bail!("refused: meant node {to} of {theirs:?}, this is node {id} of {cluster:?}");
     }
+    C::SCHEMA.check_peer(&header("schema").map_or(Ok(Schema::UNDECLARED), str::parse)?)?;
     match (parts.method, parts.uri.path()) {
+        (Method::POST, "/schema") => Ok(serde_json::to_vec(&C::SCHEMA.to_string())?),
         (Method::POST, "/messages") => {
             let messages =
                 Limited::new(body, MESSAGES_BYTES_MAX).collect().await.map_err(anyhow::Error::from_boxed)?;
