@@ -469,7 +469,7 @@ fn a_node_that_is_removed_is_still_reached_to_be_told() {
     assert!(!node.metrics().membership.membership.is_member(2));
     node.runtime.advance(Duration::from_millis(100));
     node.runtime.run();
-    assert_eq!(node.network.with(|state| state.without_address.clone()), []);
+    assert_eq!(node.network.with(|state| state.without_address.clone()), [0_u64; 0]);
 }
 
 /// A voter had moved. It asked for votes and got none, because they went to its old address.
@@ -488,7 +488,7 @@ fn a_peer_that_cannot_be_reached_hears_this_node_where_it_has_called() {
     without_address();
     node.runtime.advance(Duration::from_secs(1));
     node.runtime.run();
-    assert_eq!(without_address(), []);
+    assert_eq!(without_address(), [0_u64; 0]);
 }
 
 /// A node joined a cluster whose log began with the old address of the leader. It answered there, and got nothing more.

@@ -173,7 +173,7 @@ mod tests {
         drop(called);
         assert!(last.as_mut().now_or_never().is_some());
         drop(second);
-        assert_eq!(lock(&turns.queue).under_way, []);
+        assert_eq!(lock(&turns.queue).under_way, [0_u64; 0]);
     }
 
     #[test]

@@ -104,7 +104,7 @@ fn what_is_larger_than_the_whole_limit_is_taken_alone() {
     for commands in [vec![0], vec![1; 5], vec![2]] {
         let taken = take(&queue, 100);
         assert_eq!(taken.0, commands);
-        assert_eq!(take(&queue, 100).0, []);
+        assert_eq!(take(&queue, 100).0, [0_u64; 0]);
         tell_numbers(taken);
     }
     assert_eq!(answers(std::slice::from_mut(&mut small)), [Some(Ok(0))]);

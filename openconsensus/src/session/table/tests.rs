@@ -193,3 +193,36 @@ fn check_answers(log: &Entries<U64>, carried_out: &[u64], outcomes: &[Vec<Option
         }
     }
 }
+
+fn load(rows: &BTreeMap<[u8; 24], Vec<u8>>) -> std::io::Result<Sessions<U64>> {
+    Sessions::load::<Plain>(rows.iter().map(|(key, value)| Ok((*key, value.clone().into()))))
+}
+
+/// The golden rows of both formats: a response of another type, and one that was not stored.
+#[test]
+fn an_unreadable_response_stays_deduplicated_and_keeps_its_bytes() {
+    for (format, length, response) in [(1, 3, &b"old"[..]), (2, u64::MAX, b"")] {
+        let mut node = Node::default();
+        one(&mut node, 0, write(0, 1, 1, 1), 70);
+        one(&mut node, 0, write(0, 2, 1, 1), 71);
+        let row = [&[format], [0, 1, 1, length].map(u64::to_le_bytes).as_flattened(), response].concat();
+        node.rows.first_entry().unwrap().insert(row.clone());
+        node.sessions = load(&node.rows).unwrap();
+        assert_eq!(one(&mut node, 0, write(0, 1, 1, 1), 70), None);
+        assert_eq!(one(&mut node, 0, write(0, 2, 1, 1), 71), Some(2));
+        assert_eq!(one(&mut node, 0, write(0, 1, 2, 1), 72), Some(3));
+        assert_eq!(node.carried_out, [70, 71, 72]);
+        assert!(node.rows.values().next().unwrap().starts_with(&row));
+    }
+}
+
+#[test]
+fn rows_of_a_newer_program_are_unsupported_and_not_corrupt() {
+    let mut key = [0; 24];
+    key[15] = 1;
+    for (row, cause) in [(vec![3], "format 3"), (vec![2, 5, 0, 0, 0, 0, 0, 0, 0], "schema version 5")] {
+        let error = load(&[(key, row)].into()).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::Unsupported);
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
