@@ -1,5 +1,8 @@
 //! The examples do what they say, in real processes, and are as short as they say.
 
+mod serde_types;
+mod upgrade;
+
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -61,7 +64,17 @@ fn the_counter_goes_on_where_it_was() {
     }
 }
 
-/// A running `minimal_kv`.
+#[test]
+fn the_ledger_keeps_its_balance_between_runs() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports().to_string());
+    for balance in [10, 20] {
+        let output = Command::new(env!("CARGO_BIN_EXE_ledger")).arg(dir.path()).arg(&port).output().unwrap();
+        let expected = [1, 2, 3].map(|id| format!("node {id} reads {balance}\n")).concat();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
+    }
+}
+
+/// A running `minimal_kv` or `upgrade`.
 struct Node {
     child: Child,
     input: Option<ChildStdin>,
@@ -70,14 +83,12 @@ struct Node {
 
 impl Node {
     fn start(cluster: &Cluster, id: u16) -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_minimal_kv"))
-            .arg(id.to_string())
-            .arg(cluster.dir.join(id.to_string()))
-            .arg(&cluster.nodes)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_minimal_kv"));
+        Self::spawn(command.arg(id.to_string()).arg(cluster.dir.join(id.to_string())).arg(&cluster.nodes), id)
+    }
+
+    fn spawn(command: &mut Command, id: u16) -> Self {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let input = child.stdin.take();
         let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
         assert_eq!(output.next().unwrap().unwrap(), format!("node {id} is ready"));
