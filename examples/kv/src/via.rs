@@ -5,8 +5,8 @@ use std::future::Future;
 
 use futures::future::BoxFuture;
 use openconsensus::{
-    EntryCodec, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork,
-    SnapshotStream, TypeConfig,
+    CommandGuard, EntryCodec, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, PostcardCodec,
+    RaftNetwork, Schema, SnapshotStream, TypeConfig,
 };
 use openconsensus_network_grpc::GrpcNetwork;
 
@@ -72,6 +72,18 @@ where
         // Boxed, so that its type does not name the lifetime of `self`, which it does not hold.
         let transfer: BoxFuture<'static, _> = Box::pin(self.network.send_snapshot(peer, node, request, data));
         transfer
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        self.network.command_guard()
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        self.network.message_bytes_max()
+    }
+
+    fn peer_schema(&self, peer: u64, node: &String) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        self.network.peer_schema(peer, self.detours.find(peer, node).unwrap_or(node))
     }
 
     fn failure(&self, peer: u64) -> Option<NetworkError> {

@@ -76,6 +76,9 @@ impl Limits {
             }
             _ => self.client_connections,
         };
-        GrpcConfig { client_connections_max, ..GrpcConfig::new(cluster) }
+        let default = GrpcConfig::new(cluster);
+        // Peers must be able to replicate every command that a client may send. The transport allows 1 GiB.
+        let message_bytes_max = (self.request_bytes_max as u64).clamp(default.message_bytes_max, 1 << 30);
+        GrpcConfig { client_connections_max, message_bytes_max, ..default }
     }
 }

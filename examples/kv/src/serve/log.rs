@@ -4,7 +4,8 @@ use std::io;
 use std::ops::Range;
 
 use openconsensus::{
-    Entries, HardState, Index, LogId, LogState, MembershipAt, PostcardCodec, RaftLogReader, RaftLogStorage,
+    CommandGuard, Entries, HardState, Index, LogId, LogState, MembershipAt, PostcardCodec, RaftLogReader,
+    RaftLogStorage,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::RedbLog;
@@ -23,6 +24,13 @@ impl RaftLogStorage<Kv> for Log {
         match self {
             Self::Wal(log) => LogReader::Wal(log.reader()),
             Self::Redb(log) => LogReader::Redb(log.reader()),
+        }
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        match self {
+            Self::Wal(log) => log.command_guard(),
+            Self::Redb(log) => log.command_guard(),
         }
     }
 

@@ -47,7 +47,8 @@ impl IntoFailure for WriteError<Kv> {
             Self::Dropped => (Kind::Dropped, None),
             Self::Busy { .. } | Self::Transferring => (Kind::Busy, None),
             Self::SessionOver => (Kind::SessionOver, None),
-            Self::NoSessions => (Kind::Refused, None),
+            Self::NoSessions | Self::Unencodable { .. } => (Kind::Refused, None),
+            Self::SchemaUnsupported { .. } => (Kind::NotReady, None),
             Self::Fatal(_) => (Kind::Stopped, None),
             // Also what a later version of the library may add: nothing is known of it.
             Self::Unknown { .. } | _ => (Kind::Unknown, None),
@@ -157,6 +158,13 @@ impl IntoFailure for Fatal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_that_was_never_appended_has_a_known_outcome() {
+        let kind = |error: WriteError<Kv>| error.into_failure().kind();
+        assert_eq!(kind(WriteError::Unencodable { reason: String::new() }), Kind::Refused);
+        assert_eq!(kind(WriteError::SchemaUnsupported { version: 2, reason: String::new() }), Kind::NotReady);
+    }
 
     /// Only kv's own client knows what an address with two ports means.
     #[test]

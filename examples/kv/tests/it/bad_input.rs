@@ -320,3 +320,10 @@ fn without_a_quorum_a_write_is_not_acknowledged() {
     cluster.nodes[leader].kv(&["get", "started", "--timeout", "1"]).fails(3, "no node could serve");
     assert_eq!(cluster.nodes[leader].kv(&["get", "started", "--local"]).ok(), "yes\n");
 }
+
+#[test]
+fn a_command_above_the_default_message_size_is_replicated_if_it_is_allowed() {
+    let cluster = Cluster::start(2, &["--command-bytes", "33554432", "--election-timeout-ms", "10000"]);
+    cluster.kv_with_input(&["put", "large", "-"], &vec![b'x'; 17 << 20]).ok();
+    assert_eq!(cluster.kv(&["delete", "large", "--json"]).json()["previous"]["value_bytes"], 17 << 20);
+}
