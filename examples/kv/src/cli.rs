@@ -13,7 +13,7 @@ use crate::commands::{
 };
 use crate::outcome::{Exit, Failure, Result, say};
 use crate::tls::TlsArgs;
-use crate::{bench, certs, commands, demo, export, import, log, logging, repair, serve, status};
+use crate::{bench, certs, commands, demo, export, import, log, logging, migrate, repair, serve, status};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -63,6 +63,8 @@ enum Command {
     Restore(repair::RestoreArgs),
     /// Make a new cluster of what is left when a majority of the nodes is lost for good
     Recover(repair::RecoverArgs),
+    /// Convert the data directory of a stopped node from storage format 1
+    Migrate(migrate::MigrateArgs),
     /// Show the nodes, their roles, terms and log positions
     Status(status::StatusArgs),
     /// Add, promote, demote, replace, move, remove or list members
@@ -205,6 +207,7 @@ async fn run(command: Command) -> Result<ExitCode> {
         Command::Backup(args) => repair::backup(args).await,
         Command::Restore(args) => repair::restore(args).await,
         Command::Recover(args) => repair::recover(args).await,
+        Command::Migrate(args) => migrate::run(&args),
         Command::Certs(args) => certs::run(&args),
         Command::Log(args) => log::log(args),
         Command::Bench(args) => bench::run(args).await,

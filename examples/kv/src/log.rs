@@ -10,10 +10,11 @@ use clap::{Args, Subcommand};
 use openconsensus::{CodecError, EntryCodec, LogId, PostcardCodec};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_wal::disk::ReadOnly;
-use openconsensus_wal::inspect::{Content, Frame, GroupContent, Item, Verified, verify, walk};
+use openconsensus_wal::inspect::{Content, Frame, GroupContent, Item, Verified, verify_decodable, walk};
 use openconsensus_wal::{OpenError, SegmentHeader};
 use serde_json::{Value, json};
 
+use crate::migrate;
 use crate::outcome::{Exit, Failure, Result, unless_closed};
 use crate::serve::LogStore;
 
@@ -85,12 +86,34 @@ fn find(folder: &Path) -> Result<PathBuf> {
 }
 
 /// What is in the log, or why it cannot be opened.
-type Verdict = std::result::Result<Verified, String>;
+type Verdict = std::result::Result<Verified, Rejection>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+struct Rejection {
+    /// Otherwise another release wrote the log.
+    is_corrupt: bool,
+    text: String,
+}
+
+impl Rejection {
+    fn word(&self) -> &'static str {
+        if self.is_corrupt { "damaged" } else { "unsupported" }
+    }
+
+    fn damage(&self) -> Option<&str> {
+        self.is_corrupt.then_some(&self.text)
+    }
+
+    fn unsupported(&self) -> Option<&str> {
+        (!self.is_corrupt).then_some(&self.text)
+    }
+}
 
 /// Checks a log without changing anything.
 fn look(folder: &Path) -> Result<Verdict> {
-    match verify(&ReadOnly::new(folder)) {
-        Ok(Some(verified)) => Ok(check_codec(verified, folder)),
+    match verify_decodable::<Kv, PostcardCodec>(&ReadOnly::new(folder)) {
+        Ok(Some(verified)) => Ok(Ok(verified)),
         Ok(None) => Err(Failure::refused(format!(
             "there is no log in {}: give the data folder of a node, or the folder of its log",
             folder.display()
@@ -100,26 +123,13 @@ fn look(folder: &Path) -> Result<Verdict> {
             folder.display()
         ))),
         Err(error @ OpenError::Io { .. }) => Err(Failure::negative(error)),
-        Err(error) => Ok(Err(error.to_string())),
-    }
-}
-
-/// What the log cannot say of itself: whether the node understands what is in it.
-fn check_codec(found: Verified, folder: &Path) -> Verdict {
-    let known = <PostcardCodec as EntryCodec<Kv>>::NAME;
-    let folder = folder.display();
-    if found.header.codec != known {
-        let codec = &found.header.codec;
-        return Err(format!(
-            "{folder} has entries in the encoding {codec:?}, but a node of kv knows {known:?}"
-        ));
-    }
-    for group in &found.groups {
-        if let Some(Err(error)) = group.vote.as_deref().map(node_id) {
-            return Err(format!("{folder} has a vote that cannot be decoded: {error}"));
+        Err(error) => {
+            let is_corrupt =
+                !matches!(error, OpenError::UnsupportedFormat { .. } | OpenError::NeedsMigration { .. });
+            let log = std::path::absolute(folder)?;
+            Ok(Err(Rejection { is_corrupt, text: migrate::explain(log.parent().unwrap_or(&log), &error) }))
         }
     }
-    Ok(found)
 }
 
 fn node_id(encoded: &[u8]) -> std::result::Result<u64, CodecError> {
@@ -189,16 +199,21 @@ fn check(place: &Place) -> Result<Exit> {
             "read_bytes": found.read_bytes,
             "torn_tail": torn_json(found),
             "damage": null,
+            "unsupported": null,
         })
         .to_string(),
-        (Err(damage), true) => {
-            json!({ "log": folder.display().to_string(), "sound": false, "damage": damage }).to_string()
-        }
+        (Err(rejection), true) => json!({
+            "log": folder.display().to_string(),
+            "sound": false,
+            "damage": rejection.damage(),
+            "unsupported": rejection.unsupported(),
+        })
+        .to_string(),
         (Ok(found), false) => {
             let torn = torn_text(found).map_or_else(String::new, |torn| format!("; {torn}"));
             format!("sound: {} frames in {} segments{torn}", found.frames, found.segments)
         }
-        (Err(_), false) => "damaged".into(),
+        (Err(rejection), false) => rejection.word().into(),
     };
     unless_closed(writeln!(out, "{text}").and_then(|()| out.flush()))?;
     verdict.map(|_| Exit::Done).map_err(Failure::negative)
@@ -248,7 +263,7 @@ fn summary(folder: &Path, segments: &[Segment], verdict: &Verdict) -> String {
             });
             lines.push(format!("end       {end}"));
         }
-        Err(_) => lines.push("end       damaged: the node refuses to start".into()),
+        Err(rejection) => lines.push(format!("end       {}: the node does not start", rejection.word())),
     }
     lines.iter().fold(String::new(), |mut text, line| {
         // Writing to a text does not fail.
@@ -382,6 +397,7 @@ fn summary_json(folder: &Path, segments: &[Segment], verdict: &Verdict) -> Value
         "groups": groups.collect::<Vec<_>>(),
         "closed": found.map(|found| found.is_closed),
         "torn_tail": found.map_or(Value::Null, torn_json),
-        "damage": verdict.as_ref().err(),
+        "damage": verdict.as_ref().err().and_then(Rejection::damage),
+        "unsupported": verdict.as_ref().err().and_then(Rejection::unsupported),
     })
 }

@@ -101,7 +101,7 @@ pub async fn run(args: StatusArgs) -> Result<Exit> {
     let patience = client.timeout().min(Duration::from_secs(2));
     let cluster = cluster_status(&client, patience).await?;
     if args.json {
-        say!("{}", serde_json::json!(cluster))?;
+        say!("{}", crate::legacy::with_queue_keys(serde_json::json!(cluster)))?;
     } else {
         say!("{}", table(&cluster).trim_fmt())?;
         let leader = cluster.members.iter().find(|one| Some(one.member.id) == cluster.leader);

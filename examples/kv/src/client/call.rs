@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -142,6 +143,7 @@ impl Client {
                     strangers = 0;
                     if is_open {
                         *open = Some(reason.clone());
+                        self.unknown_attempts.fetch_add(1, Ordering::Relaxed);
                         // It may only have been slow: then asking again and again would not help.
                         patience *= 2;
                     }

@@ -15,6 +15,7 @@ mod watch;
 mod writer;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openconsensus_network_grpc::Tls;
@@ -128,6 +129,7 @@ pub struct Checksum {
 pub struct Client {
     connections: Arc<Connections>,
     session: Arc<CurrentSession>,
+    unknown_attempts: Arc<AtomicU64>,
     options: ClientOptions,
 }
 
@@ -138,6 +140,7 @@ impl Client {
         Self {
             connections: Arc::new(Connections::new(endpoints, &options)),
             session: Arc::default(),
+            unknown_attempts: Arc::default(),
             options,
         }
     }
@@ -147,6 +150,7 @@ impl Client {
         Self {
             connections: self.connections.clone(),
             session: self.session.clone(),
+            unknown_attempts: self.unknown_attempts.clone(),
             options: ClientOptions { timeout, ..self.options.clone() },
         }
     }
@@ -154,6 +158,11 @@ impl Client {
     /// How long one call may take.
     pub fn timeout(&self) -> Duration {
         self.options.timeout
+    }
+
+    /// How many write attempts had an unknown outcome. Each was retried if there was time.
+    pub(crate) fn unknown_attempts(&self) -> u64 {
+        self.unknown_attempts.load(Ordering::Relaxed)
     }
 
     /// How long one node may take to answer.

@@ -45,7 +45,7 @@ pub struct ImportArgs {
     #[arg(long)]
     raw: bool,
     /// The most lines in one batch
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=OPERATIONS_MAX as i64))]
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     batch: u32,
     /// How many batches may be on their way
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -85,7 +85,7 @@ pub async fn run(args: ImportArgs) -> Result<Exit> {
     let reading = Reading {
         format: args.format.unwrap_or_else(|| Format::of_path(&args.file)),
         backslashes: if args.raw { Backslashes::Literal } else { Backslashes::Escape },
-        batch_lines: args.batch as usize,
+        batch_lines: OPERATIONS_MAX.min(args.batch as usize),
         on_error: args.on_error,
     };
     let (sender, events) = mpsc::channel(args.in_flight as usize);
@@ -109,7 +109,9 @@ pub async fn run(args: ImportArgs) -> Result<Exit> {
     import.summary.seconds = started.elapsed().as_secs_f64();
     let summary = &import.summary;
     if args.json {
-        say!("{}", serde_json::json!(summary))?;
+        let mut json = serde_json::json!(summary);
+        json["unknown_retried"] = import.client.unknown_attempts().into();
+        say!("{json}")?;
     } else {
         say!(
             "imported {} lines in {} batches, {:.1} s; malformed {}, refused {}",

@@ -1,17 +1,18 @@
 //! How messages of the client protocol are taken from their bytes: a request of too many operations not at all, because to
 //! build it would already hold up everybody else.
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 use std::marker::PhantomData;
 
 use prost::Message;
 use prost::bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use super::ApplyRequest;
+use crate::legacy;
 
 /// The most operations of one request: its commands, with those in batches counted one by one. A node carries out so many
 /// in some ten milliseconds, and does nothing else meanwhile.
@@ -32,15 +33,31 @@ impl<T, U> Default for LimitedCodec<T, U> {
 impl<T: Message + 'static, U: Message + Default + 'static> Codec for LimitedCodec<T, U> {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = CompatibleEncoder<T>;
     type Decoder = LimitedDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::default())
+        CompatibleEncoder(ProstEncoder::new(BufferSettings::default()))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
         LimitedDecoder(ProstDecoder::new(BufferSettings::default()))
+    }
+}
+
+/// Encodes long previous values for both old and current clients.
+#[derive(Debug)]
+pub(crate) struct CompatibleEncoder<T>(ProstEncoder<T>);
+
+impl<T: Message + 'static> Encoder for CompatibleEncoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, mut item: T, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        if let Some(response) = (&mut item as &mut dyn Any).downcast_mut() {
+            legacy::encode_long_values(response, out);
+        }
+        self.0.encode(item, out)
     }
 }
 

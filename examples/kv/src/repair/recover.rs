@@ -10,6 +10,7 @@ use openconsensus_redb::{OpenError, Survivor};
 use super::folder::{LOG_AND_STATE, NewFolder, STATE};
 use super::{Origin, found, say_next};
 use crate::address::parse_reachable;
+use crate::migrate;
 use crate::outcome::{Exit, Failure, Result, say};
 
 /// `kv recover`.
@@ -101,7 +102,8 @@ fn look(folders: Vec<PathBuf>) -> Result<Vec<Survivor<Kv>>> {
     let mut survivors = Vec::new();
     for folder in folders {
         let name = folder.display().to_string();
-        match Survivor::<Kv>::look(folder) {
+        migrate::check_not_interrupted(&folder)?;
+        match Survivor::<Kv>::look(&folder) {
             Ok(found) => {
                 let (node, last, commit) =
                     (&found.identity.node, found.log.last, found.log.hard_state.commit);
@@ -119,8 +121,14 @@ fn look(folders: Vec<PathBuf>) -> Result<Vec<Survivor<Kv>>> {
                 }
                 survivors.push(found);
             }
-            Err(error @ (OpenError::Locked { .. } | OpenError::Io { .. })) => {
-                return Err(Failure::refused(error));
+            // The directory may hold the latest writes, so it must not be skipped.
+            Err(
+                error @ (OpenError::Locked { .. }
+                | OpenError::Io { .. }
+                | OpenError::UnsupportedFormat { .. }
+                | OpenError::NeedsMigration { .. }),
+            ) => {
+                return Err(Failure::refused(migrate::explain(&folder, &error)));
             }
             Err(error) => say!("{name}: cannot be used: {error}")?,
         }

@@ -26,6 +26,7 @@ use openconsensus_redb::kv::{KvReader, WatchedKv};
 use crate::address::NodeList;
 use crate::dashboard::{Dashboard, Timeline};
 use crate::http::{Port, Telling};
+use crate::legacy::FullResponses;
 use crate::outcome::{Exit, Failure, Result};
 use crate::proto::kv_server::KvServer;
 use crate::service::{Changes, KvService, NodeInfo};
@@ -83,13 +84,15 @@ impl Node {
         let (data_dir, asked, wal) = (plan.data_dir.clone(), plan.log_store, plan.wal.clone());
         let changes = Arc::new(Changes::default());
         let told = changes.clone();
-        let application = WatchedKv(move |entries: &Range<Index>, changed| told.add(entries, changed));
+        let application =
+            FullResponses(WatchedKv(move |entries: &Range<Index>, changed| told.add(entries, changed)));
         let opened = tokio::task::spawn_blocking(move || {
             stores::open(&data_dir, &identity, application, asked, &wal, &options)
         });
         let Stores { log, store, state_machine } = opened
             .await
             .map_err(|error| Failure::fatal(format!("the files could not be opened: {error}")))??;
+        reserve.activate().map_err(|error| stores::no_reserve(&plan.data_dir, &error))?;
         let reader = KvReader::new(&state_machine);
         changes.begin_behind(reader.last_applied().map_err(Failure::refused)?.index);
         let transport = plan.limits.transport(&plan.cluster);

@@ -12,6 +12,7 @@ use openconsensus_store_common::reserve::Reserve;
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use super::log::Log;
+use crate::migrate;
 use crate::outcome::{Failure, Result};
 
 /// Where the log of a node is stored.
@@ -43,8 +44,9 @@ impl LogStore {
     ///
     /// # Errors
     ///
-    /// It has two, or cannot be read.
+    /// It has two, is partly migrated, or cannot be read.
     pub(crate) fn of(data_dir: &Path) -> Result<Option<Self>> {
+        migrate::check_not_interrupted(data_dir)?;
         let unreadable = |path: &Path, error: io::Error| {
             Failure::refused(format!("cannot read {}: {error}", path.display()))
         };
@@ -72,16 +74,18 @@ pub(crate) struct Stores<A: Application<Kv>> {
     pub(crate) state_machine: RedbStateMachine<Kv, A>,
 }
 
-/// Sets room aside on the disk of the data folder, which is made if need be.
+/// Creates the data directory, and a disk reserve to activate once the stores have opened.
 ///
 /// # Errors
 ///
 /// The folder cannot be made or written to.
 pub(super) fn reserve(data_dir: &Path, bytes: u64) -> Result<Reserve> {
     files::create_dir(data_dir).map_err(Failure::refused)?;
-    Reserve::open(data_dir, bytes).map_err(|error| {
-        Failure::refused(format!("no room can be set aside in {}: {error}", data_dir.display()))
-    })
+    Reserve::open_deferred(data_dir, bytes).map_err(|error| no_reserve(data_dir, &error))
+}
+
+pub(super) fn no_reserve(data_dir: &Path, error: &io::Error) -> Failure {
+    Failure::refused(format!("cannot reserve disk space in {}: {error}", data_dir.display()))
 }
 
 /// Limits of the state that fit to what is set aside. A snapshot leaves the room that deletes need, and needs no more than that.
@@ -117,6 +121,7 @@ pub(crate) fn open<A: Application<Kv>>(
         (Some(found), Some(_) | None) => found,
         (None, asked) => asked.unwrap_or(LogStore::Wal),
     };
+    let rejected = |error| Failure::refused(migrate::explain(data_dir, &error));
     match store {
         LogStore::Redb => {
             if found.is_some() && asked.is_none() {
@@ -126,12 +131,12 @@ pub(crate) fn open<A: Application<Kv>>(
             }
             let (log, state_machine) =
                 openconsensus_redb::open_in_redb(data_dir, identity, application, options)
-                    .map_err(Failure::refused)?;
+                    .map_err(rejected)?;
             Ok(Stores { log: Log::Redb(log), store, state_machine })
         }
         LogStore::Wal => {
             let opened = openconsensus_redb::open_with(data_dir, identity, application, wal, options);
-            let (log, state_machine) = opened.map_err(Failure::refused)?;
+            let (log, state_machine) = opened.map_err(rejected)?;
             Ok(Stores { log: Log::Wal(log), store, state_machine })
         }
     }

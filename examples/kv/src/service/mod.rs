@@ -24,6 +24,7 @@ use openconsensus_store_common::reserve::Reserve;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::address::parse_reachable;
+use crate::legacy;
 use crate::proto::kv_server::Kv as KvProtocol;
 use crate::proto::{self, Answer, Failure};
 use crate::settings::Settings;
@@ -189,7 +190,8 @@ impl KvProtocol for KvService {
     async fn apply(&self, request: Request<proto::ApplyRequest>) -> Answered<proto::ApplyResponse> {
         // Its room, until it is answered.
         let _held = Held::of(request.extensions());
-        self.answer("apply", apply(&self.raft, &self.info.reserve, request.into_inner()).await)
+        let response = apply(&self.raft, &self.info.reserve, request.into_inner()).await;
+        self.answer("apply", legacy::limit(response, legacy::VALUE_BYTES_MAX))
     }
 
     async fn apply_stream(

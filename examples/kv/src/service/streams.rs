@@ -13,6 +13,7 @@ use super::apply;
 use super::intake::Held;
 use super::outcomes::Outcomes;
 use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use crate::legacy;
 use crate::proto::{ApplyRequest, ApplyResponse};
 
 /// So many requests of one stream may be under way. The next ones wait in the connection, whose windows then close: so
@@ -38,7 +39,9 @@ pub(super) fn answer_all(
             let (raft, reserve, outcomes, bytes) =
                 (raft.clone(), reserve.clone(), outcomes.clone(), held.take());
             async move {
-                let answer = apply(&raft, &reserve, request?).await;
+                let request = request?;
+                let budget = legacy::stream_value_bytes_max(&request);
+                let answer = legacy::limit(apply(&raft, &reserve, request).await, budget);
                 outcomes.count("apply", &answer);
                 drop(bytes);
                 Ok(answer)

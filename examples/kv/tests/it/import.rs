@@ -39,6 +39,7 @@ async fn a_batch_without_an_answer_is_sent_again() {
     let (address, script) = server(vec![Answer::Fails(Kind::Unknown, None)]).await;
     let summary = import(&address, &["--json"], "a\t1\nb\t2\n".into()).await.json();
     assert_eq!(summary["imported"], 2, "{summary}");
+    assert_eq!(summary["unknown_retried"], 1, "{summary}");
     assert_eq!(script.asked(), 2);
 }
 

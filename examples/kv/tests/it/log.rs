@@ -5,6 +5,10 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use openconsensus::{Entry, LogId, Payload, PostcardCodec, RaftLogStorage, TypeConfig};
+use openconsensus_wal::{Identity, WalLog, WalOptions};
+
+use crate::migrate::files;
 use crate::nodes::{Cluster, Ended, Node, kv};
 
 /// The files of the log that hold a part of it, in order.
@@ -45,9 +49,8 @@ fn lose(file: &Path, offset: u64) {
 
 fn with_some_keys(more: &[&str]) -> Cluster {
     let cluster = Cluster::start(1, more);
-    for number in 0..20 {
-        cluster.kv(&["put", &format!("k{number}"), "v"]).ok();
-    }
+    let lines: String = (0..20).map(|number| format!("k{number}\tv\n")).collect();
+    cluster.kv_with_input(&["import", "--batch", "1", "--in-flight", "1"], lines.as_bytes()).ok();
     cluster
 }
 
@@ -229,4 +232,42 @@ fn a_log_that_has_no_room_is_refused_or_ends_the_node_and_nothing_acknowledged_i
     node.start(&[]);
     assert_eq!(node.kv(&["get", "small"]).ok(), "value\n");
     node.kv(&["put", "later", "value"]).ok();
+}
+
+/// A later kv, with a command variant that this one lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct NewerKv;
+
+impl TypeConfig for NewerKv {
+    type Command = u8;
+    type Response = ();
+    type NodeId = u64;
+    type Node = String;
+
+    fn command_bytes(_: &u8) -> u64 {
+        1
+    }
+}
+
+#[tokio::test]
+async fn a_command_of_a_newer_release_is_unsupported_and_no_file_changes() {
+    let mut cluster = Cluster::start(1, &["--disk-reserve-bytes", "0"]);
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    let options = WalOptions { segment_bytes: 1 << 16, ..WalOptions::default() };
+    let mut log =
+        WalLog::<NewerKv, PostcardCodec>::open(node.dir.join("log"), &Identity::new("kv", 1), &options)
+            .unwrap();
+    let LogId { term, index } = log.opened_state().last;
+    log.append(vec![Entry::new(LogId::new(term, index + 1), Payload::Command(99))].into(), 0).await.unwrap();
+    drop(log);
+    let (dir, before) = (node.dir.to_str().unwrap(), files(&node.dir));
+    for (ended, code) in [(verify(node), 1), (kv(&["log", "inspect", dir]), 1), (node.start_fails(&[]), 5)] {
+        let text = format!("{ended:?}");
+        assert!(["damaged", "corrupt", "replace"].iter().all(|word| !text.contains(word)), "{text}");
+        ended.fails(code, "the program that wrote it");
+    }
+    let json: serde_json::Value = serde_json::from_str(&kv(&["log", "verify", "--json", dir]).out).unwrap();
+    assert!(json["damage"].is_null() && json["unsupported"].is_string(), "{json}");
+    assert!(before == files(&node.dir), "a file changed");
 }
