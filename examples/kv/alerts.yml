@@ -1,7 +1,7 @@
 # What an operator of kv must know of: rules for Prometheus that scrapes every node (`kv serve --metrics`).
 #
 # Name this file under `rule_files` in prometheus.yml. Fit the numbers to your machines where a rule says so. The tests in
-# tests/alerts.rs cause what each rule warns of, and see that it fires.
+# tests/it/alerts.rs cause what each rule warns of, and see that it fires.
 groups:
   - name: kv
     rules:
@@ -12,7 +12,7 @@ groups:
           severity: critical
         annotations:
           summary: Node {{ $labels.node }} knows no leader
-          description: If all nodes say so, the cluster takes no writes. Start the nodes that are down. If all run, look at the links between them.
+          description: If all nodes say so, the cluster takes no writes. Start the nodes that are down. If all run, check the links between them.
       - alert: KvMemberSilent
         expr: openconsensus_peer_active == 0
         for: 1m
@@ -20,7 +20,7 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.peer }} does not answer its leader
-          description: The cluster goes on without it, but may not survive the loss of another node. Start it, or look at the link to it.
+          description: The cluster goes on without it, but may not survive the loss of another node. Start it, or check the link to it.
       - alert: KvMemberReplaced
         expr: openconsensus_peer_replaced == 1
         for: 0s
@@ -28,7 +28,7 @@ groups:
           severity: critical
         annotations:
           summary: Node {{ $labels.peer }} has lost its data, or some of it
-          description: It was started with an empty folder, or from an old copy of it. Nothing that it says counts, and it does not recover by itself. `kv member replace` puts a new node in its place, under a new id.
+          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum, and it does not recover by itself. `kv member replace` puts a new node in its place, under a new id.
       - alert: KvStrangerSpeaks
         expr: increase(openconsensus_messages_refused_total[5m]) > 0 or increase(kv_calls_refused_total[5m]) > 0
         for: 0s
@@ -36,7 +36,7 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.node }} gets messages that are for another node
-          description: It has lost its data, or somebody has a wrong address, cluster name or certificate. `kv status` says who the sender is.
+          description: It has lost its data, or the sender has a wrong address, cluster name or certificate. `kv status` says who the sender is.
       - alert: KvDiskNearlyFull
         # Less than what comes in while you sleep.
         expr: kv_disk_free_bytes < 2e9
@@ -53,7 +53,7 @@ groups:
           severity: critical
         annotations:
           summary: The disk of node {{ $labels.node }} is full
-          description: The node goes on with the room that was set aside. If it leads, nobody can store values, but deletes are taken. Enlarge the disk, or remove other files from it.
+          description: The node is using its disk reserve. If it leads, it rejects puts and accepts deletes. Enlarge the disk, or remove other files from it.
       - alert: KvApplyLags
         expr: openconsensus_queue_bytes{queue="apply"} > 16e6
         for: 2m
@@ -61,7 +61,7 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.node }} applies entries more slowly than they come in
-          description: Its reads wait, and so do writes if it leads. Its disk or its processor is too slow for this load.
+          description: Its reads wait, and so do writes if it leads. Its disk or its CPU is too slow for this load.
       - alert: KvWritesSlow
         # In seconds. Set it to what your clients can bear.
         expr: rate(openconsensus_write_seconds_sum{stage="whole"}[5m]) / rate(openconsensus_write_seconds_count{stage="whole"}[5m]) > 0.5
@@ -78,7 +78,7 @@ groups:
           severity: warning
         annotations:
           summary: Clients of node {{ $labels.node }} do not know what became of their writes
-          description: Leaders have lost their leadership with writes under way. Look for nodes that stop, links that fail and disks that hang.
+          description: Leaders have lost their leadership with writes in flight. Look for nodes that stop, links that fail and disks that hang.
       - alert: KvClockLeaps
         expr: increase(openconsensus_clock_jumps_total[10m]) > 0
         for: 0s
@@ -86,7 +86,7 @@ groups:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} has stopped or leapt
-          description: Reads by lease rest on clocks. Each leap that is noticed ends a lease, and one that is not noticed can make such a read wrong. Look at how the machine keeps its time.
+          description: Lease reads depend on clocks. Each leap that is noticed ends a lease, and one that is not noticed can make such a read wrong. Look at how the machine keeps its time.
       - alert: KvElectionsPaused
         expr: openconsensus_condition{condition="elections_paused"} == 1
         for: 15m
@@ -94,4 +94,4 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.node }} starts no elections
-          description: Somebody has paused them and may have forgotten it. `kv elections resume` ends that.
+          description: An operator has paused them and may have forgotten it. `kv elections resume` ends that.

@@ -20,7 +20,7 @@ use crate::progress::Progress;
 pub struct BenchArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// How many clients write and read beside each other, each one request at a time
+    /// Concurrent clients, each with one request in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: u32,
     /// Bytes of each value
@@ -29,7 +29,7 @@ pub struct BenchArgs {
     /// The share of requests that read, from 0 to 1
     #[arg(long, default_value_t = 0.0, value_parser = parse_share)]
     read_share: f64,
-    /// Write through one stream for all clients, so that writes that come together share a request
+    /// Batch the writes of all clients on one stream
     #[arg(long)]
     stream: bool,
     /// How long to run, in seconds

@@ -19,7 +19,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// `kv certs`.
 #[derive(Clone, Debug, Args)]
 pub struct CertsArgs {
-    /// Where to write them. If the folder has an authority already, that one signs
+    /// Output directory. An existing CA in it signs the certificates
     folder: PathBuf,
     /// The nodes that get a certificate. There is always one for clients
     #[arg(value_name = "ID")]
@@ -27,7 +27,7 @@ pub struct CertsArgs {
     /// The name of the cluster, which all certificates have
     #[arg(long, env = "KV_CLUSTER", default_value = "kv")]
     cluster: String,
-    /// For how many days they are good
+    /// Validity in days
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(..=3650))]
     days: u32,
 }

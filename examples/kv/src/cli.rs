@@ -29,8 +29,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(name = "kv", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub struct Cli {
-    /// What to log on standard error: error, warn, info, debug, trace, or a filter such as kv=debug,warn. By default info for
-    /// `serve` and warn for all other commands
+    /// Log filter for standard error: a level, or for example kv=debug,warn. Default: info for `serve`, otherwise warn
     #[arg(long, global = true, env = "KV_LOG", value_name = "FILTER")]
     log: Option<String>,
     #[command(subcommand)]
@@ -59,9 +58,9 @@ enum Command {
     Export(export::ExportArgs),
     /// Write a backup of a running cluster to a file
     Backup(repair::BackupArgs),
-    /// Make a new cluster of a backup
+    /// Create a new cluster from a backup
     Restore(repair::RestoreArgs),
-    /// Make a new cluster of what is left when a majority of the nodes is lost for good
+    /// Create a new cluster from the survivors after a permanent loss of quorum
     Recover(repair::RecoverArgs),
     /// Convert the data directory of a stopped node from storage format 1
     Migrate(migrate::MigrateArgs),
@@ -69,29 +68,29 @@ enum Command {
     Status(status::StatusArgs),
     /// Add, promote, demote, replace, move, remove or list members
     Member(MemberArgs),
-    /// Hand leadership to another voter
+    /// Transfer leadership to another voter
     Transfer(TransferArgs),
     /// Build a snapshot on a node
     Snapshot(SnapshotArgs),
     /// Purge the log of a node up to its snapshot: for a disk that is nearly full
     Purge(PurgeArgs),
-    /// Let a node start an election now, even against a leader that is well: for emergencies. Otherwise use `transfer`
+    /// Force an election, even against a healthy leader (`Raft::force_campaign`). Prefer `transfer`
     Campaign(CampaignArgs),
-    /// Let a node start no elections on its own, or start them again: for maintenance
+    /// Pause or resume a node's election timer, for maintenance
     Elections(PauseArgs),
-    /// Let a node send no heartbeats while it leads, or send them again: for tests
+    /// Pause or resume a leader's heartbeats, for tests
     Heartbeats(PauseArgs),
-    /// Show or change timeouts, limits and the log of a node while it runs
+    /// Show or change the timeouts, limits and log filter of a running node
     Config(ConfigArgs),
-    /// Let a node forget who leads, so that it may vote for another at once: when the leader is known to be gone
+    /// Make a node forget a leader that is known to be down, so that it can vote at once
     ForgetLeader(ForgetLeaderArgs),
-    /// Make certificates for nodes and clients, to try out TLS
+    /// Create a test CA and certificates for nodes and clients
     Certs(certs::CertsArgs),
-    /// Look at the log of a node that does not run: for operators, after a crash or before a repair
+    /// Inspect or verify the log of a stopped node
     Log(log::LogArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
-    /// Show that a cluster loses nothing: kill its leader again and again under load, and check
+    /// Kill the leader repeatedly under load, and verify that no acknowledged write is lost
     Demo(demo::DemoArgs),
     /// Print a completion script for a shell
     Completions {
@@ -103,7 +102,7 @@ enum Command {
 /// How a client command reaches the cluster.
 #[derive(Clone, Debug, Args)]
 pub struct ClientArgs {
-    /// Nodes to reach the cluster through; one that works is enough
+    /// Addresses of nodes; one reachable node is enough
     #[arg(
         long,
         env = "KV_ENDPOINTS",
@@ -113,10 +112,10 @@ pub struct ClientArgs {
         value_parser = parse_address
     )]
     endpoints: Vec<String>,
-    /// How long a request may take, in seconds, with all its retries
+    /// Deadline of a request in seconds, including retries
     #[arg(long, env = "KV_TIMEOUT", default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
     timeout: Duration,
-    /// The name of the cluster, which the certificates of its nodes have. Only used with TLS
+    /// The cluster name in the nodes' certificates. Only used with TLS
     #[arg(long, env = "KV_CLUSTER", default_value = "kv")]
     cluster: String,
     #[command(flatten)]

@@ -26,8 +26,7 @@ pub struct ExportArgs {
     file: PathBuf,
     #[command(flatten)]
     range: RangeArgs,
-    /// How lines are written; by default the file's ending tells (.jsonl, .ndjson, .json: JSON lines; all else:
-    /// tab-separated)
+    /// The line format. Default: JSON lines for .jsonl, .ndjson and .json, otherwise tab-separated
     #[arg(long)]
     format: Option<Format>,
 }

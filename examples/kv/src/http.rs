@@ -103,7 +103,7 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
                 tokio::spawn(async move {
                     let serving = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages));
                     if let Ok(Err(error)) = serving.await {
-                        tracing::debug!(%error, "a connection over HTTP broke off");
+                        tracing::debug!(%error, "a connection over HTTP was interrupted");
                     }
                     drop(permit);
                 });

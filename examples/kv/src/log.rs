@@ -27,7 +27,7 @@ pub struct LogArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum LogCommand {
-    /// Show what is in the log of a node that does not run: segments, entries, hard state, where it ends
+    /// Show the segments, entries and hard state of a stopped node
     Inspect {
         #[command(flatten)]
         place: Place,
@@ -35,7 +35,7 @@ enum LogCommand {
         #[arg(long)]
         frames: bool,
     },
-    /// Check every checksum in the log of a node that does not run; exit code 1 if it is damaged
+    /// Verify every checksum and decode every entry; exit code 1 if the log is corrupt or unsupported
     Verify {
         #[command(flatten)]
         place: Place,
@@ -45,10 +45,10 @@ enum LogCommand {
 /// Where a log is, and how to tell of it.
 #[derive(Clone, Debug, Args)]
 struct Place {
-    /// The data folder of the node, or the folder of its log
-    #[arg(value_name = "FOLDER")]
+    /// The node's data directory, or its log directory
+    #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// Print JSON: an object, and with --frames one in each line for each frame before it
+    /// Print a JSON object, preceded by one line per frame with --frames
     #[arg(long)]
     json: bool,
 }
@@ -69,7 +69,7 @@ pub fn log(args: LogArgs) -> Result<Exit> {
 fn find(folder: &Path) -> Result<PathBuf> {
     if !folder.is_dir() {
         return Err(Failure::refused(format!(
-            "{} is no folder: give the data folder of a node",
+            "{} is not a directory: give the data directory of a node",
             folder.display()
         )));
     }
@@ -77,7 +77,7 @@ fn find(folder: &Path) -> Result<PathBuf> {
         Some(LogStore::Wal) => Ok(LogStore::Wal.path(folder)),
         Some(LogStore::Redb) => Err(Failure::refused(format!(
             "the log of this node is in {}, a database that is checked whenever the node starts; only a write-ahead log can \
-             be looked at",
+             be inspected",
             LogStore::Redb.path(folder).display()
         ))),
         // The folder of the log itself; if it is none, the inspection says so.
@@ -115,11 +115,11 @@ fn look(folder: &Path) -> Result<Verdict> {
     match verify_decodable::<Kv, PostcardCodec>(&ReadOnly::new(folder)) {
         Ok(Some(verified)) => Ok(Ok(verified)),
         Ok(None) => Err(Failure::refused(format!(
-            "there is no log in {}: give the data folder of a node, or the folder of its log",
+            "there is no log in {}: give the data directory of a node, or its log directory",
             folder.display()
         ))),
         Err(OpenError::Locked { .. }) => Err(Failure::refused(format!(
-            "{} is in use: stop the node first; a log that is being written cannot be looked at",
+            "{} is in use: stop the node first; a log that is being written cannot be inspected",
             folder.display()
         ))),
         Err(error @ OpenError::Io { .. }) => Err(Failure::negative(error)),
@@ -283,7 +283,7 @@ fn group_line(group: &GroupContent) -> String {
 fn torn_text(found: &Verified) -> Option<String> {
     found.is_torn.then(|| {
         format!(
-            "torn at offset {} of {}: a write was under way that nobody was told of; it is cut off when the node starts",
+            "torn at offset {} of {}: an unacknowledged write was in flight; the node drops it at start",
             found.end,
             found.file.display()
         )
@@ -315,7 +315,7 @@ fn frame_line(file: &str, frame: &Frame<'_>) -> String {
         Some(Content::Closed) => "closed".into(),
         Some(Content::Removed) => "the group is removed".into(),
         Some(_) => "of a kind that this program does not know".into(),
-        None => "whole, but makes no sense".into(),
+        None => "intact, but not decodable".into(),
     };
     let Frame { offset, bytes, sequence, synced, group, .. } = frame;
     format!(

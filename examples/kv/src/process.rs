@@ -201,7 +201,7 @@ pub fn claim_empty_folder(folder: &Path) -> io::Result<()> {
     if fs::read_dir(folder)?.next().is_some() {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            format!("the folder {} is not empty: name a new or an empty one", folder.display()),
+            format!("the directory {} is not empty: name a new or an empty one", folder.display()),
         ));
     }
     Ok(())

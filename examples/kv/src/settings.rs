@@ -15,39 +15,39 @@ use crate::logging;
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct ConfigArgs {
-    /// A follower starts an election when it has heard no leader for this time, or up to twice as long
+    /// A follower campaigns after one to two times this long without a leader
     #[arg(long, default_value_t = 150, value_name = "MS")]
     election_timeout_ms: u64,
-    /// How often a leader says that it lives; by default a fifth of the election timeout
+    /// The heartbeat interval. Default: a fifth of the election timeout
     #[arg(long, value_name = "MS")]
     heartbeat_interval_ms: Option<u64>,
-    /// Build a snapshot after so many entries; 0 for only when asked
+    /// Build a snapshot after this many entries; 0 disables this trigger
     #[arg(long, default_value_t = 100_000, value_name = "ENTRIES")]
     snapshot_after: u64,
-    /// Build a snapshot after this many bytes of entries, and keep at most as many in the log behind it; 0 sets no limit. Raise
-    /// it if the state is many times larger
+    /// Build a snapshot after this many bytes of entries, and retain at most as many that it covers; 0 for no limit.
+    /// Raise it if the state is much larger
     #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
     snapshot_after_bytes: u64,
-    /// How many entries stay in the log behind a snapshot
+    /// Entries to retain although a snapshot covers them
     #[arg(long, default_value_t = 10_000, value_name = "ENTRIES")]
     log_keep_entries: u64,
-    /// How many entries stay there at most for peers that are late but answer
+    /// Maximum entries to retain for lagging peers that still respond
     #[arg(long, default_value_t = 1_000_000, value_name = "ENTRIES")]
     log_hold_entries: u64,
-    /// The most bytes of one command
+    /// Maximum size of a command. Use the same value on all nodes
     #[arg(long, default_value_t = 4 << 20, value_name = "BYTES")]
     command_bytes: u64,
-    /// The most bytes of commands that the leader works on at a time; further writes wait
+    /// Maximum bytes of uncommitted commands on the leader; further writes wait
     #[arg(long, default_value_t = 64 << 20, value_name = "BYTES")]
     uncommitted_bytes: u64,
-    /// How far behind a learner may be and still be promoted
+    /// Maximum lag at which a learner can be promoted
     #[arg(long, default_value_t = 1000, value_name = "ENTRIES")]
     promotion_lag: u64,
     /// How long a read waits for a leader to confirm it
     #[arg(long, default_value_t = 5000, value_name = "MS")]
     read_timeout_ms: u64,
-    /// Let leaders have leases, for `get --lease`: the most by which the clocks of two nodes may differ in speed, in
-    /// parts per million, as in 1000. Such reads are wrong if clocks differ by more. Without it there are no leases
+    /// Enable leader leases for `get --lease`, with this bound on clock drift in parts per million, for example 1000.
+    /// Lease reads can be stale if the drift is larger
     #[arg(long, value_name = "PPM")]
     lease_drift_ppm: Option<u64>,
 }

@@ -17,7 +17,7 @@ use crate::outcome::{Exit, Result, say};
 pub struct StatusArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// Print JSON: all that the nodes say of themselves
+    /// Print the full status of every node as JSON
     #[arg(long)]
     json: bool,
 }
@@ -230,7 +230,7 @@ pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
     match leader {
         None => remarks.push("no leader has answered".into()),
         Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
-            remarks.push("a change of the membership is under way".into());
+            remarks.push("a membership change is in progress".into());
         }
         Some(_) => {}
     }

@@ -12,16 +12,16 @@ use crate::outcome::{Failure, Result};
 /// Where the certificates are.
 #[derive(Clone, Debug, Args)]
 pub struct TlsArgs {
-    /// Speak TLS, with the certificate in this file
+    /// Enable TLS with this certificate
     #[arg(long, help_heading = "TLS", env = "KV_TLS_CERT", value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
     tls_cert: Option<PathBuf>,
     /// The key of that certificate
     #[arg(long, help_heading = "TLS", env = "KV_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The authorities that must have signed the certificates of others, and their lists of revoked certificates
+    /// Trusted CA certificates and their CRLs
     #[arg(long, help_heading = "TLS", env = "KV_TLS_CA", value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
-    /// How old a connection may become, in seconds. A revoked certificate may be used for as long. Give nodes and clients the same
+    /// Maximum connection age in seconds, and so the delay of a revocation. Use the same value on nodes and clients
     #[arg(
         long,
         help_heading = "TLS",

@@ -54,7 +54,7 @@ pub(crate) fn look_behind<D: Disk>(
                 path.display()
             )),
             None => About(&path).damaged(format!(
-                "the frame at offset {offset} is complete and its checksum is wrong; of a write that was cut off a part \
+                "the frame at offset {offset} is complete and its checksum is wrong; of a torn write a part \
                  would be missing"
             )),
         });

@@ -101,7 +101,7 @@ impl SegmentHeader {
             let end = end.ok_or(NoHeader::Damaged("a name in its header is too long"))?;
             let text = std::str::from_utf8(&bytes[at..end]);
             at = end;
-            Ok(text.map_err(|_| NoHeader::Damaged("a name in its header is no text"))?.to_string())
+            Ok(text.map_err(|_| NoHeader::Damaged("a name in its header is not UTF-8"))?.to_string())
         };
         let identity = Identity { cluster: text(40)?, node: text(44)? };
         let codec = text(48)?;

@@ -23,17 +23,15 @@ use crate::threads;
 /// The group of a log that belongs to one node.
 pub(crate) const ONLY_GROUP: u64 = 0;
 
-/// The log of a host: many Raft groups in one folder, with one write and one sync for whatever waits.
+/// A Multi-Raft log: many groups in one directory, which share each write and fsync.
 ///
-/// Each group is a [`WalLog`] of its own. Groups are told apart by a number. They come with their first write, and go with
-/// [`remove`](Self::remove). A group that breaks the contract of [`RaftLogStorage`](openconsensus::RaftLogStorage) gets an error, and
-/// the others go on; after an error of the disk no group can write.
+/// Each group is a numbered [`WalLog`] that exists from its first write until [`remove`](Self::remove). A group that
+/// violates the [`RaftLogStorage`](openconsensus::RaftLogStorage) contract fails alone. A disk error fails all groups.
 ///
-/// A group whose entries are needed for long keeps no room but its own: when the log is longer than three times what is needed, and
-/// than three segments, entries of the oldest segment are written again at the end, and the segment goes.
+/// A group that retains old entries does not pin old segments: they are relocated once the log exceeds both three
+/// segments and three times its live size.
 ///
-/// Each segment begins with what is true of all groups but their entries, about 100 bytes for each: with 10,000 groups 1 MB
-/// of 64.
+/// Each segment starts with about 100 bytes of state per group.
 ///
 /// Cheap to clone. The log is closed when all clones and all groups have been dropped.
 ///
@@ -54,19 +52,20 @@ pub(crate) const ONLY_GROUP: u64 = 0;
 /// assert_eq!(host.groups(), [8]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[doc(alias = "Multi-Raft")]
 pub struct HostLog<C: TypeConfig, K: EntryCodec<C>> {
     running: Arc<Running>,
     types: PhantomData<fn() -> (C, K)>,
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
-    /// Opens the log in the folder `folder`, or makes an empty one when there is none there. `identity` is that of the host.
+    /// Opens or creates the log in the directory `folder`. `identity` names the host.
     ///
     /// As [`WalLog::open`], it reads all of the log, and blocks meanwhile.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`]. A log that is damaged is not opened, and nothing of it is changed.
+    /// See [`OpenError`]. A rejected log stays unchanged.
     pub fn open(
         folder: impl AsRef<Path>,
         identity: &Identity,
@@ -77,7 +76,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         Self::open_on(Folder::new(folder), identity, options)
     }
 
-    /// As [`open`](Self::open), on a disk of one's own: a simulated one, say.
+    /// Like [`open`](Self::open), on another [`Disk`], such as a simulated one.
     ///
     /// # Errors
     ///
@@ -97,18 +96,18 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         Ok(Self { running: Arc::new(running), types: PhantomData })
     }
 
-    /// How the log was opened: whether it was new, whether something was cut.
+    /// What recovery found.
     pub fn report(&self) -> &OpenReport {
         &self.running.report
     }
 
-    /// The groups of which something is stored, in the order of their numbers.
+    /// The groups that have stored data, in ascending order.
     pub fn groups(&self) -> Vec<u64> {
         let groups = lock(&self.running.shared.groups);
         groups.values().filter(|group| !lock(&group.state).is_empty()).map(|group| group.id).collect()
     }
 
-    /// Opens a group. One of which nothing is stored is empty.
+    /// Opens a group, which is empty if it has no stored data.
     ///
     /// # Errors
     ///
@@ -120,8 +119,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         WalLog::of(view)
     }
 
-    /// Removes all that is stored of a group, for good: when it returns, a crash does not bring it back. A group of this number that is
-    /// opened later is a new one. Nothing happens when there is none.
+    /// Durably deletes a group, if it exists. Opening its number again yields an empty group.
     ///
     /// # Errors
     ///

@@ -147,7 +147,7 @@ impl GroupState {
     /// Why entries that begin with `first` cannot follow, if they cannot.
     pub(crate) fn check_append(last: LogId, first: LogId) -> Result<(), String> {
         if first.index != last.index + 1 || first.term < last.term {
-            return Err(format!("entry {first} cannot be appended behind entry {last}"));
+            return Err(format!("entry {first} cannot be appended after entry {last}"));
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
-//! Looks into a log without changing anything: what each frame says and where it is, and whether all of it is whole.
+//! Read-only inspection of a log.
 //!
-//! [`verify`] says what opening the log would say. [`walk`] shows everything that can be read, also of a log that is
-//! damaged: for whoever has to find out what has become of one.
+//! [`verify`] reports what opening would find. [`walk`] visits every readable frame, even in a corrupt log.
 
 use std::fs;
 use std::io;
@@ -22,7 +21,7 @@ use crate::segment::{Blocks, is_zero};
 /// How much is read at once.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// What was found in a log that is whole.
+/// The summary of an intact log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
@@ -30,9 +29,9 @@ pub struct Verified {
     pub header: SegmentHeader,
     /// What is stored of each group, in the order of their numbers.
     pub groups: Vec<GroupContent>,
-    /// How many segments hold the log, and how many stand ready behind them.
+    /// The number of segments in use.
     pub segments: u64,
-    /// Segments behind those, in which nothing counts.
+    /// The number of spare segments.
     pub segments_ready: u64,
     /// How many frames were read.
     pub frames: u64,
@@ -44,8 +43,7 @@ pub struct Verified {
     pub end: u64,
     /// It was closed, and not written since.
     pub is_closed: bool,
-    /// Behind the end there is a piece of a write that was under way when the log was left. It will be cut when the log is
-    /// opened.
+    /// A torn write follows the end. Opening the log drops it.
     pub is_torn: bool,
 }
 
@@ -101,7 +99,7 @@ pub fn exists(folder: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 ///
-/// What opening the log would return: with file, offset and what to do, where it is damaged.
+/// Those of opening the log. Corruption is reported with file and offset.
 pub fn verify<D: Disk>(disk: &D) -> Result<Option<Verified>, OpenError> {
     verify_of(disk, None, |_| Ok(()))
 }
@@ -163,7 +161,7 @@ fn verify_of<D: Disk>(
     }))
 }
 
-/// Something that stands in a log.
+/// An item that [`walk`] visits.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Item<'a> {
@@ -183,8 +181,7 @@ pub enum Item<'a> {
     },
     /// A frame whose checksum is right.
     Frame(Frame<'a>),
-    /// Bytes in which there is no frame: behind the last one of a segment, where zeros are or what an older segment has left,
-    /// and where it is damaged.
+    /// Bytes without a frame: unused space, stale content of a recycled segment, or corruption.
     Gap {
         /// Where it begins.
         offset: u64,
@@ -209,7 +206,7 @@ pub struct Frame<'a> {
     pub synced: u64,
     /// Whose it is. A log that belongs to one node has group 0 only.
     pub group: u64,
-    /// What it says. `None` when it makes no sense, although it is whole.
+    /// Its content; `None` if it is intact but cannot be decoded.
     pub content: Option<Content<'a>>,
 }
 
@@ -304,8 +301,8 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Calls `visit` with everything that stands in the log on `disk`, from the oldest segment to the newest, until it breaks.
-/// Works on a damaged log too, and on one that is open; then what is being written may be seen in pieces.
+/// Visits the log from the oldest segment to the newest, until `visit` breaks. Also works on a corrupt log, and on an
+/// open one, where a write in flight may appear torn.
 ///
 /// # Errors
 ///

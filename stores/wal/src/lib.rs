@@ -1,10 +1,9 @@
-//! A segmented write-ahead log for Raft: entries, hard state, truncations and purges of a node in one log, or of all groups of a
-//! process.
+//! A segmented write-ahead log (WAL) for one Raft group or many.
 //!
-//! [`WalLog`] is a durable [`RaftLogStorage`](openconsensus::RaftLogStorage). Everything that waits is written at once and
-//! synced once; segments are filled with zeros ahead of need and used again; entries are written in the bytes that
-//! go over the wire. The futures work on any executor, and never block the thread that polls them. Opening does block.
-//! [`HostLog`] is for processes with many groups, each of which gets a `WalLog` that shares files and syncs with all others.
+//! [`WalLog`] is a durable [`RaftLogStorage`](openconsensus::RaftLogStorage) with group commit: all pending calls share
+//! one write and one fsync. Segments are preallocated and recycled, and entries are stored in their wire encoding. For
+//! Multi-Raft, [`HostLog`] lets all groups share segments and fsyncs. The futures run on any executor and never block;
+//! opening does.
 //!
 //! ```
 //! use futures::executor::block_on;
@@ -26,11 +25,8 @@
 //!
 //! # In memory
 //!
-//! An index says where entries are: a place for each 64 KiB or so, the terms, and the indexes of memberships. Ten million
-//! entries of 256 bytes take about one MiB. Recent entries are served by the core; older ones are read from the files, as
-//! much as is needed.
-//!
-//! # On the disk
+//! A sparse index holds one position per 64 KiB, the terms, and the indexes of membership entries: about 1 MiB for ten
+//! million entries of 256 bytes. The core caches recent entries; older ones are read from the files.
 //!
 #![doc = include_str!("../FORMAT.md")]
 #![forbid(unsafe_code)]

@@ -22,24 +22,21 @@ use crate::queue::lock;
 use crate::reader::WalReader;
 use crate::shared::{Call, Group};
 
-/// The log of one Raft group: entries, hard state, truncations and purges. It has a folder of its own, or shares one with the other
-/// groups of a [`HostLog`].
+/// The log and hard state of one Raft group, in its own directory or in a shared [`HostLog`].
 ///
-/// What is acknowledged has been synced. All I/O happens on threads of the log: one writes, one reads, one makes segments
-/// ready; futures only wait for them, on any executor. Entries are encoded by whoever calls
-/// [`append`](RaftLogStorage::append), if nobody has encoded them before, and decoded by whoever polls a read.
+/// A call completes after its fsync. Three threads do the I/O: one writes, one reads, and one preallocates segments.
+/// The calling task encodes and decodes entries.
 ///
-/// Any error of a write is remembered, and all later calls return it: nothing is retried. What was durable is found when the
-/// log is opened again. Readers go on.
+/// A failed write is not retried, and all later writes return its error. Readers keep working. Reopening recovers every
+/// durable write.
 ///
-/// **On a full disk** writes go on as long as they fit into the last segment, or into one that was made ahead of need
-/// ([`WalOptions::segments_ready_min`]). Example: with segments of 64 MiB and one of them ready, at least 64 MiB can
-/// still be written. The first write that does not fit fails with [`StorageFull`](io::ErrorKind::StorageFull) and closes
-/// the log. Everything before that write is safe. The log can be opened again while the disk is still full. To write
-/// again, free some space or purge entries: a segment that is not needed any more becomes the next one.
+/// **On a full disk**, writes succeed while they fit into the current or a spare segment
+/// ([`WalOptions::segments_ready_min`]). The next fails with [`StorageFull`](io::ErrorKind::StorageFull) and closes the
+/// log. It reopens on a full disk. To write again, free space, or purge entries so that a segment is recycled.
 ///
-/// Dropping it carries out what is queued. If nothing else uses the folder, the log is marked as closed and its threads end;
-/// readers that are left return an error from then on.
+/// Queued calls still complete after a drop. Dropping the last user of the directory closes the log, and remaining
+/// readers then fail.
+#[doc(alias = "write-ahead log", alias = "group commit")]
 pub struct WalLog<C: TypeConfig, K: EntryCodec<C>> {
     view: View,
     state: LogState<C>,
@@ -47,14 +44,14 @@ pub struct WalLog<C: TypeConfig, K: EntryCodec<C>> {
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
-    /// Opens the log in the folder `folder`, or makes an empty one when there is none there.
+    /// Opens or creates the log in the directory `folder`.
     ///
-    /// Reads all of it and checks every checksum, without decoding a command; memory stays small. What a crash has left of
-    /// the write that was under way is cut; see [`report`](Self::report). Blocks meanwhile.
+    /// Blocks while it verifies every checksum, and decodes no command. A torn last write is dropped; see
+    /// [`report`](Self::report).
     ///
     /// # Errors
     ///
-    /// See [`OpenError`]. A log that is damaged anywhere else is not opened, and nothing of it is changed.
+    /// See [`OpenError`]. A rejected log stays unchanged.
     pub fn open(
         folder: impl AsRef<Path>,
         identity: &Identity,
@@ -85,7 +82,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         host?.only_group()
     }
 
-    /// As [`open`](Self::open), on a disk of one's own: a simulated one, say.
+    /// Like [`open`](Self::open), on another [`Disk`], such as a simulated one.
     ///
     /// # Errors
     ///
@@ -108,7 +105,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         &self.state
     }
 
-    /// How the log was opened: whether it was new, whether something was cut.
+    /// What recovery found.
     pub fn report(&self) -> &OpenReport {
         self.view.report()
     }

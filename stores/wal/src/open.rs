@@ -24,10 +24,9 @@ use crate::writer::Writer;
 pub struct OpenReport {
     /// There was no log: a new one was made.
     pub is_new: bool,
-    /// It had been closed: everything that was written to it was synced, and nothing was under way.
+    /// The log was closed cleanly.
     pub was_closed: bool,
-    /// What was found of the one write that was under way when the log was left, if something was. Nobody had been told that
-    /// it was done.
+    /// The unacknowledged, torn write that was dropped, if any.
     pub torn: Option<TornTail>,
     /// Remains of a torn write were overwritten with zeros.
     pub was_erased: bool,
@@ -43,13 +42,13 @@ pub struct OpenReport {
     pub time: Duration,
 }
 
-/// The end of a log that was being written when its process or its machine stopped: it has been cut.
+/// Where a crash tore the last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TornTail {
     /// The file.
     pub file: std::path::PathBuf,
-    /// Frames before it are whole; what was behind it is gone.
+    /// Frames before this offset are intact; the rest was dropped.
     pub offset: u64,
 }
 
@@ -186,7 +185,7 @@ fn tell(folder: &Path, report: &OpenReport) {
     if let Some(TornTail { file, offset }) = &report.torn {
         tracing::warn!(
             name: "wal.torn", file = %file.display(), offset,
-            "a write was under way when the log was left: what there was of it behind the offset has been cut"
+            "a torn, unacknowledged write was dropped from the offset on"
         );
     }
     let OpenReport {

@@ -5,29 +5,25 @@ use std::io;
 /// Limits of the log, each with its unit in its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// How long a segment is. It is filled with zeros before it is used, so that a write changes no metadata of the file
-    /// system; a longer one is made less often, and is removed later. Two of them are on the disk at least. An entry that
-    /// is larger gets a segment that is as long as it needs. From 64 KiB to 1 GiB; default 64 MiB.
+    /// The size of a segment. Larger ones are allocated less often and removed later. There are at least two, and an
+    /// oversized entry extends its segment. 64 KiB to 1 GiB; default 64 MiB.
     pub segment_bytes: u64,
-    /// How many empty segments are made ahead of need, at least. A write does not wait for a new segment as long as one
-    /// of them is left, and on a full disk they can still be filled. From 1 to 64; default 1.
+    /// The minimum number of preallocated spare segments. Writes use them without waiting, even on a full disk. 1 to
+    /// 64; default 1.
     pub segments_ready_min: usize,
-    /// How many segments stand ready at most: one whose entries are purged becomes the next one instead of being removed,
-    /// which saves the zeros. From `segments_ready_min` to 64; default 2.
+    /// The maximum number of spare segments. Up to this number, purged segments are recycled. `segments_ready_min` to
+    /// 64; default 2.
     pub segments_ready_max: usize,
-    /// How much is written and synced at once, at most. What waits beyond goes with the next write. An entry that is larger
-    /// goes alone. From 4 KiB to 64 MiB; default 4 MiB.
+    /// The maximum size of a group commit. A larger entry is written alone. 4 KiB to 64 MiB; default 4 MiB.
     pub group_bytes_max: u64,
-    /// How much stands under one checksum, at most: to read an entry is to read all that stands under its checksum. An
-    /// entry that is larger stands alone. From 1 KiB to 16 MiB; default 64 KiB.
+    /// The maximum size of a frame, the unit of checksums and reads. A larger entry gets its own frame. 1 KiB to 16
+    /// MiB; default 64 KiB.
     pub frame_bytes_max: u64,
-    /// How long the thread that writes waits for more without sleeping, when it has become idle; it learns by itself when
-    /// that does not pay. To be woken from sleep costs it some ten times as much as a short write takes otherwise. From 0,
-    /// which is never, to 1,000; default 50.
+    /// How long the idle writer spins before it sleeps, since waking it costs more than a small write. It stops
+    /// spinning when that does not pay. 0 (never) to 1,000; default 50.
     pub spin_us_max: u64,
-    /// Whether segments are made ready and removed by a thread of their own, so that no write waits for it. Off, the
-    /// thread that writes does so between two writes, and nothing is written when the log is idle: for tests that want the same
-    /// operations in the same order in every run. Default on.
+    /// Whether a background thread allocates and removes segments. If false, the writer does so between writes and
+    /// writes no idle marks, which makes tests deterministic. Default true.
     pub housekeeping_aside: bool,
 }
 

@@ -28,9 +28,10 @@ const RUNS_MAX: usize = 64;
 /// By how much the size that limits count an entry with is larger than its record, at least.
 const OVERHEAD_BYTES: u64 = 48 - 13;
 
-/// Reads entries of one [`WalLog`](crate::WalLog) beside its writer. Cheap to clone; all clones share one thread.
+/// Reads a [`WalLog`](crate::WalLog) concurrently with its writer. Clones are cheap and share one thread.
 ///
-/// The checksums of what is read are checked. Entries are decoded by whoever polls the future.
+/// A wrong checksum fails with [`InvalidData`](io::ErrorKind::InvalidData), and an intact entry that the codec cannot
+/// decode with [`Unsupported`](io::ErrorKind::Unsupported). The polling task decodes the entries.
 pub struct WalReader<C: TypeConfig, K: EntryCodec<C>> {
     handle: Handle<Reading>,
     group: Arc<Group>,
@@ -243,7 +244,7 @@ impl Records {
         while at < records.len() && first < end && !self.is_full() {
             let record = Record::first_of(&records[at..]);
             let record =
-                record.ok_or_else(|| invalid_data(format!("the record of entry {first} makes no sense")))?;
+                record.ok_or_else(|| invalid_data(format!("the record of entry {first} is malformed")))?;
             at += record.bytes;
             if first < self.next {
                 from = at;
@@ -302,5 +303,5 @@ pub(crate) fn read_run(
 }
 
 fn unreadable(offset: u64) -> io::Error {
-    invalid_data(format!("the frame at offset {offset} is damaged"))
+    invalid_data(format!("the frame at offset {offset} is corrupt"))
 }

@@ -108,7 +108,7 @@ impl<'a> Rest<'a> {
         while let Some(part) = self.parts.first() {
             let taken = take(&part[self.offset..], first, left, &mut summary);
             let taken =
-                taken.ok_or_else(|| format!("the records of entries from {first} on make no sense"))?;
+                taken.ok_or_else(|| format!("the records of entries from {first} on are malformed"))?;
             if taken > 0 {
                 slices.push(part.slice(self.offset..self.offset + taken));
             }

@@ -19,7 +19,7 @@ pub(crate) fn replay(
         Said::HardState(hard) => state.set_hard(hard.clone()),
         Said::Entries { first, commit, count, records, is_moved } => {
             let entries = summarize(records, *first, *count)
-                .ok_or_else(|| format!("the records of entries from {first} on make no sense"))?;
+                .ok_or_else(|| format!("the records of entries from {first} on are malformed"))?;
             if *is_moved {
                 state.check_moved(&entries)?;
                 state.relocate(place, &entries, needed);

@@ -149,7 +149,7 @@ fn open_segment<D: Disk>(
     let len_bytes = file.len_bytes().map_err(|error| about.io(error))?;
     if len_bytes < header.segment_bytes {
         let whole = header.segment_bytes;
-        return Err(about.damaged(format!("it was cut off: it had {whole} bytes, and has {len_bytes}")));
+        return Err(about.damaged(format!("it is truncated: it had {whole} bytes, and has {len_bytes}")));
     }
     let (bytes, is_blank) = (header.segment_bytes, header.is_blank);
     let segment = Segment { id: header.id(), file: Arc::new(file), bytes, is_blank };
@@ -244,7 +244,8 @@ impl Walk {
             }
             let damaged = |what: String| about.damaged(format!("{what} (offset {offset})"));
             let said = Said::decode(head.kind, body);
-            let said = said.ok_or_else(|| damaged("a frame is whole, but makes no sense".into()))?;
+            let said =
+                said.ok_or_else(|| damaged("a frame has a valid checksum and a malformed body".into()))?;
             match (is_first, &said) {
                 (true, Said::Begin { previous_end, groups }) => {
                     if let Some(before) = before {

@@ -237,7 +237,7 @@ impl Stock {
         let Some(old) = old else {
             let number = maker.next_number;
             let made = maker.fresh(&[], &|| !lock(&self.state).is_stopped).map_err(|error| {
-                let what = format!("no room can be made for more of the log, segment {number}: {error}");
+                let what = format!("cannot allocate log segment {number}: {error}");
                 io::Error::new(error.kind(), what)
             });
             lock(&self.state).ready.push_back(Arc::new(made?));

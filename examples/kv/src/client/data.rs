@@ -15,7 +15,7 @@ impl Client {
     /// See [`ClientError`]; `Unknown` only when the command may have been carried out.
     pub async fn apply(&self, command: Command) -> Result<Response, ClientError> {
         let mut responses = self.apply_many(vec![command]).await?;
-        responses.pop().ok_or_else(|| unknown("the answer carries no response"))
+        responses.pop().ok_or_else(|| unknown("the response is empty"))
     }
 
     /// Carries out commands in order, each in an entry of its own, and returns a response for each.
@@ -35,7 +35,7 @@ impl Client {
     /// As [`apply`](Self::apply), and `Busy` where it would have had to wait.
     pub async fn apply_at_once(&self, command: Command) -> Result<Response, ClientError> {
         let mut responses = self.apply_in_session(vec![command.into()], true).await?;
-        responses.pop().ok_or_else(|| unknown("the answer carries no response"))
+        responses.pop().ok_or_else(|| unknown("the response is empty"))
     }
 
     /// The value of `key`, linearizably: it contains every write that was acknowledged before the call.

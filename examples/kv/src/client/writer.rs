@@ -82,7 +82,7 @@ impl Writer {
         };
         match applied {
             Ok(Some(mut responses)) => {
-                responses.pop().ok_or_else(|| ClientError::Failed("the answer carries no response".into()))
+                responses.pop().ok_or_else(|| ClientError::Failed("the response is empty".into()))
             }
             // None of them says what has become of the command in the stream.
             Ok(None) if is_open => Err(ClientError::Unknown { reason: "the session is over".into() }),

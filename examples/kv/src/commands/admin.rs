@@ -46,7 +46,7 @@ impl ChangeArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum MemberCommand {
-    /// Add a node that receives the log but does not vote
+    /// Add a learner, which receives the log but does not vote
     Add {
         #[command(flatten)]
         change: ChangeArgs,
@@ -57,7 +57,7 @@ enum MemberCommand {
         #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
         wait: Option<Duration>,
     },
-    /// Let learners vote
+    /// Promote learners to voters
     Promote {
         #[command(flatten)]
         change: ChangeArgs,
@@ -73,7 +73,7 @@ enum MemberCommand {
         #[arg(required = true)]
         ids: Vec<u64>,
     },
-    /// Make voters learners: they go on receiving the log, and vote no more
+    /// Demote voters to learners
     Demote {
         #[command(flatten)]
         change: ChangeArgs,
@@ -81,13 +81,13 @@ enum MemberCommand {
         #[arg(required = true)]
         ids: Vec<u64>,
     },
-    /// Put a new node, with an empty folder, in the place of one that is lost or damaged. If this is interrupted, run it again
+    /// Replace a lost or corrupt member with a new, empty node. If interrupted, run it again
     Replace {
         #[command(flatten)]
         change: ChangeArgs,
-        /// The member that goes
+        /// The member to remove
         old: u64,
-        /// The node that takes its place, as in 4=127.0.0.1:7004. Nobody may have had its id
+        /// Its replacement, with an unused id, as in 4=127.0.0.1:7004
         #[arg(value_name = "ID=HOST:PORT")]
         node: NodeAddress,
         /// How long to wait until it is done, in seconds
@@ -117,7 +117,7 @@ enum MemberCommand {
 pub struct TransferArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The node that is to lead; by default the one that is quickest
+    /// The new leader; by default the leader chooses
     target: Option<u64>,
     /// Ask this node and no other; it need not lead
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]

@@ -64,7 +64,7 @@ pub struct PauseArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum PauseCommand {
-    /// None of them until `resume`, or until the node is restarted
+    /// Pause until `resume` or a restart
     Pause(NodeArgs),
     /// End a pause
     Resume(NodeArgs),
@@ -101,8 +101,8 @@ enum ConfigCommand {
     Set {
         #[command(flatten)]
         node: NodeArgs,
-        /// Options of `kv serve` without the dashes, as in snapshot-after=1000, and the log, as in log=debug. An empty value lets
-        /// one follow from the others
+        /// Options of `kv serve` without the dashes, such as snapshot-after=1000 or log=debug. An empty value restores
+        /// a derived default
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_change)]
         changes: Vec<(String, String)>,
     },

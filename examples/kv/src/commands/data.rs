@@ -25,10 +25,10 @@ pub struct PutArgs {
     /// The value is given in hexadecimal
     #[arg(long)]
     hex: bool,
-    /// Fail at once if the write would have to wait for its turn, because the leader has too many bytes of writes under way
+    /// Fail instead of waiting when the leader is at its limit of uncommitted bytes
     #[arg(long)]
     no_wait: bool,
-    /// Print what was there before, as JSON
+    /// Print the previous value as JSON
     #[arg(long)]
     json: bool,
 }
@@ -58,16 +58,16 @@ pub struct GetArgs {
 #[derive(Clone, Debug, Args)]
 #[group(multiple = false)]
 struct FreshnessArgs {
-    /// Print what the first endpoint has, without confirming it: it may be old
+    /// Read the possibly stale local state of the first endpoint
     #[arg(long)]
     local: bool,
-    /// Let a leader with a lease confirm it without asking the others; nodes have leases with `serve --lease-drift-ppm`
+    /// Lease read, without a quorum round; needs `serve --lease-drift-ppm`
     #[arg(long)]
     lease: bool,
-    /// Let the value be at most so many seconds old: a node asks the others only if it has not done so within that time
+    /// Accept a value that is stale by at most this many seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     within: Option<Duration>,
-    /// Wait until the node has this entry, and ask no other; `kv watch` and `kv status` show entries
+    /// Read locally once the node has applied this index; `kv watch` and `kv status` show indexes
     #[arg(long, value_name = "INDEX")]
     entry: Option<u64>,
 }
@@ -92,7 +92,7 @@ pub struct DeleteArgs {
     /// The key
     #[arg(value_parser = parse_key)]
     key: String,
-    /// Print what was there before, as JSON
+    /// Print the previous value as JSON
     #[arg(long)]
     json: bool,
 }
@@ -177,7 +177,7 @@ fn print_previous(response: &Response, is_json: bool) -> Result<()> {
 }
 
 fn not_understood(response: &Response) -> Failure {
-    Failure::negative(format!("done, but the answer is not understood: {response:?}"))
+    Failure::negative(format!("done, but the response is not understood: {response:?}"))
 }
 
 /// Prints the value of a key.

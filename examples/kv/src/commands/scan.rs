@@ -16,13 +16,13 @@ pub struct ScanArgs {
     client: ClientArgs,
     #[command(flatten)]
     range: RangeArgs,
-    /// At most so many keys; 0 for all
+    /// Maximum number of keys; 0 for all
     #[arg(long, default_value_t = 0)]
     limit: u64,
     /// Print values in hexadecimal
     #[arg(long, conflicts_with = "json")]
     hex: bool,
-    /// Print what the first endpoint has, without confirming it: it may be old
+    /// Read the possibly stale local state of the first endpoint
     #[arg(long)]
     local: bool,
     /// Print a JSON object for each key
@@ -33,10 +33,10 @@ pub struct ScanArgs {
 /// Which keys.
 #[derive(Clone, Debug, Default, Args)]
 pub struct RangeArgs {
-    /// Only keys that begin so
+    /// Only keys with this prefix
     #[arg(long, conflicts_with_all = ["start", "end"])]
     prefix: Option<String>,
-    /// Only this key and those behind it
+    /// Start at this key
     #[arg(long)]
     start: Option<String>,
     /// Only keys before this one

@@ -20,7 +20,7 @@ pub struct WatchArgs {
     key: Option<String>,
     #[command(flatten)]
     range: RangeArgs,
-    /// Begin behind this entry, and not with what happens from now on. Nodes remember changes of 32 MiB
+    /// Start after this log index instead of now. Nodes retain 32 MiB of changes
     #[arg(long, value_name = "ENTRY")]
     after: Option<u64>,
     /// Print a JSON object for each change

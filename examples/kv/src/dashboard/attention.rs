@@ -20,7 +20,7 @@ const PASSING: [&str; 4] = [
     "it builds a snapshot",
     "it installs a snapshot",
     "it hands over to node",
-    "a change of the membership is under way",
+    "a membership change is in progress",
 ];
 
 /// Something that needs attention.

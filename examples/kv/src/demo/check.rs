@@ -91,7 +91,7 @@ impl Promises<'_> {
             findings.note(Err(Fault {
                 kind: FaultKind::Foreign,
                 key: key.clone(),
-                detail: format!("nobody wrote this key; it has the value {value:?}"),
+                detail: format!("no client wrote this key; it has the value {value:?}"),
             }));
         }
     }

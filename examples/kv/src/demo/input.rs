@@ -76,7 +76,7 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
                 input.first_malformed.get_or_insert_with(|| format!("line {line}: {reason}"));
             }
             Event::Failed { line, reason } => {
-                return Err(fail(format!("cannot be read on behind line {line}: {reason}")));
+                return Err(fail(format!("cannot be read past line {line}: {reason}")));
             }
         }
     }

@@ -39,8 +39,8 @@ use ui::Ui;
 /// The arguments of `kv demo`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DemoArgs {
-    /// Keep data and logs in this folder instead of a temporary one. It must be new or empty
-    #[arg(long, value_name = "FOLDER")]
+    /// Keep data and logs in this new or empty directory
+    #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Import this file: lines of key, tab, value; or of JSON when its name ends in .jsonl
     #[arg(long, value_name = "FILE", conflicts_with = "lines")]
@@ -57,16 +57,16 @@ pub struct DemoArgs {
     /// The election timeout of the nodes. Raise it on a machine that is busy with other things
     #[arg(long, value_name = "MS", default_value_t = 150)]
     pub election_timeout_ms: u64,
-    /// A number that decides which lines are generated and what the clients do
+    /// Random seed for the generated lines and the clients
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Serve a page that shows the cluster meanwhile, at this address or on any free port of this machine
+    /// Serve the dashboard at this address, or on a free local port
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:0", value_parser = parse_port)]
     pub dashboard: Option<String>,
     /// Print the report as JSON
     #[arg(long)]
     pub json: bool,
-    /// Keep the temporary folder with data and logs
+    /// Keep the temporary directory with data and logs
     #[arg(long)]
     pub keep: bool,
 }

@@ -323,7 +323,7 @@ impl Key {
         let known = version_of(key, bytes).filter(|version| self.value(key, *version).is_some());
         let Some(version) = known else {
             let found = String::from_utf8_lossy(&bytes[..bytes.len().min(80)]).into_owned();
-            return fault(FaultKind::Foreign, format!("has a value that nobody wrote: {found:?}"));
+            return fault(FaultKind::Foreign, format!("has a value that no client wrote: {found:?}"));
         };
         if self.writes[version - 1].outcome == Outcome::Refused {
             return fault(FaultKind::Refused, format!("is at version {version}, which was refused"));

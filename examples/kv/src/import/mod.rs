@@ -37,17 +37,16 @@ pub struct ImportArgs {
     /// The file; `-` for standard input
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// How lines are written; by default the file's ending tells (.jsonl, .ndjson, .json: JSON lines; all else:
-    /// tab-separated)
+    /// The line format. Default: JSON lines for .jsonl, .ndjson and .json, otherwise tab-separated
     #[arg(long)]
     format: Option<Format>,
     /// In tab-separated lines, take backslashes as they are, and everything after the first tab as the value
     #[arg(long)]
     raw: bool,
-    /// The most lines in one batch
+    /// Maximum lines per batch; values above 10000, the limit of a request, act as 10000
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     batch: u32,
-    /// How many batches may be on their way
+    /// Maximum batches in flight
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     in_flight: u32,
     /// What to do at a malformed line
@@ -185,7 +184,7 @@ impl Import {
                     self.report(line, &format!("malformed: {reason}"));
                 }
                 Event::Failed { line, reason } => {
-                    return Err(Failure::negative(format!("cannot read on behind line {line}: {reason}")));
+                    return Err(Failure::negative(format!("cannot read past line {line}: {reason}")));
                 }
             }
         }

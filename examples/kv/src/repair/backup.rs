@@ -19,22 +19,22 @@ use crate::outcome::{Exit, Failure, Result, say};
 pub struct BackupArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The node whose state is taken; by default the first endpoint
+    /// The node to back up; default: the first endpoint
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     node: Option<String>,
-    /// Take what that node has, without asking the others: acknowledged writes may be missing. For a cluster without a majority
+    /// Back up the node's local state, which may lack acknowledged writes. Works without a quorum
     #[arg(long)]
     local: bool,
-    /// The file, which appears when it is whole and has been checked
+    /// The output file; it appears once complete and verified
     file: PathBuf,
 }
 
 /// `kv restore`.
 #[derive(Clone, Debug, Args)]
 pub struct RestoreArgs {
-    /// What `kv backup` has written
+    /// A file from `kv backup`
     file: PathBuf,
-    /// Only check the file, and say what is in it
+    /// Only verify and describe the file
     #[arg(long, conflicts_with_all = ["id", "address", "data_dir"])]
     check: bool,
     /// The id of the first node of the new cluster
@@ -43,8 +43,8 @@ pub struct RestoreArgs {
     /// Where other nodes will reach it
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable, required_unless_present = "check")]
     address: Option<String>,
-    /// Its new data folder
-    #[arg(long, value_name = "FOLDER", required_unless_present = "check")]
+    /// Its new data directory
+    #[arg(long, value_name = "DIR", required_unless_present = "check")]
     data_dir: Option<PathBuf>,
 }
 
@@ -86,7 +86,7 @@ fn describe(path: &Path) -> Result<String> {
 
 fn open(path: &Path) -> Result<Backup<Kv>> {
     Backup::open(path)
-        .map_err(|error| Failure::refused(format!("{} is no sound backup: {error}", path.display())))
+        .map_err(|error| Failure::refused(format!("{} is not a valid backup: {error}", path.display())))
 }
 
 /// Makes a new cluster of a backup, or only looks at it.

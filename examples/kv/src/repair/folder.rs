@@ -31,11 +31,11 @@ impl NewFolder {
         };
         match fs::read_dir(target).map(|mut entries| entries.next().is_none()) {
             Ok(true) => {}
-            Ok(false) => return Err(wrong(&"it exists and is not empty; name a new folder")),
+            Ok(false) => return Err(wrong(&"it exists and is not empty; name a new directory")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(wrong(&error)),
         }
-        let name = target.file_name().ok_or_else(|| wrong(&"it does not name a folder"))?;
+        let name = target.file_name().ok_or_else(|| wrong(&"it does not name a directory"))?;
         let mut part = name.to_owned();
         part.push(format!(".{}.part", std::process::id()));
         let path = target.with_file_name(part);

@@ -46,7 +46,7 @@ async fn found(dir: &Path, id: u64, cluster: &str, address: &str, origin: Origin
 
 /// What is to be done with a new cluster.
 fn say_next(dir: &Path, id: u64, cluster: &str, address: &str) -> Result<()> {
-    say!("a new cluster is in {}. Start it, then add nodes with empty folders:", dir.display())?;
+    say!("a new cluster is in {}. Start it, then add nodes with empty directories:", dir.display())?;
     say!("  kv serve --id {id} --cluster {cluster} --listen {address} --data-dir {}", dir.display())?;
     say!("  kv member add ID=HOST:PORT --endpoints {address} --wait 60, then kv member promote ID")
 }

@@ -16,16 +16,16 @@ use crate::outcome::{Exit, Failure, Result, say};
 /// `kv recover`.
 #[derive(Clone, Debug, Args)]
 pub struct RecoverArgs {
-    /// The data folders of all nodes that are left; none of them may run
-    #[arg(required = true, value_name = "FOLDER")]
+    /// The data directories of all surviving nodes, which must be stopped
+    #[arg(required = true, value_name = "DIR")]
     folders: Vec<PathBuf>,
-    /// The data folder of the new cluster. The old ones stay as they are
-    #[arg(long, value_name = "FOLDER")]
+    /// The data directory of the new cluster. The old ones stay unchanged
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Where other nodes will reach its first node
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable)]
     address: String,
-    /// Do not ask before the new folder is made
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -39,7 +39,7 @@ fn check_place(RecoverArgs { folders, data_dir, .. }: &RecoverArgs) -> Result<()
     match folders.iter().find(|folder| real(folder).is_some_and(|folder| around.contains(&folder))) {
         None => Ok(()),
         Some(folder) => Err(Failure::refused(format!(
-            "{} is in {}, which stays as it is: name a folder elsewhere",
+            "{} is in {}, which stays as it is: name a directory elsewhere",
             data_dir.display(),
             folder.display()
         ))),
@@ -56,7 +56,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
     let mut survivors = look(args.folders)?;
     let Some(latest) = Survivor::latest(&survivors).map_err(Failure::refused)? else {
         return Err(Failure::refused(
-            "none of these folders has a sound log or a sound state: restore a backup with `kv restore`",
+            "none of these directories has an intact log or state: restore a backup with `kv restore`",
         ));
     };
     let Survivor { folder, identity, log_lost, .. } = survivors.swap_remove(latest.place);
@@ -64,7 +64,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
         Failure::refused(format!("{} is of {identity}, which is no node of kv", folder.display()))
     })?;
     say!(
-        "Node {id} has most. The new cluster has everything up to its entry {}, and up to entry {} nothing is missing. Writes are \
+        "Node {id} is the most up-to-date. The new cluster has everything up to its entry {}, and up to entry {} nothing is missing. Writes are \
          lost that were acknowledged and are on lost nodes only. If a majority of the old cluster can still be started, start it \
          instead: nothing is lost then.",
         latest.last,
@@ -74,8 +74,8 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
         None => (&LOG_AND_STATE[..], Origin::Node),
         Some(_) => {
             say!(
-                "This is a last resort: the log of node {id} is lost, and no other folder has as much as its state. Writes are \
-                 lost, too, that its log had behind entry {}, acknowledged or not.",
+                "This is a last resort: the log of node {id} is lost, and no other directory is as recent as its state. Writes are \
+                 lost, too, that its log had after entry {}, acknowledged or not.",
                 latest.last
             )?;
             (&STATE[..], Origin::State)

@@ -14,14 +14,13 @@ use crate::service::Intake;
 /// The limits that an operator may want to change.
 #[derive(Clone, Debug, Args)]
 pub(super) struct LimitArgs {
-    /// The most connections of clients. Connections of peers do not count. Fewer if the process may not open so many files
+    /// Maximum client connections, lowered to fit the open-file limit. Peers do not count
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     client_connections: u64,
-    /// The most bytes of unanswered requests of all clients together; further requests wait
+    /// Maximum bytes of pending requests across all clients; further requests wait
     #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
     request_bytes: u64,
-    /// The longest time that a scan or an export may take. While one is under way, the file of the state grows with every
-    /// write
+    /// Time limit of a scan or export. While one runs, the state file grows with every write
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
     scan_seconds: Duration,
 }

@@ -21,57 +21,53 @@ use crate::tls::TlsArgs;
 /// `kv serve`.
 #[derive(Clone, Debug, Args)]
 pub struct ServeArgs {
-    /// The id of this node: a number that no other node of the cluster has or has had
+    /// The node id: a number that this cluster has never used for another node
     #[arg(long)]
     id: u64,
-    /// Where to listen for peers and clients. Port 0 takes a free one. HOST:PORT/HOST:PORT has one address for peers and another
-    /// one for clients; write it in the same way wherever the address of this node is asked for
+    /// Listen address; port 0 picks a free port. HOST:PORT/HOST:PORT separates peers from clients: use that form
+    /// wherever this node's address is given
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     listen: String,
-    /// Listen without TLS where other machines may connect: whoever reaches the port may then do anything to the cluster. With
-    /// `--tls-cert` and without `--tls-optional`, this is only about the ports of `--metrics` and `--dashboard`, where nothing can be
-    /// changed
+    /// Allow non-loopback addresses without TLS. Any client that reaches the port controls the cluster. If TLS is
+    /// required, this affects only the read-only ports of `--metrics` and `--dashboard`
     #[arg(long)]
     insecure: bool,
-    /// Where the files of this node are; made when it does not exist
-    #[arg(long, value_name = "FOLDER")]
+    /// The data directory; created if missing
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// How a new node stores its log; by default in a write-ahead log. A node that has a log already keeps it as it is
+    /// The log store of a new node; default wal. An existing node keeps its store
     #[arg(long, value_enum, value_name = "STORE")]
     log_store: Option<LogStore>,
-    /// The size of each file of a write-ahead log. There are always two of them or more
+    /// The size of a WAL segment. There are at least two
     #[arg(long, default_value_t = 64 << 20, value_name = "BYTES")]
     log_segment_bytes: u64,
-    /// Room to set aside on the disk of the data folder, at most a quarter of the disk. When the disk is nearly full, the node
-    /// uses this room: it then deletes values but stores no more. Four times `--uncommitted-bytes` is enough; 0 sets none aside
+    /// Disk space to reserve, capped at a quarter of the disk. A nearly full node releases it for deletes, and rejects
+    /// writes that add data. Four times `--uncommitted-bytes` is enough; 0 disables it
     #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
     disk_reserve_bytes: u64,
-    /// The name of the cluster: nodes of another one are refused
+    /// The cluster name. Peers with another name are rejected
     #[arg(long, default_value = "kv")]
     cluster: String,
-    /// The address at which peers and clients reach this node, if it is not the one at which it listens
+    /// The address that peers and clients use, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     advertise: Option<String>,
-    /// Found a new cluster with these members. Give all of them the same list, with themselves in it. Ignored when the folder
-    /// has data
+    /// Bootstrap a cluster with these members. Pass the same list to all of them. Ignored if the directory has data
     #[arg(long, value_name = "1=HOST:PORT,...", conflicts_with = "join")]
     init: Option<NodeList>,
-    /// Start with an empty folder and wait to be added with `kv member add`. Ignored when the folder has data
+    /// Start empty and wait for `kv member add`. Ignored if the directory has data
     #[arg(long)]
     join: bool,
     /// Reach these peers at other addresses than those in the membership: for tunnels, proxies and tests of the network
     #[arg(long, value_name = "2=HOST:PORT,...")]
     peer_via: Option<NodeList>,
-    /// How many threads serve clients and peers; files have threads of their own. One thread costs least for each request,
-    /// several serve more of them at a time. By default as many as there are processors, and one where there are two
+    /// Threads for clients and peers; disk I/O has its own. Default: one per core, but one on two cores
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// Serve metrics for Prometheus at http://HOST:PORT/metrics, and at /health whether the node is well. Port 0 takes a free
-    /// one. There is no TLS on this port: other machines reach it only with `--insecure`
+    /// Serve /metrics (Prometheus) and /health without TLS; port 0 picks a free port. A non-loopback address needs
+    /// `--insecure`
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     metrics: Option<String>,
-    /// Serve a page that shows the whole cluster at http://HOST:PORT/. Port 0 takes a free one. There is no TLS on this port: other
-    /// machines reach it only with `--insecure`
+    /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--insecure`
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     dashboard: Option<String>,
     /// Print the line that begins with `ready` as JSON
@@ -83,8 +79,8 @@ pub struct ServeArgs {
     limits: LimitArgs,
     #[command(flatten)]
     tls: TlsArgs,
-    /// Also accept connections without TLS, and reach nodes that do not speak it yet: while a cluster changes over. Other machines
-    /// reach such a node only with `--insecure`
+    /// Also accept and make plaintext connections, while a cluster switches to TLS. A non-loopback address needs
+    /// `--insecure`
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_optional: bool,
 }
@@ -144,7 +140,7 @@ impl Origin {
             None if join => Ok(Self::Joins),
             None if is_fresh => Err(Failure::usage(format!(
                 "{} has no data: start a new cluster with --init 1=HOST:PORT,2=HOST:PORT,..., or add this node \
-                 to one with --join; if it had data, this is the wrong folder",
+                 to one with --join; if it had data, this is the wrong directory",
                 data_dir.display()
             ))),
             None => Ok(Self::Restarts),
@@ -297,7 +293,7 @@ fn is_fresh(dir: &Path) -> Result<bool> {
     match other {
         None => Ok(true),
         Some(name) => Err(Failure::refused(format!(
-            "{} is not empty and is no folder of a node: it has {}; name one that is empty or does not exist yet",
+            "{} is not empty and is not a data directory: it has {}; name one that is empty or does not exist yet",
             dir.display(),
             name.display()
         ))),
@@ -410,7 +406,7 @@ mod tests {
         fs::write(dir.path().join("passwd"), "").unwrap();
         for how in ["--join", "--init 1=h:1", ""] {
             let error = plan(dir.path(), &format!("--id 1 --listen h:1 {how}")).unwrap_err();
-            assert!(error.text.contains("is no folder of a node: it has passwd"), "{how}: {error}");
+            assert!(error.text.contains("is not a data directory: it has passwd"), "{how}: {error}");
         }
         // As `/var` has one.
         fs::create_dir(dir.path().join("log")).unwrap();

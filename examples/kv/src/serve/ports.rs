@@ -71,7 +71,7 @@ async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
     let is_open = plan.tls.as_ref().is_none_or(|tls| tls.config().optional);
     if is_open && !plan.insecure && !server.local_addr().ip().is_loopback() {
         return Err(Failure::usage(format!(
-            "other machines can reach {address}, and without TLS whoever does may do anything to the cluster: give \
+            "other machines can reach {address}, and without TLS any client there controls the cluster: give \
              --tls-cert, --tls-key and --tls-ca (`kv certs` makes some to try it out) and not --tls-optional, or say \
              --insecure where the network is trusted"
         )));

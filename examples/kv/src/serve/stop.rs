@@ -59,6 +59,6 @@ pub(super) async fn leave(raft: &Raft<Kv>) {
         Ok(Ok(None)) => {}
         Ok(Ok(Some(leader))) => tracing::info!("node {leader} leads now"),
         Ok(Err(error)) => tracing::warn!("leaving without a new leader: {error}"),
-        Err(_) => tracing::warn!("leaving without a new leader: nobody took over in time"),
+        Err(_) => tracing::warn!("leaving without a new leader: the leadership transfer timed out"),
     }
 }

@@ -18,9 +18,9 @@ use crate::outcome::{Failure, Result};
 /// Where the log of a node is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogStore {
-    /// In a write-ahead log made for it: the folder `log`
+    /// A write-ahead log, in the directory `log`
     Wal,
-    /// In a database: the file `log.redb`
+    /// A redb database, in the file `log.redb`
     Redb,
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn open<A: Application<Kv>>(
         (Some(found), Some(asked)) if found != asked => {
             return Err(Failure::refused(format!(
                 "the log of this node is in {}: start it without --log-store, or with --log-store {}; to change over, \
-                 replace the node, under a new id and with an empty folder",
+                 replace the node, under a new id and with an empty directory",
                 found.path(data_dir).display(),
                 found.name()
             )));

@@ -46,7 +46,7 @@ impl Usage {
             (",part=\"snapshots\"", Some(snapshots)),
         ];
         gauge("kv_disk_bytes", "What the files of the node take", &parts);
-        gauge("kv_disk_free_bytes", "Room left on the disk, beside what is set aside", &[("", free)]);
+        gauge("kv_disk_free_bytes", "Free disk space, excluding the reserve", &[("", free)]);
         let is_in_use = self.info.reserve.room() != Room::Enough;
         gauge(
             "kv_disk_reserve_in_use",

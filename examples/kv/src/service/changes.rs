@@ -167,7 +167,7 @@ impl Changes {
 
 fn forgotten(after: Index, oldest: Index) -> WatchAnswer {
     let failure = not_ready(format!(
-        "this node remembers the changes behind entry {oldest}, and those behind entry {after} are wanted: read the keys, and \
+        "this node remembers the changes after entry {oldest}, and those after entry {after} are wanted: read the keys, and \
          watch from there on"
     ));
     WatchAnswer { failure: Some(failure), ..WatchAnswer::default() }

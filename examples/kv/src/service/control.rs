@@ -17,7 +17,7 @@ pub(super) async fn purge(raft: &Raft<Kv>, upto: Option<u64>) -> Result<LogId, F
     let purged = match (raft.purge_log(upto.unwrap_or(u64::MAX)).await, upto) {
         (Err(PurgeError::NotInSnapshot { snapshot: LogId::ZERO, .. }), _) => {
             return Err(refused(
-                "there is no snapshot, and the log is purged behind one only: build one first",
+                "there is no snapshot, and the log can only be purged up to one: build one first",
             ));
         }
         (Err(PurgeError::NotInSnapshot { snapshot, .. }), None) => raft.purge_log(snapshot.index).await,
@@ -57,7 +57,7 @@ pub(super) async fn campaign(raft: &Raft<Kv>, wait: Duration) -> Result<u64, Fai
         _ => Err(failed(format!(
             "node {} was not elected: {} leads in term {}",
             after.id,
-            after.leader.map_or("nobody".into(), |leader| format!("node {leader}")),
+            after.leader.map_or("no node".into(), |leader| format!("node {leader}")),
             after.term
         ))),
     }

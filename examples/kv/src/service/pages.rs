@@ -46,7 +46,7 @@ impl Scans {
         match tokio::time::timeout(TURN_MAX, self.turns.clone().acquire_owned()).await {
             Ok(turn) => turn.map_err(not_ready),
             Err(_) => Err(not_ready(format!(
-                "{SCANS_MAX} scans are under way on this node, as many as may be: try again, or ask another node"
+                "{SCANS_MAX} scans are running on this node, as many as may be: try again, or ask another node"
             ))),
         }
     }
@@ -74,7 +74,7 @@ impl Scans {
             };
             let place = seen.map_or_else(
                 || "before its first key".to_owned(),
-                |key| format!("behind key {}", escape(key.as_bytes())),
+                |key| format!("after key {}", escape(key.as_bytes())),
             );
             outgoing.end_with(Ok(failed(ended(format!(
                 "the scan was ended {place}: {why}; {instead}, or scan from there to see the rest as it is then"

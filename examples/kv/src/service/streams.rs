@@ -56,7 +56,7 @@ pub(super) fn answer_all(
                 Err(Stopped::Gone) => return,
                 Err(Stopped::Unread) => {
                     let text =
-                        format!("no answer was read for {} s: read while you write", UNREAD_MAX.as_secs());
+                        format!("no response was read for {} s: read while you write", UNREAD_MAX.as_secs());
                     return outgoing.end_with(Err(Status::aborted(text)));
                 }
             }

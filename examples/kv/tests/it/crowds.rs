@@ -186,8 +186,8 @@ async fn scans_that_nobody_reads_end_and_make_room_for_others() {
         while let Some(page) = tokio::time::timeout(PATIENCE, pages.message()).await.expect("a page").unwrap()
         {
             let Some(failure) = page.failure else { continue };
-            let is_late = failure.text.contains("behind key k");
-            assert!(is_late || failure.text.contains("16 scans are under way"), "{failure:?}");
+            let is_late = failure.text.contains("after key k");
+            assert!(is_late || failure.text.contains("16 scans are running"), "{failure:?}");
             ended += usize::from(is_late);
         }
     }
@@ -237,8 +237,7 @@ async fn a_scan_that_lasts_too_long_says_how_far_it_has_come() {
         seen.clone_from(&page.items.last().unwrap().key);
         tokio::time::sleep(Duration::from_millis(200)).await; // paces the reader
     };
-    let expected =
-        format!("the scan was ended behind key {seen}: it has lasted 0.5 s, as long as a scan may");
+    let expected = format!("the scan was ended after key {seen}: it has lasted 0.5 s, as long as a scan may");
     assert!(failure.text.starts_with(&expected), "{expected} is not in {failure:?}");
 }
 
@@ -276,7 +275,7 @@ async fn a_client_that_reads_no_answers_holds_up_nobody_and_is_given_up() {
             Err(status) => break status,
         }
     };
-    assert!(status.message().contains("no answer was read for 10 s"), "{status}");
+    assert!(status.message().contains("no response was read for 10 s"), "{status}");
 }
 
 /// A short request brought back all that it had deleted or replaced, in one answer: of ten thousand values of a megabyte, ten

@@ -113,7 +113,7 @@ fn a_log_whose_process_was_killed_is_whole_and_a_torn_end_is_said_and_cut_off() 
     assert_eq!(json["torn_tail"]["offset"].as_u64(), Some(*offset));
     assert_eq!(json["sound"], true);
     cluster.nodes[0].start(&[]);
-    assert!(cluster.nodes[0].log().contains("a write was under way"), "{}", cluster.nodes[0].log());
+    assert!(cluster.nodes[0].log().contains("a torn, unacknowledged write"), "{}", cluster.nodes[0].log());
 }
 
 #[test]
@@ -150,10 +150,10 @@ fn there_is_something_to_say_where_there_is_no_log_to_look_at() {
     let folder = tempfile::tempdir().unwrap();
     let text = folder.path().to_str().unwrap();
     kv(&["log", "verify", text]).fails(5, "there is no log in");
-    kv(&["log", "inspect", "/nowhere/at/all"]).fails(5, "is no folder");
+    kv(&["log", "inspect", "/nowhere/at/all"]).fails(5, "is not a directory");
     fs::write(folder.path().join("log.redb"), "x").unwrap();
     kv(&["log", "inspect", text]).fails(5, "log.redb, a database");
-    kv(&["log", "inspect"]).fails(2, "FOLDER");
+    kv(&["log", "inspect"]).fails(2, "DIR");
 }
 
 #[test]

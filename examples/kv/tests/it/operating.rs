@@ -18,7 +18,7 @@ const PAGE: &str = include_str!("../../../../openconsensus/guide/operating.md");
 
 /// The heading of each section with its text.
 fn sections() -> Vec<(&'static str, &'static str)> {
-    let parts = PAGE.split("\n# ").skip(1);
+    let parts = PAGE.split("\n## ").skip(1);
     parts.map(|part| part.split_once('\n').expect("a section has a text")).collect()
 }
 

@@ -55,9 +55,9 @@ fn a_backup_is_restored_as_a_new_cluster_with_other_members() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&file, &bytes).unwrap();
-    kv(&["restore", path, "--check"]).fails(5, "is no sound backup");
+    kv(&["restore", path, "--check"]).fails(5, "is not a valid backup");
     fs::write(&file, &bytes[..middle]).unwrap();
-    kv(&["restore", path, "--check"]).fails(5, "is no sound backup");
+    kv(&["restore", path, "--check"]).fails(5, "is not a valid backup");
 }
 
 /// A node that had not heard of the latest writes made a backup without them, and said nothing.
@@ -109,7 +109,7 @@ fn the_node_that_has_most_goes_on_when_a_majority_is_lost() {
     // The old folders stay as they are, and nobody would find the new node.
     let inside = format!("{fourth}/new");
     let place = ["recover", &fourth, "--yes", "--address", &address, "--data-dir", &inside];
-    kv(&place).fails(5, "stays as it is: name a folder elsewhere");
+    kv(&place).fails(5, "stays as it is: name a directory elsewhere");
     let nowhere = ["recover", &fourth, "--yes", "--address", "0.0.0.0:7001", "--data-dir", &dir];
     kv(&nowhere).fails(2, "peers cannot connect to 0.0.0.0:7001");
     // Nobody answers the question.

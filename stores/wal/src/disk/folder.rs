@@ -15,6 +15,7 @@ const LOCK: &str = "lock";
 
 /// A folder of the operating system. What is made in it can be read by its owner only.
 #[derive(Clone, Debug)]
+#[doc(alias = "Directory")]
 pub struct Folder {
     path: PathBuf,
     /// The folder itself, for syncs: open as soon as it is locked, so that they need no file descriptor that may be missing.

@@ -26,7 +26,7 @@ pub struct ReadFile {
 }
 
 fn refused() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, "the log is only looked at")
+    io::Error::new(io::ErrorKind::PermissionDenied, "the log is open read-only")
 }
 
 impl Disk for ReadOnly {

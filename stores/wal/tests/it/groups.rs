@@ -303,7 +303,7 @@ fn a_group_that_breaks_the_contract_ends_alone_and_can_be_opened_again() {
     block_on(bad.append(entries(1..3, 10), 0)).unwrap();
     let error = block_on(bad.append(entries(4..5, 10), 0)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
-    assert!(error.to_string().contains("entry 4(t1) cannot be appended behind entry 2(t1)"), "{error}");
+    assert!(error.to_string().contains("entry 4(t1) cannot be appended after entry 2(t1)"), "{error}");
     let again = block_on(bad.append(entries(3..4, 10), 0)).unwrap_err();
     assert_eq!(again.to_string(), error.to_string(), "it has been told to stop");
     block_on(good.append(entries(1..2, 10), 0)).unwrap();

@@ -239,7 +239,7 @@ fn segments_that_are_missing_cut_off_or_of_another_log_are_refused() {
     }
     let cut = killed(dir.path());
     change(&segment(cut.path(), 2), |bytes| bytes.truncate(60_000));
-    assert!(refusal(cut.path()).contains("it was cut off: it had 65536 bytes, and has 60000"));
+    assert!(refusal(cut.path()).contains("it is truncated: it had 65536 bytes, and has 60000"));
     // The same bytes, written by another log.
     let other = tempfile::tempdir().unwrap();
     let mut log = open(other.path());
