@@ -150,7 +150,7 @@ impl Client {
         Self {
             connections: self.connections.clone(),
             session: self.session.clone(),
-            unknown_attempts: self.unknown_attempts.clone(),
+            unknown_attempts: Arc::default(),
             options: ClientOptions { timeout, ..self.options.clone() },
         }
     }
@@ -160,7 +160,7 @@ impl Client {
         self.options.timeout
     }
 
-    /// How many write attempts had an unknown outcome. Each was retried if there was time.
+    /// How many write attempts had an unknown outcome since `new` or `with_timeout`, clones included.
     pub(crate) fn unknown_attempts(&self) -> u64 {
         self.unknown_attempts.load(Ordering::Relaxed)
     }

@@ -34,7 +34,7 @@ pub(super) struct Import {
     lines: usize,
     gate: watch::Sender<usize>,
     done: watch::Receiver<usize>,
-    task: JoinHandle<Result<Duration>>,
+    task: JoinHandle<Result<(Duration, u64)>>,
     imported: SharedImported,
 }
 
@@ -98,13 +98,14 @@ impl Import {
     pub(super) async fn finish(mut self, first: (usize, Duration)) -> Result<ImportFigures> {
         self.open(self.lines);
         self.reached(self.lines, BATCH_TIMEOUT * 2).await?;
-        let active =
+        let (active, batches_resent) =
             self.task.await.map_err(|error| Failure::negative(format!("the import failed: {error}")))??;
         let imported = self.imported.lock();
         let lines = imported.lines_acknowledged();
         Ok(ImportFigures {
             lines,
             malformed: 0,
+            batches_resent,
             seconds: active.as_secs_f64(),
             lines_per_second: rate(first.0 as u64, first.1),
             lines_per_second_overall: rate(lines, active),
@@ -125,30 +126,31 @@ struct Worker {
 }
 
 impl Worker {
-    /// Returns how long it had something to do.
-    async fn run(mut self, batches: Vec<Vec<Line>>) -> Result<Duration> {
-        let mut done = 0;
+    /// Returns how long it was active, and how many batches it retried.
+    async fn run(mut self, batches: Vec<Vec<Line>>) -> Result<(Duration, u64)> {
+        let (mut done, mut resent) = (0, 0);
         for batch in batches {
             // An error means that nobody holds the gate any more.
             if self.limit.wait_for(|limit| done < *limit).await.is_err() {
                 break;
             }
             let began = Instant::now();
-            self.send(&batch).await?;
+            resent += u64::from(self.send(&batch).await?);
             self.active += began.elapsed();
             done += batch.len();
             self.progress.send_replace(done);
         }
-        Ok(self.active)
+        Ok((self.active, resent))
     }
 
-    /// Sends a batch until it is acknowledged.
-    async fn send(&self, batch: &[Line]) -> Result<()> {
+    /// Sends a batch until it is acknowledged. Returns whether an attempt had an unknown outcome.
+    async fn send(&self, batch: &[Line]) -> Result<bool> {
         self.imported.lock().sent(batch);
         let commands = batch.iter().cloned().map(|(key, value)| Command::Put { key, value }).collect();
-        let sent = self.client.with_timeout(BATCH_TIMEOUT).apply_many(commands).await;
+        let client = self.client.with_timeout(BATCH_TIMEOUT);
+        let sent = client.apply_many(commands).await;
         sent.map_err(|error| Failure::negative(format!("the import: {error}")))?;
         self.imported.lock().acknowledged(batch);
-        Ok(())
+        Ok(0 < client.unknown_attempts())
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct ImportFigures {
     pub(super) lines: u64,
     /// Lines of the input that were no records.
     pub(super) malformed: u64,
+    /// Batches that were retried because their outcome was unknown.
+    pub(super) batches_resent: u64,
     /// Lines a second before the first kill, beside the load.
     pub(super) lines_per_second: f64,
     /// How long it had something to do; times without a leader included.

@@ -49,6 +49,7 @@ fn nothing_is_lost_when_the_leader_is_killed_under_load() {
     assert_eq!(report["differing"], 0);
     assert_eq!(report["stale_reads"], 0);
     assert_eq!(report["import"]["lines"], 2000);
+    assert!(report["import"]["batches_resent"].is_u64());
     assert_eq!(report["kills"].as_array().unwrap().len(), 1);
     let kill = &report["kills"][0];
     assert!(kill["term"].as_u64() < kill["next_term"].as_u64());
