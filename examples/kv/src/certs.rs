@@ -54,25 +54,36 @@ pub fn run(args: &CertsArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
+/// Starts the line of `ca-key.pem` that names the CA. PEM readers skip it.
+const SUBJECT: &str = "Subject: CN=";
+/// The name of a CA whose key file has no such line.
+const FORMER_CA_NAME: &str = "authority of openconsensus";
+
 struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
     /// The one of the folder, or a new one.
     fn open(args: &CertsArgs) -> Result<Self> {
-        let mut params = params(args, "authority of openconsensus", Vec::new())?;
+        let key_file = args.folder.join("ca-key.pem");
+        let is_new = !key_file.exists();
+        let text = if is_new {
+            // CRLs are matched by subject, so two CAs that overlap during a rotation need different ones.
+            let key = KeyPair::generate().map_err(Failure::negative)?;
+            format!("{SUBJECT}openconsensus CA {:016x}\n{}", fastrand::u64(..), key.serialize_pem())
+        } else {
+            fs::read_to_string(&key_file)?
+        };
+        let key = KeyPair::from_pem(&text)
+            .map_err(|error| Failure::negative(format!("{}: {error}", key_file.display())))?;
+        let name = text.lines().find_map(|line| line.strip_prefix(SUBJECT)).unwrap_or(FORMER_CA_NAME);
+        let mut params = params(args, name, Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key_file = args.folder.join("ca-key.pem");
-        let key = if key_file.exists() {
-            KeyPair::from_pem(&fs::read_to_string(&key_file)?)
-                .map_err(|error| Failure::negative(format!("{}: {error}", key_file.display())))?
-        } else {
-            let key = KeyPair::generate().map_err(Failure::negative)?;
+        if is_new {
             let certificate = params.self_signed(&key).map_err(Failure::negative)?;
-            write_new(&key_file, &key.serialize_pem())?;
+            write_new(&key_file, &text)?;
             write_new(&args.folder.join("ca.pem"), &certificate.pem())?;
-            key
-        };
+        }
         Ok(Self(Issuer::new(params, key)))
     }
 
@@ -114,4 +125,30 @@ fn write_new(path: &Path, text: &str) -> Result<()> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let written = options.open(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| Failure::negative(format!("cannot write {}: {error}", path.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The CA name in a certificate that the CA in `dir` signs.
+    fn issuer(dir: &Path) -> Vec<u8> {
+        let args = CertsArgs { folder: dir.into(), nodes: Vec::new(), cluster: "kv".into(), days: 1 };
+        let (ca, key) = (Authority::open(&args).unwrap(), KeyPair::generate().unwrap());
+        let certificate = params(&args, "leaf", Vec::new()).unwrap().signed_by(&key, &ca.0).unwrap();
+        let der = certificate.der();
+        // The first common name: its OID, the tag of a UTF-8 string, and then the length.
+        let at = der.windows(6).position(|bytes| bytes == [6, 3, 0x55, 4, 3, 12]).unwrap() + 6;
+        der[at + 1..][..der[at].into()].to_vec()
+    }
+
+    #[test]
+    fn a_new_ca_has_a_unique_name_and_an_existing_one_keeps_its_name() {
+        let [one, other, old] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let name = issuer(one.path());
+        assert_eq!(issuer(one.path()), name);
+        assert_ne!(issuer(other.path()), name);
+        fs::write(old.path().join("ca-key.pem"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        assert_eq!(issuer(old.path()), b"authority of openconsensus");
+    }
 }

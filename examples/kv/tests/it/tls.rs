@@ -73,10 +73,10 @@ fn a_client_that_cannot_prove_who_it_is_is_refused_and_told_why() {
         put(args, &[more, &["--timeout", "60"]].concat()).fails(5, says);
     };
     refused(&[], &[], "this node speaks only TLS");
-    refused(&other.args("client"), &[], "its certificate is of an authority that is not in");
+    refused(&other.args("client"), &[], "the peer's certificate was issued by a CA that is not in");
     // It knows the node's authority, but not the other way round.
     fs::copy(certs.path("ca.pem"), other.path("ca.pem")).unwrap();
-    refused(&other.args("client"), &[], "it does not know the authority");
+    refused(&other.args("client"), &[], "unknown CA");
     // One authority for two clusters.
     fs::remove_file(certs.path("client.pem")).unwrap();
     fs::remove_file(certs.path("client-key.pem")).unwrap();
@@ -123,7 +123,7 @@ fn a_node_of_another_authority_is_not_added_and_its_certificate_is_named() {
     new.start(&[&["--join"], &*texts(&other.args("node-2"))].concat());
     let member = format!("2={}", new.address);
     let added = node.kv(&[&["member", "add", &member], &*texts(&certs.args("client"))].concat());
-    added.fails(5, "its certificate is of an authority that is not in");
+    added.fails(5, "the peer's certificate was issued by a CA that is not in");
 }
 
 /// A node has taken its port and still opens its files: it answers nobody yet. A write that was never sent to it was of
