@@ -81,10 +81,11 @@ impl Watch {
 
 /// A test for each cause of a rule, and the list of all rules that have one.
 macro_rules! rules_fire {
-    ($($test:ident: $rule:literal => $cause:expr;)*) => {
+    ($($(#[$attribute:meta])* $test:ident: $rule:literal => $cause:expr;)*) => {
         const TRIED: &[&str] = &[$($rule),*];
         $(
             #[test]
+            $(#[$attribute])*
             fn $test() {
                 let cause: fn(&str) = $cause;
                 cause($rule);
@@ -153,15 +154,17 @@ rules_fire! {
         let status = ours.kv(&["status"]).ok();
         assert!(status.contains("node 1 refuses node 1: it belongs to cluster \"other\""), "{status}");
     };
+    #[ignore = "needs permission to mount"]
     a_disk_with_little_room_is_noticed: "KvDiskNearlyFull" => |rule| {
         let large = single(None, &[]);
         let mut watch = Watch::new(rule, &[&large.nodes[0]]);
-        let Some(small) = small_disk() else { return };
+        let small = small_disk();
         watch.nodes = vec![metrics_address(&small.nodes[0])];
         watch.until_it_fires();
     };
+    #[ignore = "needs permission to mount"]
     a_disk_that_is_full_is_noticed: "KvDiskReserveInUse" => |rule| {
-        let Some(small) = small_disk() else { return };
+        let small = small_disk();
         let mut watch = Watch::new(rule, &[&small.nodes[0]]);
         let value = "x".repeat(1 << 20);
         // Not faster than the node looks at its disk.
@@ -276,11 +279,11 @@ fn single(script: Option<&str>, more: &[&str]) -> Cluster {
     start_single(idle(), script, more)
 }
 
-/// A cluster of one node with a disk of 128 MiB, where the system allows that.
-fn small_disk() -> Option<Cluster> {
+/// A cluster of one node with a disk of 128 MiB.
+fn small_disk() -> Cluster {
     let mut cluster = idle();
-    let has_disk = cluster.nodes[0].mount_small_disk(128);
-    has_disk.then(|| start_single(cluster, None, &["--disk-reserve-bytes", "33554432"]))
+    cluster.nodes[0].mount_small_disk(128);
+    start_single(cluster, None, &["--disk-reserve-bytes", "33554432"])
 }
 
 /// One node that does not run yet.

@@ -154,9 +154,10 @@ const FIRST: &str = "Start a cluster";
 
 /// Makes a test of each section, which gets the machines as the section expects to find them.
 macro_rules! sections {
-    ($($test:ident: $heading:literal $(, |$prepared:ident| $prepare:block)?;)*) => {
+    ($($(#[$attribute:meta])* $test:ident: $heading:literal $(, |$prepared:ident| $prepare:block)?;)*) => {
         const RUN: &[&str] = &[FIRST, $($heading),*];
         $(#[test]
+        $(#[$attribute])*
         fn $test() {
             let mut machines = Machines::new();
             machines.run(FIRST);
@@ -188,11 +189,10 @@ sections! {
     a_lost_majority_is_given_up: "The majority is lost", |machines| {
         (1..=2).for_each(|id| machines.lose(id));
     };
+    #[ignore = "needs permission to mount"]
     a_full_disk_gets_room: "A disk is full", |machines| {
         (1..=3).for_each(|id| machines.lose(id));
-        if !machines.node(1).mount_small_disk(160) {
-            return;
-        }
+        machines.node(1).mount_small_disk(160);
         let init = machines.here("1=node1:7001");
         let tls = machines.tls("1");
         let mut args = vec!["--init", &init, "--disk-reserve-bytes", "41943040"];
@@ -240,13 +240,12 @@ fn fill(node: &Node) {
 
 /// The nodes had stopped when their disks were full. Started again, they could neither be read, nor could anything be deleted.
 #[test]
+#[ignore = "needs permission to mount"]
 fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
     let mut cluster = Cluster { nodes, folder };
-    if !cluster.nodes.iter_mut().all(|node| node.mount_small_disk(64)) {
-        return;
-    }
+    cluster.nodes.iter_mut().for_each(|node| node.mount_small_disk(64));
     let list = cluster.list();
     let options = ["--disk-reserve-bytes", "16777216", "--uncommitted-bytes", "4194304"];
     for node in &mut cluster.nodes {
@@ -314,12 +313,11 @@ fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers(
 
 /// Its leader has more room, and knows nothing of it.
 #[test]
+#[ignore = "needs permission to mount"]
 fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
     let mut cluster = Cluster::start(2, &[]);
     let mut small = Node::new(cluster.folder.path(), 3);
-    if !small.mount_small_disk(72) {
-        return;
-    }
+    small.mount_small_disk(72);
     let options = ["--disk-reserve-bytes", "16777216"];
     small.start(&[&["--join"], &options[..]].concat());
     others(&small, 40);

@@ -142,17 +142,9 @@ impl Node {
         Self { id, address: free_address(), dir, ready: String::new(), log, child: None, disk: None }
     }
 
-    /// Gives the node, which has no folder yet, a disk of so many MiB for itself. Returns whether it has one: some systems let only
-    /// administrators mount disks. With `MUST_MOUNT` in the environment, that is an error.
-    #[must_use]
-    pub(crate) fn mount_small_disk(&mut self, mib: u32) -> bool {
-        self.disk = SmallDisk::mount(&self.dir, mib).unwrap();
-        if self.disk.is_none() {
-            let why = "this system lets nobody but administrators mount a small disk";
-            assert!(std::env::var_os("MUST_MOUNT").is_none(), "{why}");
-            eprintln!("not tried: {why}");
-        }
-        self.disk.is_some()
+    /// Mounts a disk of `mib` MiB as the data directory, which must not exist yet.
+    pub(crate) fn mount_small_disk(&mut self, mib: u32) {
+        self.disk = Some(SmallDisk::mount(&self.dir, mib).unwrap().expect("permission to mount"));
     }
 
     fn args(&self, more: &[&str]) -> Vec<String> {
