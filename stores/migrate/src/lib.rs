@@ -1,3 +1,5 @@
+//! Migration from storage format 1.
+//!
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 

@@ -108,8 +108,7 @@ impl Client {
     {
         let started = Instant::now();
         let deadline = started + plan.timeout;
-        let mut patience = self.attempt_timeout();
-        let mut back_off = self.options.back_off_min;
+        let (mut patience, mut back_off) = (self.attempt_timeout(), self.options.back_off_min);
         // A node that names the leader is believed at once, but two that name each other are not.
         let mut may_hop = true;
         let mut strangers = 0;
