@@ -170,7 +170,7 @@ fn a_cluster_completes_joint_consensus_after_migration_and_accepts_a_new_member(
     let list = cluster.list();
     cluster.nodes[3].start(&["--join", "--peer-via", &list]);
     cluster.nodes[0].kv(&["member", "add", &format!("4={}", cluster.nodes[3].address)]).ok();
-    assert_eq!(cluster.nodes[0].kv(&["member", "list"]).ok().matches(" voter").count(), 3);
+    assert_eq!(cluster.nodes[0].kv(&["member", "list"]).ok().matches("voter").count(), 3);
     let expected = fs::read_to_string(cluster.folder.path().join("joint.tsv")).unwrap();
     cluster.nodes.iter().for_each(|node| wait_for_content(node, &expected));
 }
