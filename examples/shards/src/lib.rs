@@ -14,6 +14,8 @@ mod dashboard;
 pub mod demo;
 mod desk;
 pub mod directory;
+#[cfg(test)]
+mod golden;
 pub mod grpc;
 mod heat;
 pub mod load;

@@ -42,8 +42,8 @@ const HOSTS: &str = "hosts";
 const NEXT_SPACE: &str = "next space";
 const FORMAT: &str = "format";
 
-/// Changes with everything that is stored in another way than before.
-const FORMAT_NOW: u64 = 2;
+/// The version of rows, snapshots and logged commands. Raise it when their bytes or the effect of a command change.
+pub(crate) const FORMAT_NOW: u64 = 2;
 
 /// The database is synced when nothing was written for so long, or after so many changes. Each sync writes every page that has changed, and all
 /// wait for it.

@@ -44,7 +44,7 @@ impl View {
         Ok(Self { opened: Arc::new(Opened { transaction, versions, locks, replicas }) })
     }
 
-    fn table<K: redb::Key + 'static, V: redb::Value + 'static>(
+    pub(crate) fn table<K: redb::Key + 'static, V: redb::Value + 'static>(
         &self,
         table: TableDefinition<'_, K, V>,
     ) -> io::Result<ReadOnlyTable<K, V>> {
