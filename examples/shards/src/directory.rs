@@ -193,9 +193,9 @@ mod tests {
         directory.apply(LogTime::ZERO, &Command::Region(placed.clone())) == Answer::Done
     }
 
-    /// H1 to H4, E2: what is older in one thing is refused, even if it is newer in another.
+    /// What is older in one thing is refused, even if it is newer in another.
     #[test]
-    fn h1_to_h4_a_region_is_taken_over_when_nothing_about_it_is_old() {
+    fn a_region_is_taken_over_when_nothing_about_it_is_old() {
         let mut directory = Directory::default();
         let known = placed(7, ("a", "c"), 5, 5);
         for (version, members_at, is_taken) in [
@@ -218,9 +218,9 @@ mod tests {
         assert!(!report(&mut directory, &known));
     }
 
-    /// H6: a replica that is missing in a report is gone, and it may come back.
+    /// A replica that is missing in a report is gone, and it may come back.
     #[test]
-    fn h6_the_replicas_of_a_region_are_those_of_its_latest_report() {
+    fn the_replicas_of_a_region_are_those_of_its_latest_report() {
         let mut directory = Directory::default();
         for (members_at, hosts) in [(1, 1..=3), (2, 1..=2), (3, 1..=3)] {
             let replicas: BTreeMap<u64, bool> = hosts.map(|host| (replica_id(4, host), true)).collect();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn h11_thousands_of_regions_report_and_all_are_there() {
+    fn thousands_of_regions_report_and_all_are_there() {
         let mut directory = Directory::default();
         let regions = (0..2000_u64).map(|id| {
             let borders = [id, id + 1].map(|border| format!("{border:04}"));
@@ -250,9 +250,8 @@ mod tests {
         assert_eq!(directory.map().into_values().cloned().collect::<Vec<_>>(), regions);
     }
 
-    /// H9, O3.
     #[test]
-    fn h9_the_halves_of_a_region_report_in_any_order_and_until_both_have_the_rest_is_unknown() {
+    fn the_halves_of_a_region_report_in_any_order_and_until_both_have_the_rest_is_unknown() {
         for order in [[0, 1], [1, 0]] {
             let mut directory = Directory::default();
             assert!(report(&mut directory, &placed(7, ("", ""), 1, 1)));
@@ -268,9 +267,8 @@ mod tests {
         }
     }
 
-    /// H10.
     #[test]
-    fn h10_after_many_splits_and_merges_each_key_is_in_one_region() {
+    fn after_many_splits_and_merges_each_key_is_in_one_region() {
         let mut directory = Directory::default();
         let mut regions = vec![Region::of_all_keys(1)];
         for number in 0..7_u8 {
@@ -312,9 +310,8 @@ mod tests {
         assert_eq!(directory.map().len(), 1);
     }
 
-    /// B10.
     #[test]
-    fn b10_ids_and_times_are_given_once_and_times_grow_whatever_the_clock_does() {
+    fn ids_and_times_are_given_once_and_times_grow_whatever_the_clock_does() {
         let mut directory = Directory::default();
         let mut apply = |ms, command| directory.apply(LogTime::from_millis(ms), &command);
         assert_eq!(

@@ -99,7 +99,6 @@ mod tests {
         Region { id: 7, start: start.into(), end: end.into(), next: Some(8), version: 3, ..Region::default() }
     }
 
-    /// E1.
     #[test]
     fn a_key_belongs_to_a_region_from_its_start_to_before_its_end_and_an_empty_end_is_infinity() {
         let some = region("b", "d");
@@ -112,7 +111,6 @@ mod tests {
         assert!(!Region::default().contains(b"a"), "a replica that does not know its region has none");
     }
 
-    /// R2.
     #[test]
     fn the_halves_of_a_region_cover_exactly_what_it_had() {
         for whole in [region("b", "f"), region("", ""), region("b", "")] {

@@ -136,7 +136,7 @@ mod tests {
     use crate::scheduler::Condition;
 
     #[test]
-    fn h5_h8_what_hosts_have_is_the_sum_of_what_regions_have_on_them() {
+    fn what_hosts_have_is_the_sum_of_what_regions_have_on_them() {
         let mut map =
             Map { directory: Directory::default(), conditions: BTreeMap::new(), orders: BTreeMap::new() };
         for host in 1..=4 {

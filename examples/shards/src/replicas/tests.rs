@@ -8,9 +8,8 @@ use super::*;
 use crate::directory::replica_id;
 use crate::order::added_replica;
 
-/// D1, E6.
 #[test]
-fn d1_e6_hosts_have_folders_and_regions_have_logs_of_their_own() {
+fn hosts_have_folders_and_regions_have_logs_of_their_own() {
     let folder = tempfile::tempdir().unwrap();
     let open = |host| {
         let folder = folder.path().join("log");
@@ -30,9 +29,8 @@ fn d1_e6_hosts_have_folders_and_regions_have_logs_of_their_own() {
     assert!(open(2).unwrap_err().to_string().contains('1'), "the folder belongs to host 1");
 }
 
-/// E4.
 #[test]
-fn e4_a_replica_comes_to_a_host_by_invitation_unless_it_was_there_or_a_split_makes_it() {
+fn a_replica_comes_to_a_host_by_invitation_unless_it_was_there_or_a_split_makes_it() {
     let replicas = Replicas::new(Store::in_memory().unwrap(), MemLogs::default());
     let [first, second] = [10, 11].map(|number| added_replica(number, 3));
     assert!(replicas.invited(7, first));

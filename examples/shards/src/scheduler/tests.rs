@@ -73,7 +73,7 @@ impl World {
 }
 
 #[test]
-fn b7_a_region_with_too_few_replicas_gets_one_on_the_emptiest_host_that_lives() {
+fn a_region_with_too_few_replicas_gets_one_on_the_emptiest_host_that_lives() {
     let mut world = World::new(5);
     world.region(1, &[1, 2], 10);
     world.region(2, &[3, 4, 1], 500);
@@ -87,7 +87,7 @@ fn b7_a_region_with_too_few_replicas_gets_one_on_the_emptiest_host_that_lives() 
 }
 
 #[test]
-fn b7_a_region_with_too_many_replicas_loses_the_one_on_the_fullest_host_but_not_its_leader() {
+fn a_region_with_too_many_replicas_loses_the_one_on_the_fullest_host_but_not_its_leader() {
     let mut world = World::new(5);
     world.region(1, &[1, 2, 3, 4], 10);
     world.region(2, &[1, 3, 5], 1 << 30);
@@ -95,9 +95,8 @@ fn b7_a_region_with_too_many_replicas_loses_the_one_on_the_fullest_host_but_not_
     assert_eq!(world.plan(1), Some(Plan::Remove(replica_id(1, 3))));
 }
 
-/// B5, and what an operator expects who takes a host away.
 #[test]
-fn b5_a_host_that_leaves_gives_its_leaderships_away_and_then_its_replicas() {
+fn a_host_that_leaves_gives_its_leaderships_away_and_then_its_replicas() {
     let mut world = World::new(4);
     world.region(1, &[1, 2, 3], 10);
     world.info(1).leaves = true;
@@ -110,7 +109,7 @@ fn b5_a_host_that_leaves_gives_its_leaderships_away_and_then_its_replicas() {
 }
 
 #[test]
-fn b7_a_replica_is_replaced_when_its_host_has_been_silent_for_long_and_not_before() {
+fn a_replica_is_replaced_when_its_host_has_been_silent_for_long_and_not_before() {
     let mut world = World::new(4);
     world.region(1, &[1, 2, 3], 10);
     world.ages.silent_hosts.insert(3, world.goals.gone_after - Duration::from_millis(1));
@@ -121,9 +120,8 @@ fn b7_a_replica_is_replaced_when_its_host_has_been_silent_for_long_and_not_befor
     assert_eq!(world.plan(1), None);
 }
 
-/// B1, B2.
 #[test]
-fn b1_b2_a_region_moves_from_the_fullest_host_to_the_emptiest_where_that_pays() {
+fn a_region_moves_from_the_fullest_host_to_the_emptiest_where_that_pays() {
     let mut world = World::new(5);
     world.goals.region_bytes_max = u64::MAX;
     for region in 1..=6 {
@@ -139,7 +137,7 @@ fn b1_b2_a_region_moves_from_the_fullest_host_to_the_emptiest_where_that_pays() 
 }
 
 #[test]
-fn b2_replicas_stand_in_different_zones_where_that_is_possible() {
+fn replicas_stand_in_different_zones_where_that_is_possible() {
     let mut world = World::new(4);
     for (host, zone) in [(1, "a"), (2, "b"), (3, "a"), (4, "c")] {
         world.info(host).zone = zone.into();
@@ -153,7 +151,7 @@ fn b2_replicas_stand_in_different_zones_where_that_is_possible() {
 
 /// A full host was relieved by the only one that stood in its zone: a fire there would have taken all.
 #[test]
-fn b2_replicas_stay_in_different_zones_when_hosts_are_balanced_and_go_there_when_one_comes() {
+fn replicas_stay_in_different_zones_when_hosts_are_balanced_and_go_there_when_one_comes() {
     let mut world = World::new(4);
     world.goals.region_bytes_max = u64::MAX;
     for (host, zone) in [(1, "north"), (2, "south"), (3, "south"), (4, "south")] {
@@ -169,7 +167,7 @@ fn b2_replicas_stay_in_different_zones_when_hosts_are_balanced_and_go_there_when
 }
 
 #[test]
-fn b4_leaderships_are_spread_but_not_for_a_small_difference() {
+fn leaderships_are_spread_but_not_for_a_small_difference() {
     for (here, there, is_moved) in [
         (1, 0, false),
         (3, 0, true),
@@ -190,7 +188,7 @@ fn b4_leaderships_are_spread_but_not_for_a_small_difference() {
 }
 
 #[test]
-fn b3_a_replica_gets_all_data_before_anything_else_is_done_and_a_large_region_is_split() {
+fn a_replica_gets_all_data_before_anything_else_is_done_and_a_large_region_is_split() {
     let mut world = World::new(3);
     world.region(1, &[1, 2, 3], 65 << 20);
     world.regions.get_mut(&1).unwrap().lagging.insert(replica_id(1, 2));
@@ -201,7 +199,7 @@ fn b3_a_replica_gets_all_data_before_anything_else_is_done_and_a_large_region_is
 }
 
 #[test]
-fn b8_a_region_on_a_host_that_nobody_has_heard_of_is_no_mistake() {
+fn a_region_on_a_host_that_nobody_has_heard_of_is_no_mistake() {
     let mut world = World::new(2);
     world.region(1, &[1, 2, 77], 10);
     assert_eq!(world.plan(1), None);
@@ -275,7 +273,7 @@ fn a_replica_that_does_not_answer_although_its_host_does_is_made_anew() {
 }
 
 #[test]
-fn b6_where_the_fullest_host_cannot_give_the_emptiest_may_still_take() {
+fn where_the_fullest_host_cannot_give_the_emptiest_may_still_take() {
     let mut world = World::new(4);
     world.goals.region_bytes_max = u64::MAX;
     // Regions 1 to 3 are on the emptiest host already, and there is no other.
@@ -290,9 +288,9 @@ fn b6_where_the_fullest_host_cannot_give_the_emptiest_may_still_take() {
     assert!(matches!(plans, [None, Some(Plan::Replace(_, 4))]), "{plans:?}");
 }
 
-/// O4: each order adds one replica at most, and removes one at most. And they come to an end: hosts once sent the same leadership round in circles.
+/// Each order adds one replica at most, and removes one at most. And they come to an end: hosts once sent the same leadership round in circles.
 #[test]
-fn o4_orders_change_one_replica_at_a_time_and_come_to_an_end() {
+fn orders_change_one_replica_at_a_time_and_come_to_an_end() {
     for seed in 0..1000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut world = World::new(random.u64(1..7));

@@ -53,9 +53,8 @@ fn a_replica_that_is_behind_keeps_its_data_when_another_one_gets_its_keys() {
     assert_eq!(joined, [row("b", "old"), row("d", "new")]);
 }
 
-/// E5.
 #[test]
-fn e5_a_region_is_split_where_that_halves_its_data_and_never_between_versions_of_a_key() {
+fn a_region_is_split_where_that_halves_its_data_and_never_between_versions_of_a_key() {
     let versions = |key: &str, count: u64| {
         (0..count).map(|place| (1, Row::Version(key.into(), place, vec![0; 100]))).collect::<Vec<_>>()
     };

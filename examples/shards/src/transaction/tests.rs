@@ -63,7 +63,7 @@ fn scan(rows: &Rows<'_, '_>, from: &str, to: &str, at: Timestamp, limit: usize) 
 }
 
 #[test]
-fn v1_versions_are_in_the_order_of_keys_and_a_key_that_begins_like_another_does_not_mix_with_it() {
+fn versions_are_in_the_order_of_keys_and_a_key_that_begins_like_another_does_not_mix_with_it() {
     with_rows(|rows| {
         for (start, key) in [(2, "ab"), (6, "a"), (10, "a\0"), (14, "b"), (18, "a")] {
             transact(rows, start, start + 2, &[put(key, &start.to_string())]);
@@ -74,7 +74,7 @@ fn v1_versions_are_in_the_order_of_keys_and_a_key_that_begins_like_another_does_
 }
 
 #[test]
-fn v3_v7_v8_locks_outcomes_and_the_latest_version_are_found() {
+fn locks_outcomes_and_the_latest_version_are_found() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "1")]);
         transact(rows, 30, 40, &[put("k", "2")]);
@@ -87,7 +87,7 @@ fn v3_v7_v8_locks_outcomes_and_the_latest_version_are_found() {
 }
 
 #[test]
-fn v4_t1_a_version_counts_from_its_commit_on() {
+fn a_version_counts_from_its_commit_on() {
     with_rows(|rows| {
         transact(rows, 10, 42, &[put("k", "v")]);
         assert_eq!([41, 42, 43].map(|at| get(rows, "k", at)), [Ok(None), some("v"), some("v")]);
@@ -96,7 +96,7 @@ fn v4_t1_a_version_counts_from_its_commit_on() {
 }
 
 #[test]
-fn v5_v6_readers_get_what_a_key_was_at_their_time() {
+fn readers_get_what_a_key_was_at_their_time() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "1")]);
         transact(rows, 30, 40, &[delete("k")]);
@@ -106,7 +106,7 @@ fn v5_v6_readers_get_what_a_key_was_at_their_time() {
 }
 
 #[test]
-fn t2_a_lock_from_before_the_time_of_a_reader_is_named_and_a_later_one_does_not_disturb() {
+fn a_lock_from_before_the_time_of_a_reader_is_named_and_a_later_one_does_not_disturb() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "old")]);
         rows.lock_all(NOW, 30, &b"p".into(), &[put("k", "new")]).unwrap().unwrap();
@@ -117,7 +117,7 @@ fn t2_a_lock_from_before_the_time_of_a_reader_is_named_and_a_later_one_does_not_
 }
 
 #[test]
-fn t3_t6_of_several_writes_to_a_key_the_last_counts_and_nothing_is_locked_for_nothing() {
+fn of_several_writes_to_a_key_the_last_counts_and_nothing_is_locked_for_nothing() {
     with_rows(|rows| {
         rows.lock_all(NOW, 10, &b"p".into(), &[]).unwrap().unwrap();
         transact(rows, 10, 20, &[put("k", "1"), put("other", "x"), put("k", "2")]);
@@ -126,7 +126,7 @@ fn t3_t6_of_several_writes_to_a_key_the_last_counts_and_nothing_is_locked_for_no
 }
 
 #[test]
-fn t4_c14_what_another_has_locked_stays_as_it_is_and_nothing_else_is_locked() {
+fn what_another_has_locked_stays_as_it_is_and_nothing_else_is_locked() {
     with_rows(|rows| {
         rows.lock_all(NOW, 10, &b"b".into(), &[put("b", "first")]).unwrap().unwrap();
         let second = rows.lock_all(NOW, 12, &b"a".into(), &[put("a", "second"), put("b", "second")]).unwrap();
@@ -138,7 +138,7 @@ fn t4_c14_what_another_has_locked_stays_as_it_is_and_nothing_else_is_locked() {
 }
 
 #[test]
-fn t5_who_writes_what_was_written_since_its_start_is_refused() {
+fn who_writes_what_was_written_since_its_start_is_refused() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "1")]);
         let late = rows.lock_all(NOW, 18, &b"k".into(), &[put("k", "2")]).unwrap();
@@ -150,7 +150,7 @@ fn t5_who_writes_what_was_written_since_its_start_is_refused() {
 }
 
 #[test]
-fn t7_t8_a_commit_takes_the_locks_of_its_transaction_only_and_may_be_repeated() {
+fn a_commit_takes_the_locks_of_its_transaction_only_and_may_be_repeated() {
     with_rows(|rows| {
         rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1"), put("b", "1")]).unwrap().unwrap();
         rows.lock_all(NOW, 12, &b"c".into(), &[put("c", "2")]).unwrap().unwrap();
@@ -167,7 +167,7 @@ fn t7_t8_a_commit_takes_the_locks_of_its_transaction_only_and_may_be_repeated() 
 }
 
 #[test]
-fn t9_t10_t11_what_was_given_up_or_never_locked_cannot_be_committed() {
+fn what_was_given_up_or_never_locked_cannot_be_committed() {
     with_rows(|rows| {
         rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
         rows.give_up(10, &keys(&["a"])).unwrap().unwrap();
@@ -181,7 +181,7 @@ fn t9_t10_t11_what_was_given_up_or_never_locked_cannot_be_committed() {
 }
 
 #[test]
-fn c1_c2_c4_a_transaction_that_was_given_up_locks_nothing_any_more() {
+fn a_transaction_that_was_given_up_locks_nothing_any_more() {
     with_rows(|rows| {
         rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
         for _ in 0..2 {
@@ -195,7 +195,7 @@ fn c1_c2_c4_a_transaction_that_was_given_up_locks_nothing_any_more() {
 }
 
 #[test]
-fn c3_c5_what_is_committed_stays_and_so_do_the_locks_of_others() {
+fn what_is_committed_stays_and_so_do_the_locks_of_others() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1")]);
         rows.lock_all(NOW, 30, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
@@ -207,7 +207,7 @@ fn c3_c5_what_is_committed_stays_and_so_do_the_locks_of_others() {
 }
 
 #[test]
-fn c6_a_transaction_is_given_up_by_others_only_when_its_time_is_over() {
+fn a_transaction_is_given_up_by_others_only_when_its_time_is_over() {
     with_rows(|rows| {
         rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
         assert_eq!(rows.look_at(NOW, 10, &b"a".into()).unwrap(), Outcome::Open { left_ms: LOCK_MS });
@@ -217,8 +217,7 @@ fn c6_a_transaction_is_given_up_by_others_only_when_its_time_is_over() {
 }
 
 #[test]
-fn c7_c8_whoever_asks_learns_what_became_of_a_transaction_and_one_that_never_locked_its_primary_key_is_given_up()
- {
+fn whoever_asks_learns_what_became_of_a_transaction_and_one_that_never_locked_its_primary_key_is_given_up() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1")]);
         assert_eq!(rows.look_at(LATER, 10, &b"a".into()).unwrap(), Outcome::Committed(20));
@@ -228,7 +227,7 @@ fn c7_c8_whoever_asks_learns_what_became_of_a_transaction_and_one_that_never_loc
 }
 
 #[test]
-fn c11_c12_c13_a_scan_returns_each_key_as_it_was_and_names_those_that_are_locked() {
+fn a_scan_returns_each_key_as_it_was_and_names_those_that_are_locked() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1"), put("b", "1"), put("d", "1")]);
         transact(rows, 30, 40, &[delete("b")]);

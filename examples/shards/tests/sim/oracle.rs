@@ -1,4 +1,4 @@
-//! What must hold at every moment, whatever is done to the store. Names such as `o3` are rows of the list of behaviours.
+//! What must hold at every moment, whatever is done to the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ impl Oracle {
         let mut open: Vec<&Region> = self.regions.values().filter(is_open).collect();
         open.sort_by(|one, other| one.start.cmp(&other.start));
         for region in &open {
-            assert!(region.end.is_empty() || region.start < region.end, "o1: {region}");
+            assert!(region.end.is_empty() || region.start < region.end, "{region}");
         }
         for pair in open.windows(2) {
             assert!(!pair[0].overlaps(pair[1]), "{} and {} have the same keys", pair[0], pair[1]);
@@ -57,7 +57,7 @@ impl Oracle {
 fn check_change(before: &Directory, now: &Directory) {
     for placed in now.regions.values().filter(|placed| placed.region.id != DIRECTORY) {
         let Placed { region, replicas, members_at } = placed;
-        assert!(region.end.is_empty() || region.start < region.end, "o1: {region}");
+        assert!(region.end.is_empty() || region.start < region.end, "{region}");
         let hosts: BTreeSet<u64> = placed.hosts().collect();
         assert!(
             !hosts.is_empty() && hosts.len() == replicas.len(),
@@ -70,12 +70,12 @@ fn check_change(before: &Directory, now: &Directory) {
             let is_replaced =
                 old.region.version < region.version && !now.regions.contains_key(&old.region.id);
             let is_split = now.regions.get(&old.region.id).is_some_and(|left| !left.region.overlaps(region));
-            assert!(is_replaced || is_split, "o3: {region} beside {}", old.region);
+            assert!(is_replaced || is_split, "{region} beside {}", old.region);
         }
         if let Some(old) = before.regions.get(&region.id) {
-            assert!(old.region.version <= region.version, "o2: {} has become {region}", old.region);
-            assert!(old.members_at <= *members_at, "o2: the members of {region} are older");
-            assert!(old.members_at < *members_at || old.replicas == *replicas, "o5: {old:?} and {placed:?}");
+            assert!(old.region.version <= region.version, "{} has become {region}", old.region);
+            assert!(old.members_at <= *members_at, "the members of {region} are older");
+            assert!(old.members_at < *members_at || old.replicas == *replicas, "{old:?} and {placed:?}");
         }
     }
 }

@@ -86,9 +86,9 @@ async fn fill(client: &SimClient, name: &str, count: u32) -> Vec<(Vec<u8>, Vec<u
     pairs
 }
 
-/// M2 to M5: its data goes along, nothing is left behind, and it may come back.
+/// Its data goes along, nothing is left behind, and it may come back.
 #[test]
-fn m2_to_m5_a_region_moves_to_another_host_and_back() {
+fn a_region_moves_to_another_host_and_back() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
@@ -111,9 +111,9 @@ fn m2_to_m5_a_region_moves_to_another_host_and_back() {
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// R4: it gets both halves and their data afterwards.
+/// It gets both halves and their data afterwards.
 #[test]
-fn r4_a_host_that_was_cut_off_during_a_split_catches_up() {
+fn a_host_that_was_cut_off_during_a_split_catches_up() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -262,9 +262,9 @@ fn who_sees_a_write_sees_all_that_its_writer_had_seen() {
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// P1 to P3: those that are cut off get nothing until they are back, and then all of it.
+/// Those that are cut off get nothing until they are back, and then all of it.
 #[test]
-fn p1_to_p3_a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_without_it() {
+fn a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_without_it() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -287,9 +287,9 @@ fn p1_to_p3_a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_witho
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// M1, M6, M8: on request each replica leads in turn; the one that leads can be removed, and can come back and lead again.
+/// On request each replica leads in turn; the one that leads can be removed, and can come back and lead again.
 #[test]
-fn m1_m6_m8_h7_leadership_goes_where_it_is_wanted_and_leaders_can_be_removed() {
+fn leadership_goes_where_it_is_wanted_and_leaders_can_be_removed() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
@@ -301,7 +301,7 @@ fn m1_m6_m8_h7_leadership_goes_where_it_is_wanted_and_leaders_can_be_removed() {
             until_led(&world, 1, *host, true).await;
         }
         let now = &directory(&client).await.regions[&1];
-        assert_eq!(now, &begun.regions[&1], "h7: neither the borders nor the members are others");
+        assert_eq!(now, &begun.regions[&1], "neither the borders nor the members are others");
         let (leads, free) = (*hosts.first().unwrap(), (1..=4).find(|host| !hosts.contains(host)).unwrap());
         for (from, to) in [(leads, free), (free, leads)] {
             client.ask_directory(|| Request::Wish(Wish::Lead(1, from))).await.unwrap();
@@ -373,9 +373,8 @@ fn a_new_leader_of_the_directory_moves_nothing_before_it_knows_all_hosts() {
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// R1, R3.
 #[test]
-fn r1_r3_two_keys_are_in_one_region_until_it_is_large_and_the_old_one_refuses_what_it_has_lost() {
+fn two_keys_are_in_one_region_until_it_is_large_and_the_old_one_refuses_what_it_has_lost() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -442,10 +441,10 @@ fn regions_without_data_are_joined_to_their_neighbours_until_there_is_one() {
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// P4 to P6. A replica that a split makes is made by applying it. Here a snapshot took the place of that entry, and the region went on without a replica for
+/// A replica that a split makes is made by applying it. Here a snapshot took the place of that entry, and the region went on without a replica for
 /// good.
 #[test]
-fn p4_to_p6_a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_regions() {
+fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_regions() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -454,7 +453,7 @@ fn p4_to_p6_a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_o
         let purged = |host, region| {
             world.hosts.host(host).get(region).map(|raft| raft.metrics().latest().purged.index)
         };
-        assert_eq!(purged(1, 1), Some(0), "p4: nobody lacks room yet");
+        assert_eq!(purged(1, 1), Some(0), "nobody lacks room yet");
         world.hosts.network().isolate(3);
         fill(&client, "key", 100).await;
         let after = until(&world, "a split", |now| 1 < now.map().len()).await;
@@ -476,7 +475,7 @@ fn p4_to_p6_a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_o
             regions.iter().all(is_even).then_some(())
         };
         world.hosts.until(Duration::from_secs(30), "host 3 to have all", || has_all(3)).await;
-        assert!(regions.iter().any(|region| purged(3, *region) > Some(0)), "p6");
+        assert!(regions.iter().any(|region| purged(3, *region) > Some(0)), "host 3 installed no snapshot");
         world.hosts.kill(3);
         world.hosts.start(3).await;
         world.hosts.until(Duration::from_secs(20), "host 3 to have all again", || has_all(3)).await;
@@ -489,9 +488,8 @@ fn p4_to_p6_a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_o
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// M7.
 #[test]
-fn m7_of_two_replicas_the_one_that_leads_is_removed_and_the_other_goes_on_alone() {
+fn of_two_replicas_the_one_that_leads_is_removed_and_the_other_goes_on_alone() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 2, small()).await;
         let client = world.client();
@@ -511,9 +509,9 @@ fn m7_of_two_replicas_the_one_that_leads_is_removed_and_the_other_goes_on_alone(
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// E3, O7: older and newer versions are refused, and so is a second split by the same order.
+/// Older and newer versions are refused, and so is a second split by the same order.
 #[test]
-fn e3_o7_a_region_is_split_only_by_an_order_for_what_it_is_now() {
+fn a_region_is_split_only_by_an_order_for_what_it_is_now() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 1, small()).await;
         let client = world.client();
@@ -631,9 +629,9 @@ fn a_replica_that_is_still_copied_votes_in_the_end_when_another_one_is_removed()
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
 }
 
-/// B9: an order that cannot be carried out is not repeated for ever, and the region gets others.
+/// An order that cannot be carried out is not repeated for ever, and the region gets others.
 #[test]
-fn b9_an_order_that_cannot_be_carried_out_makes_room_for_another() {
+fn an_order_that_cannot_be_carried_out_makes_room_for_another() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 5, small()).await;
         let client = world.client();

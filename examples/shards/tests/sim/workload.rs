@@ -42,9 +42,9 @@ fn pair(client: u64, place: u64) -> (Vec<u8>, Vec<u8>) {
     (format!("client{client:02} key{place:05}").into_bytes(), format!("{place:100}").into_bytes())
 }
 
-/// G1 to G9: on five hosts, with lost messages, partitions, restarts, small logs, members that change and regions that split, each drawn by chance.
+/// On five hosts, with lost messages, partitions, restarts, small logs, members that change and regions that split, each drawn by chance.
 #[test]
-fn g1_to_g9_each_client_finds_exactly_what_it_has_put_whatever_goes_wrong() {
+fn each_client_finds_exactly_what_it_has_put_whatever_goes_wrong() {
     async fn run(sim: &Sim) {
         let mut random = sim.world().generator();
         let world = World::start(sim, 5, small()).await;
