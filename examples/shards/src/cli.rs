@@ -22,7 +22,7 @@ use crate::status::Status;
 /// How many pairs are written or read at a time.
 const PAIRS_AT_ONCE: usize = 500;
 
-/// A sharded key-value store with transactions: host, client and tool
+/// A sharded key-value store with transactions: server, client and admin tool
 #[derive(Debug, Parser)]
 #[command(name = "shards", version, arg_required_else_help = true)]
 pub struct Cli {
@@ -47,27 +47,27 @@ enum Command {
         store: StoreArgs,
         key: String,
     },
-    /// Remove a key
+    /// Delete a key
     Delete {
         #[command(flatten)]
         store: StoreArgs,
         key: String,
     },
-    /// Print the keys of a range with their values, as they were at one moment
+    /// Print the pairs of a key range, read at one timestamp
     Scan {
         #[command(flatten)]
         store: StoreArgs,
-        /// The first key
+        /// Start of the range (inclusive)
         #[arg(default_value = "")]
         from: String,
-        /// The key behind the last
+        /// End of the range (exclusive); empty for no end
         #[arg(default_value = "")]
         to: String,
-        /// Print at most so many
+        /// Maximum number of pairs
         #[arg(long, default_value_t = usize::MAX)]
         limit: usize,
     },
-    /// Set several keys at once or not at all, in whatever regions they are: `shards txn a=1 b=2 c=` (the last one is removed)
+    /// Write several keys atomically, across regions: `shards txn a=1 b=2 c=` (an empty value deletes the key)
     Txn {
         #[command(flatten)]
         store: StoreArgs,
@@ -75,33 +75,33 @@ enum Command {
         #[arg(required = true)]
         writes: Vec<String>,
     },
-    /// Put pairs from standard input: `key<TAB>value` on each line
+    /// Import `key<TAB>value` lines from standard input. Not atomic: after a failure, run it again
     Import {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Write all pairs to standard output, as they were at one moment
+    /// Write all pairs to standard output, read at one timestamp
     Export {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Show the hosts and what they have
+    /// List the hosts with their replica counts and data sizes
     Status(MapArgs),
-    /// Show the regions, who keeps them, and who leads
+    /// List the regions with their replicas and leaders
     Regions(MapArgs),
-    /// Say what a region is doing, or why it does nothing
+    /// Explain the scheduler's decision for a region
     Why {
         #[command(flatten)]
         store: StoreArgs,
         region: GroupId,
     },
-    /// Split the region of a key before it
+    /// Split a region so that the new one starts at KEY
     Split {
         #[command(flatten)]
         store: StoreArgs,
         key: String,
     },
-    /// Join the region behind this one to it. The scheduler does that by itself with regions that have been small for ten minutes
+    /// Merge the next region into REGION. The scheduler does this for regions that stay small for ten minutes
     Merge {
         #[command(flatten)]
         store: StoreArgs,
@@ -115,37 +115,37 @@ enum Command {
         from: u64,
         to: u64,
     },
-    /// Let a host lead a region of which it has a replica
+    /// Transfer the leadership of a region to its replica on HOST
     Lead {
         #[command(flatten)]
         store: StoreArgs,
         region: GroupId,
         host: u64,
     },
-    /// Take all regions away from a host, so that it can be switched off
+    /// Start moving all replicas off a host; `shards status` shows the progress
     Drain {
         #[command(flatten)]
         store: StoreArgs,
         host: u64,
-        /// Let it have regions again
+        /// Allow replicas on the host again
         #[arg(long)]
         undo: bool,
     },
-    /// Spread data and requests over the hosts as evenly as can be, also where the scheduler would leave a small difference
+    /// Rebalance data and load, including differences that the scheduler would tolerate
     Balance {
         #[command(flatten)]
         store: StoreArgs,
     },
     /// Measure throughput and latency
     Bench(BenchArgs),
-    /// Show that nothing is lost while regions split and move, and hosts die
+    /// Run a local cluster through splits, moves and host failures, and verify its data
     Demo(DemoArgs),
 }
 
 /// How a command reaches the store.
 #[derive(Clone, Debug, Args)]
 pub struct StoreArgs {
-    /// Hosts of the store; one that works is enough
+    /// Host addresses; one reachable host is enough
     #[arg(
         long,
         env = "SHARDS_HOSTS",
@@ -311,7 +311,7 @@ async fn export(store: &StoreArgs) -> Result<()> {
 pub(crate) async fn status(client: &Client<TokioRuntime, Grpc>) -> Result<Status> {
     match client.ask_directory(|| Request::Map).await? {
         Reply::Map(map) => Ok(Status::of(&map)),
-        reply => Err(Failure::negative(format!("an answer to another question: {reply:?}"))),
+        reply => Err(Failure::negative(format!("unexpected response: {reply:?}"))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `Client`: finds regions, asks again where that is safe, and has transactions.
+//! `Client`: routes requests to regions, retries them, and runs transactions.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,17 +26,17 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Why a client did not get what it wanted.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Another transaction was faster. Nothing has happened: begin again.
-    #[error("another transaction was faster: {0}")]
+    /// The transaction conflicts with another write and was not applied. Start a new one.
+    #[error("transaction conflict: {0}")]
     Conflict(Refusal),
-    /// It could not be done in time. Nothing has happened.
-    #[error("not done in time: {0}")]
+    /// The request timed out and was not applied.
+    #[error("unavailable: {0}")]
     Unavailable(String),
-    /// It may have happened, or may happen still.
-    #[error("no answer in time: it may have happened")]
+    /// The request may have been applied, or may still be.
+    #[error("outcome unknown: the request timed out and may have been applied")]
     Unknown,
 }
 
@@ -120,7 +120,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn ask_directory(&self, request: impl Fn() -> Request) -> Result<Reply, Error> {
         let mut attempts = self.attempts();
         let mut last = Failure::NotHere;
@@ -157,7 +157,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// A time that is later than all that were given before.
+    /// A timestamp greater than all that the timestamp oracle has issued.
     ///
     /// # Errors
     ///
@@ -244,7 +244,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Refused(refused)) => return Ok(Err(refused)),
                     Err(Failure::Unknown) => {
                         was_sent = true;
-                        last = format!("no answer from {host}");
+                        last = format!("no response from {host}");
                         lock(&self.inner.routes).turn(key, None);
                     }
                     Err(Failure::Unavailable(reason)) => last = reason,
@@ -277,7 +277,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Value>, Error> {
         self.get_at(key, LATEST).await
     }
@@ -293,11 +293,11 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         self.ask((key, false), request, take).await?.map_err(refused)
     }
 
-    /// Sets a key, or deletes it. When this returns, everybody sees it.
+    /// Sets a key, or deletes it. Every read that starts after this returns sees the write.
     ///
     /// # Errors
     ///
-    /// [`Error::Unknown`] if there is no answer in time: it may have happened.
+    /// [`Error::Unknown`] if the write timed out and may have been applied.
     pub async fn put(&self, key: &[u8], value: Option<Value>) -> Result<(), Error> {
         self.put_all(vec![(key.into(), value)]).await
     }
@@ -306,7 +306,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Key, Value)>, Error> {
         let at = self.time().await?;
         self.scan_at(from, to, limit, at).await
@@ -367,7 +367,7 @@ fn refused(refused: Refused) -> Error {
 }
 
 fn unexpected(reply: &Reply) -> Error {
-    Error::Unavailable(format!("an answer to another question: {reply:?}"))
+    Error::Unavailable(format!("unexpected response: {reply:?}"))
 }
 
 impl<R, T> Clone for Client<R, T> {

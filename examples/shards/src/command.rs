@@ -31,6 +31,7 @@ pub enum Command {
         writes: Vec<Write>,
     },
     /// Locks keys for a transaction.
+    #[doc(alias("prewrite"))]
     Lock {
         /// The transaction.
         start: Timestamp,
@@ -49,6 +50,7 @@ pub enum Command {
         keys: Vec<Key>,
     },
     /// Gives up a transaction for good.
+    #[doc(alias("rollback"))]
     GiveUp {
         /// The transaction.
         start: Timestamp,
@@ -63,6 +65,7 @@ pub enum Command {
         primary: Key,
     },
     /// Removes versions that nobody reads any more.
+    #[doc(alias("garbage collection"))]
     Collect {
         /// Nobody reads at an earlier time.
         before: Timestamp,
@@ -89,7 +92,8 @@ pub enum Command {
         /// All that it has must fit into one entry of another log.
         bytes_max: u64,
     },
-    /// The region gets the keys of the one behind it.
+    /// The region gets the keys of the next region.
+    #[doc(alias("merge"))]
     Join {
         /// Nobody has read those keys at a later time.
         now: Timestamp,
@@ -130,13 +134,13 @@ pub enum Refused {
     #[error("the leader has changed")]
     OldTerm,
     /// The members of the region are changing. Send it again later.
-    #[error("the members are changing")]
+    #[error("a membership change is in progress")]
     MembersChange,
     /// It has too much data, or is the first region.
-    #[error("the region has too much data to be joined to the one before it, or there is none")]
+    #[error("the region cannot be merged: it is too large, or it is the first")]
     CannotClose,
     /// It is for the directory, and this is another group, or the other way round.
-    #[error("this group does not do that")]
+    #[error("the command was sent to the wrong group")]
     OtherGroup,
 }
 

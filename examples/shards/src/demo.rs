@@ -32,14 +32,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// `shards demo`.
 #[derive(Clone, Debug, Args)]
 pub struct DemoArgs {
-    /// How many keys are imported
+    /// Number of keys to import
     #[arg(long, default_value_t = 300_000)]
     keys: u64,
-    /// Regions with more data are split
+    /// Size in MiB above which a region splits
     #[arg(long, default_value_t = 1)]
     region_mib: u64,
-    /// Keep the folders of the hosts here, with their logs. Must be empty
-    #[arg(long, value_name = "FOLDER")]
+    /// Keep the hosts' data and logs in this directory, which must be empty
+    #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
 }
 
@@ -74,7 +74,7 @@ impl Report {
     async fn audit(&mut self, bank: &Bank, when: &str) -> Result<()> {
         let is_right = bank.is_right().await?;
         self.audits += 1;
-        self.check(is_right, format!("money is missing, or there is too much, {when}"));
+        self.check(is_right, format!("the total balance is wrong {when}"));
         Ok(())
     }
 }
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
     if let Err(failure) = &result {
         for member in &members {
             eprintln!(
-                "--- the last of host {}\n{}",
+                "--- end of the log of host {}\n{}",
                 member.id,
                 tail(member.process.log(), 10).unwrap_or_default()
             );
@@ -161,15 +161,15 @@ async fn show(args: &DemoArgs, addresses: &[String], members: &mut [Member]) -> 
     say(begun, "host 2 is back")?;
 
     members[2].process.pause()?;
-    say(begun, "host 3 stands still for 3 seconds")?;
+    say(begun, "host 3 is paused for 3 seconds")?;
     tokio::time::sleep(Duration::from_secs(3)).await; // so long it stands still
-    report.audit(&bank, "while host 3 stands still").await?;
+    report.audit(&bank, "while host 3 is paused").await?;
     members[2].process.resume()?;
 
     members[HOSTS].start()?;
     until("host 6 to join", async || Ok(status(&client).await?.hosts.len() == HOSTS + 1)).await?;
     client.ask_directory(|| Request::Wish(Wish::Leave(1, true))).await?;
-    say(begun, "host 6 joins, and host 1 is to leave")?;
+    say(begun, "host 6 joins, and host 1 is draining")?;
     let has_left = async || {
         let hosts = status(&client).await?.hosts;
         Ok(hosts.iter().all(|host| host.id != 1 || host.regions == 0))
@@ -177,7 +177,7 @@ async fn show(args: &DemoArgs, addresses: &[String], members: &mut [Member]) -> 
     until("host 1 to lose all regions", has_left).await?;
     report.audit(&bank, "without host 1").await?;
     members[0].process.kill().await?;
-    say(begun, "host 1 has lost all of its regions, and is switched off")?;
+    say(begun, "host 1 is drained and stopped")?;
 
     bank.close();
     check(args, &client, &bank, tellers, (begun, report)).await

@@ -230,7 +230,7 @@ impl Desk {
         })
     }
 
-    /// Whether a region can get the keys of the one behind it; if not, why.
+    /// Whether a region can get the keys of the next region; if not, why.
     fn check_merge(&self, region: GroupId) -> Result<(), String> {
         let (state, directory) = self.state_and_directory();
         let placed = directory.regions.get(&region).ok_or_else(|| format!("region {region} is not known"))?;
@@ -240,7 +240,9 @@ impl Desk {
         if bytes < MERGED_BYTES_MAX {
             return Ok(());
         }
-        Err(format!("region {next} behind it has {bytes} bytes, and must have fewer than {MERGED_BYTES_MAX}"))
+        Err(format!(
+            "the next region, {next}, has {bytes} bytes; a merge needs fewer than {MERGED_BYTES_MAX}"
+        ))
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {
@@ -351,7 +353,7 @@ impl Desk {
                     continue;
                 }
                 match state.wishes.remove(&region) {
-                    Some(plan) => Some((plan, "an operator wants it".to_owned())),
+                    Some(plan) => Some((plan, "requested by an operator".to_owned())),
                     None => {
                         let Decision { plan, reason } = decide(&known, region);
                         let moves_data = |order: &Order| matches!(order, Order::Add(..) | Order::Replace(..));
@@ -429,7 +431,7 @@ impl Desk {
 }
 
 fn is_being_split() -> Failure {
-    Failure::Unavailable("the region of the key is just being split".into())
+    Failure::Unavailable("the region of the key is splitting or merging".into())
 }
 
 /// Where a region is reached: first the host that leads it.

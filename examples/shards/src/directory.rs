@@ -41,6 +41,7 @@ pub struct HostInfo {
 
 /// The state of the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("placement driver", "timestamp oracle"))]
 pub struct Directory {
     /// By group. That of the directory itself is among them.
     pub regions: BTreeMap<GroupId, Placed>,

@@ -1,8 +1,10 @@
-//! `shards`: a key-value store with transactions, whose data is cut into regions that split, move and heal by themselves.
+//! A Multi-Raft key-value store with distributed transactions.
 //!
-//! Five words are all there is to know: a [region] is a range of keys and its Raft group, the [directory] knows all regions and
-//! hosts, a [route] is what a client remembers of it, an [order] is what it asks of a region, and a [transaction] writes
-//! keys of many regions at once.
+//! - A [region] is a key range, replicated by one Raft group.
+//! - The [directory] is the placement driver: region and host metadata, id allocation and the timestamp oracle.
+//! - A [route] is a client's cached location of a region.
+//! - An [order] tells a region to split, merge, move a replica or transfer leadership.
+//! - A [transaction] writes keys of many regions atomically, with Percolator's two-phase commit over MVCC [versions].
 
 #![forbid(unsafe_code)]
 

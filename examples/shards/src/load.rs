@@ -27,7 +27,7 @@ enum Work {
     Get,
     /// Set two keys in a transaction, mostly in two regions
     Txn,
-    /// Set a key again and again while its region is split before it. What counts is how long the write took that met the split. One client does it
+    /// Measure the latency of a write that coincides with a split, with one client
     Split,
 }
 
@@ -36,16 +36,16 @@ enum Work {
 pub struct BenchArgs {
     #[command(flatten)]
     store: StoreArgs,
-    /// What each client does again and again
+    /// Workload
     #[arg(long, value_enum, default_value = "put")]
     work: Work,
-    /// How many clients there are
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 64)]
     clients: u64,
-    /// Bytes of each value
+    /// Value size in bytes
     #[arg(long, default_value_t = 256)]
     value_size: usize,
-    /// How many different keys are used
+    /// Number of distinct keys
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
     /// How long to run, in seconds
@@ -198,7 +198,7 @@ impl Bank {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn is_right(&self) -> Result<bool, Error> {
         let transaction = self.client.begin().await?;
         let amounts = (0..ACCOUNTS).map(|number| {
@@ -212,7 +212,7 @@ impl Bank {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn has_all(&self, name: u64, (certain, open): (u64, u64)) -> Result<bool, Error> {
         let count = amount(self.client.get(format!("counter{name}").as_bytes()).await?);
         Ok((certain..=certain + open).contains(&count))

@@ -1,6 +1,6 @@
-//! How a region gets the keys of the one behind it.
+//! How a region gets the keys of the next region.
 //!
-//! The region behind closes for good: from then on nobody reads or writes there, and at most old versions are still forgotten. So it does not matter who
+//! The next region closes for good: from then on nobody reads or writes there, and at most old versions are still forgotten. So it does not matter who
 //! fetches what it has, or how often, or on which hosts the two regions are. One entry of the other region's log has all of it. That region takes it if the
 //! closed one is still its next, which is true once only.
 //!
@@ -31,18 +31,18 @@ pub(crate) async fn close(raft: &Raft<Shard>, region: GroupId, store: &Store) ->
     contents().map_err(|error: io::Error| Failure::Unavailable(error.to_string()))?.ok_or(Failure::NotHere)
 }
 
-/// Closes the region behind another one, and gives that one its keys. `raft` leads that one.
+/// Closes the region after another one, and gives that one its keys. `raft` leads that one.
 pub(crate) async fn merge<R: AsyncRuntime, T: Transport>(
     client: &Client<R, T>,
     raft: &Raft<Shard>,
     behind: GroupId,
     hosts: &[String],
 ) -> Result<(), String> {
-    let mut refusal = format!("region {behind} is not reached");
+    let mut refusal = format!("region {behind} is unreachable");
     for host in hosts {
         let contents = match client.transport().ask(host, Request::Close(behind)).await {
             Ok(Reply::Closed(contents)) => contents,
-            Ok(reply) => return Err(format!("an answer to another question: {reply:?}")),
+            Ok(reply) => return Err(format!("unexpected response: {reply:?}")),
             Err(failure) => {
                 refusal = failure.to_string();
                 continue;

@@ -21,6 +21,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Something that a region is to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("operator"))]
 pub enum Order {
     /// To get a replica, which is reached there.
     Add(u64, String),
@@ -30,7 +31,7 @@ pub enum Order {
     Replace(u64, u64, String),
     /// To be led by this replica.
     Lead(u64),
-    /// To get the keys of the region behind it, which is reached on these hosts.
+    /// To get the keys of the next region, which is reached on these hosts.
     Merge(GroupId, Vec<String>),
     /// To become two.
     Split {
@@ -140,7 +141,8 @@ impl Order {
             Self::Merge(behind, hosts) => merge(client, raft, *behind, hosts).await,
             Self::Split { version, key, group, number } => {
                 let view = store.read().map_err(|error| text(&error))?;
-                let replica = view.replica(region).map_err(|error| text(&error))?.ok_or("it has left")?;
+                let replica =
+                    view.replica(region).map_err(|error| text(&error))?.ok_or("the replica was removed")?;
                 let border = view.border(&replica, key.as_ref()).map_err(|error| text(&error))?;
                 drop(view);
                 let (key, bytes) = border.ok_or("it has a single key")?;

@@ -1,4 +1,4 @@
-//! What clients and hosts say to hosts.
+//! Requests that clients and hosts send to hosts, and their responses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::scheduler::Condition;
 use crate::store::Contents;
 use crate::versions::{Locked, Pair, Timestamp, Value};
 
-/// A question to a host.
+/// A request to a host.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
     /// The value of a key. Its region must be led by this host.
@@ -31,7 +31,7 @@ pub enum Request {
         region: GroupId,
         /// The first key.
         from: Key,
-        /// The key behind the last; empty: to the end.
+        /// The exclusive end of the range; empty for no end.
         to: Key,
         /// As they were at this time.
         at: Timestamp,
@@ -86,7 +86,7 @@ pub struct Report {
 pub enum Wish {
     /// The region of this key is to be split before it.
     Split(Key),
-    /// The region is to get the keys of the one behind it.
+    /// The region is to get the keys of the next region.
     Merge(GroupId),
     /// The region is to be led by this host, which has a replica.
     Lead(GroupId, u64),
@@ -151,10 +151,10 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
     /// Another host leads, perhaps this one. Nothing has happened.
-    #[error("another host leads{}", .0.as_ref().map_or_else(String::new, |address| format!(": {address}")))]
+    #[error("the leader was not reached{}", .0.as_ref().map_or_else(String::new, |address| format!("; try {address}")))]
     NotLeader(Option<String>),
     /// The region has no replica here. Nothing has happened.
-    #[error("the region is not here")]
+    #[error("the host has no replica of the region")]
     NotHere,
     /// The command was refused. Nothing has happened.
     #[error(transparent)]
@@ -163,7 +163,7 @@ pub enum Failure {
     #[error("the key {} is locked", .0.key.escape_ascii())]
     Locked(Locked),
     /// It may have happened, or may happen still.
-    #[error("nobody knows whether it has happened")]
+    #[error("outcome unknown")]
     Unknown,
     /// It cannot be done now, for this reason. Nothing has happened.
     #[error("{0}")]
@@ -178,8 +178,8 @@ impl Failure {
     }
 }
 
-/// Brings questions to hosts.
+/// Delivers requests to hosts.
 pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
-    /// Asks the host at `address`. [`Failure::Unknown`] if there is no answer in a few seconds.
+    /// Sends a request to the host at `address`. Returns [`Failure::Unknown`] if it may have arrived and no response came within a few seconds.
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>>;
 }

@@ -10,16 +10,17 @@ pub type Key = Vec<u8>;
 
 /// A range of keys, and the Raft group that keeps it. Each key belongs to one region.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("shard", "range"))]
 pub struct Region {
     /// Its group.
     pub id: GroupId,
     /// The first key that belongs to it.
     #[serde(with = "serde_bytes")]
     pub start: Key,
-    /// The first key behind it. There is none if this is empty.
+    /// The exclusive end of its range; empty for no end.
     #[serde(with = "serde_bytes")]
     pub end: Key,
-    /// The region behind it, if there is one. Only the region directly before another one names it here. After the two are joined no region names it, and
+    /// The next region, if there is one. Only the region directly before another one names it here. After the two are joined no region names it, and
     /// its number is never given again.
     pub next: Option<GroupId>,
     /// Grows whenever its borders change. Of two regions that overlap, the one with the greater number is right. 0 is that of a replica which does
@@ -69,7 +70,7 @@ impl Region {
         (!is_first).then(|| Self { version: self.version + 1, is_closed: true, ..self.clone() })
     }
 
-    /// What it becomes together with the one behind it, which has given up its keys. `None` if `right` is another one.
+    /// What it becomes together with the next region, which has given up its keys. `None` if `right` is another one.
     pub fn joined(&self, right: &Self) -> Option<Self> {
         let version = self.version.max(right.version) + 1;
         let is_next = !self.is_closed && self.next == Some(right.id) && right.is_closed;

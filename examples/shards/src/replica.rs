@@ -163,7 +163,7 @@ impl Applying<'_, '_> {
         Ok(Ok(Answer::Done))
     }
 
-    /// Gets all that the region behind it has.
+    /// Gets all that the next region has.
     fn join(&mut self, now: Timestamp, right: &Contents) -> io::Result<Response> {
         let Contents { replica: Replica { region, collected, .. }, rows, .. } = right;
         let Some(joined) = self.replica.region.joined(region) else {
@@ -314,12 +314,12 @@ impl RegionMachine {
             }
         }
         last.filter(|_| buffer.is_empty())
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a snapshot ends too early"))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the snapshot is truncated"))
     }
 }
 
 impl Contents {
-    /// For a snapshot: behind its length in four bytes.
+    /// For a snapshot: after its length in four bytes.
     fn frame(&self) -> io::Result<Bytes> {
         let contents = encode(self)?;
         let length = u32::try_from(contents.len()).map_err(io::Error::other)?;

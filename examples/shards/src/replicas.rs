@@ -18,13 +18,13 @@ use crate::store::{Replica, Store, Tables};
 
 /// The logs of all replicas of a host.
 pub trait Logs: Clone + Send + Sync + 'static {
-    /// The log of one.
+    /// The log of one replica.
     type Log: RaftLogStorage<Shard> + Sync;
 
     /// Whether there is a log of this group.
     fn has(&self, group: GroupId) -> bool;
 
-    /// Opens the log of a group, or begins one.
+    /// Opens the log of a group, creating it if it is missing.
     fn open(&self, group: GroupId) -> impl Future<Output = io::Result<Self::Log>> + Send;
 
     /// Removes the log of a group, if there is one.
@@ -112,7 +112,7 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
         let is_lost = |(group, replica): &(&GroupId, &Replica)| !replica.is_new && !self.logs.has(**group);
         if let Some((group, replica)) = replicas.iter().find(is_lost) {
             let what = format!(
-                "the log of replica {} of region {group} is lost: begin this host anew, under another number",
+                "the log of replica {} of region {group} is lost: replace this host with one that has a new id and an empty data directory",
                 replica.id
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
@@ -124,7 +124,7 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
         let view = self.store.read()?;
         if view.was_removed(group, id)? {
             // It has forgotten its votes.
-            return Err(io::Error::other(format!("replica {id} of region {group} was removed for good")));
+            return Err(io::Error::other(format!("replica {id} of region {group} was permanently removed")));
         }
         let found = view.replica(group)?;
         if let Some(found) = found.as_ref().filter(|found| found.id != id) {

@@ -36,7 +36,7 @@ impl Routes {
         self.0.retain(|_, route| !route.region.contains(key));
     }
 
-    /// A region says that a key is not in it any more, and what it is `now`. If it has been split, the region behind it has the key and is on the same
+    /// A region says that a key is not in it any more, and what it is `now`. If it has been split, the next region has the key and is on the same
     /// hosts, so nobody need ask the directory. Returns whether there is a route again.
     pub fn correct(&mut self, key: &[u8], now: &Region) -> bool {
         let old = self.find(key);

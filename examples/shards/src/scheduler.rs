@@ -115,7 +115,7 @@ pub enum Plan {
     Replace(u64, u64),
     /// To be led by this replica.
     Lead(u64),
-    /// To get the keys of the region behind it.
+    /// To get the keys of the next region.
     Merge,
     /// To become two: before this key, or where it halves the data.
     Split(Option<Key>),
@@ -219,11 +219,11 @@ pub fn decide(known: &Known, region: GroupId) -> Decision {
         return nothing("no leader has reported it yet".into());
     };
     if placed.region.is_closed {
-        return nothing("it has given up its keys to the region before it".into());
+        return nothing("it is merging into the previous region".into());
     }
     let behind = placed.region.next.and_then(|next| known.directory.regions.get(&next));
     if let Some(behind) = behind.filter(|behind| behind.region.is_closed) {
-        return this(Plan::Merge, format!("region {} has given up its keys", behind.region.id));
+        return this(Plan::Merge, format!("region {} is closed for a merge", behind.region.id));
     }
     let next = next_leader(known, placed, condition);
     let left = placed.replicas.keys().find_map(|id| Some((*id, known.is_given_up(id % HOSTS_MAX)?)));
@@ -290,7 +290,7 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
             Some(target) => {
                 this(Plan::Add(target), format!("it has {has} of {wanted} replicas: host {target} gets one"))
             }
-            None => nothing(format!("it has {has} of {wanted} replicas, and no other host is there")),
+            None => nothing(format!("it has {has} of {wanted} replicas, and no other host is available")),
         });
     }
     // A split makes a replica on each host when that host applies it. A host that has got a snapshot instead never makes one.
@@ -301,12 +301,12 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
     if let Some(id) = condition.silent.iter().find(is_missing) {
         return Some(this(
             Plan::Remove(*id),
-            format!("replica {id} does not answer, although its host does"),
+            format!("replica {id} does not respond, although its host does"),
         ));
     }
     // Whoever began to add it may have lost the leadership before it had all data.
     if let Some(id) = condition.lagging.first() {
-        return Some(this(Plan::Promote(*id), format!("replica {id} does not have all data yet")));
+        return Some(this(Plan::Promote(*id), format!("replica {id} is catching up")));
     }
     if wanted < has {
         let others = placed.replicas.keys().filter(|id| **id != condition.leader);
@@ -320,10 +320,10 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
 fn size(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
     let (bytes, most) = (condition.bytes, known.goals.region_bytes_max);
     if most < bytes && !condition.has_one_key {
-        return Some(this(Plan::Split(None), format!("it has {bytes} bytes, and may have {most}")));
+        return Some(this(Plan::Split(None), format!("it has {bytes} bytes; the limit is {most}")));
     }
     if let Some(key) = &condition.hot {
-        let reason = format!("it gets {} requests in a second", condition.load);
+        let reason = format!("it gets {} requests per second", condition.load);
         return Some(this(Plan::Split(Some(key.clone())), reason));
     }
     let next = placed.region.next?;
@@ -331,7 +331,7 @@ fn size(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisio
     let is_small = known.ages.small_regions.get(&next).is_some_and(|time| known.goals.merge_after <= *time);
     // Half of what it may have, so that it is not soon split again.
     (is_small && bytes + behind < most / 2)
-        .then(|| this(Plan::Merge, format!("region {next} behind it has only {behind} bytes")))
+        .then(|| this(Plan::Merge, format!("the next region, {next}, has only {behind} bytes")))
 }
 
 /// Whether other hosts have less to do.
@@ -342,7 +342,7 @@ fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u
         let [here, there] = [leader, next].map(|id| known.requests(id % HOSTS_MAX));
         if known.is_better(LOAD_OF_REGION + condition.load, (here, there), LOAD_OF_REGION + here / 4) {
             let hosts = [leader, next].map(|id| id % HOSTS_MAX);
-            let reason = format!("host {} has more to do than host {}", hosts[0], hosts[1]);
+            let reason = format!("host {} has more load than host {}", hosts[0], hosts[1]);
             return Some(this(Plan::Lead(next), reason));
         }
     }

@@ -1,4 +1,4 @@
-//! `shards serve`: a host, from its folder to its port and back.
+//! `shards serve`: starts and stops a host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,38 +32,38 @@ const HANDED_OVER_AT_ONCE: usize = 64;
 /// `shards serve`.
 #[derive(Clone, Debug, Args)]
 pub struct ServeArgs {
-    /// The number of this host, from 1 to 999. Never give it to another one
+    /// Host id, from 1 to 999. Never reuse an id
     #[arg(value_parser = clap::value_parser!(u64).range(1..HOSTS_MAX))]
     id: u64,
-    /// Where it listens, for clients and for other hosts
+    /// Address to listen on, for clients and peers
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     listen: String,
-    /// Where it keeps its data. Made if need be
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory; created if missing
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Hosts of the store that this one joins. Without it, a new store begins
+    /// Hosts of the cluster to join. Without this flag, the host bootstraps a new cluster
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_port)]
     join: Vec<String>,
-    /// Reach hosts at other addresses than their own: for tunnels, proxies and tests of the network
+    /// Reach peers through other addresses, such as tunnels or proxies
     #[arg(long, value_name = "HOST:PORT=HOST:PORT,...", value_delimiter = ',', value_parser = parse_detour)]
     peer_via: Vec<(String, String)>,
-    /// Where the host stands. Replicas of a region are kept in different zones where that is possible
+    /// Failure zone. The replicas of a region are placed in different zones where possible
     #[arg(long, default_value = "")]
     zone: String,
-    /// Regions with more data are split. For all hosts alike
+    /// Size above which a region splits. Use the same value on all hosts
     #[arg(long, default_value_t = 64, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
     region_mib: u64,
-    /// What a host has that has been silent for so long is copied to others. For all hosts alike
+    /// Time after which the replicas of an unreachable host are replaced. Use the same value on all hosts
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
     gone_after: Duration,
-    /// Leaders with a lease answer `get` without asking others. That is right as long as the clocks of two hosts differ in speed by no more than
-    /// so many parts per million: common ones differ by less than 500. 0: always ask
+    /// Maximum clock drift between hosts, in parts per million. Lease reads are linearizable only within this bound.
+    /// 0 disables leases: a quorum confirms every read
     #[arg(long, default_value_t = 1000, value_name = "PPM")]
     lease_drift_ppm: u64,
-    /// Show the store to browsers here
+    /// Address of the web dashboard
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     dashboard: Option<String>,
-    /// Let other machines connect without TLS
+    /// Allow listening on non-loopback addresses without TLS
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let page = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
     let port = GrpcServer::bind(&args.listen).await.map_err(Failure::refused)?;
     if tls.is_none() && !args.insecure && !port.local_addr().ip().is_loopback() {
-        let what = format!("other machines can reach {}: give certificates, or say --insecure", args.listen);
+        let what = format!("{} is not a loopback address: configure TLS or pass --insecure", args.listen);
         return Err(Failure::usage(what));
     }
     let address = port.local_addr().to_string();

@@ -247,7 +247,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let view = self.inner.replicas.store().read().map_err(broken)?;
         let replica = view.replica(region).map_err(broken)?.ok_or(Failure::NotHere)?;
         if at < replica.collected {
-            return Err(Failure::Unavailable("nobody remembers what keys were at that time".into()));
+            return Err(Failure::Unavailable(
+                "the read timestamp is too old: its versions were garbage-collected".into(),
+            ));
         }
         if !replica.region.contains(key) {
             return Err(Refused::OtherRegion(replica.region).into());

@@ -39,7 +39,7 @@ pub enum Refusal {
     #[error("the key {} is locked by transaction {}", .0.key.escape_ascii(), .0.start)]
     Locked(Locked),
     /// Somebody has written a key since the transaction began. Begin it again.
-    #[error("the key {} was written at {commit}, after the transaction had begun", key.escape_ascii())]
+    #[error("the key {} was written at {commit}, after the transaction started", key.escape_ascii())]
     Conflict {
         /// The key.
         key: Key,
@@ -47,7 +47,7 @@ pub enum Refusal {
         commit: Timestamp,
     },
     /// The transaction was given up, because it has taken too long. Begin it again.
-    #[error("the transaction was given up")]
+    #[error("the transaction was rolled back")]
     GivenUp,
     /// The transaction was committed, so it cannot be given up.
     #[error("the transaction was committed at {0}")]

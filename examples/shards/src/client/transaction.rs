@@ -18,12 +18,12 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn begin(&self) -> Result<Transaction<R, T>, Error> {
         Ok(Transaction { start: self.time().await?, client: self.clone(), writes: BTreeMap::new() })
     }
 
-    /// Carries out a transaction, and begins it anew as long as others are faster. `work` may be called many times.
+    /// Runs a transaction, and restarts it after each conflict. `work` may be called many times.
     ///
     /// # Errors
     ///
@@ -86,7 +86,7 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Value>, Error> {
         match self.writes.get(key) {
             Some(value) => Ok(value.clone()),
@@ -98,7 +98,7 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
     ///
     /// # Errors
     ///
-    /// Nobody has answered in time.
+    /// The request timed out.
     pub async fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Key, Value)>, Error> {
         self.client.scan_at(from, to, limit, self.start).await
     }
@@ -108,12 +108,12 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         self.writes.insert(key.into(), value);
     }
 
-    /// Makes all writes take effect at once. Returns when that is.
+    /// Commits all writes atomically, and returns the commit timestamp.
     ///
     /// # Errors
     ///
-    /// [`Error::Conflict`] if somebody has written one of the keys since the start: nothing has happened. [`Error::Unknown`] if there is no answer in
-    /// time: all has happened, or nothing.
+    /// [`Error::Conflict`] if one of the keys was written since the start: nothing was applied. [`Error::Unknown`] after a
+    /// timeout: either all writes were applied or none.
     pub async fn commit(self) -> Result<Timestamp, Error> {
         let Self { client, start, writes } = self;
         let writes: Vec<Write> = writes.into_iter().map(|(key, value)| Write { key, value }).collect();

@@ -195,7 +195,7 @@ fn old_versions_are_forgotten_and_who_still_wants_to_read_them_is_told_so() {
         }
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
         let error = old.get(b"key001").await.unwrap_err();
-        assert!(error.to_string().contains("nobody remembers"), "{error}");
+        assert!(error.to_string().contains("garbage-collected"), "{error}");
         world.hosts.check();
     }
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
