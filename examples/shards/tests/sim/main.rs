@@ -1,8 +1,9 @@
-//! The store on simulated hosts.
+//! The store on simulated hosts, and as real processes.
 
 mod bank;
 mod histories;
 mod oracle;
+mod page;
 mod retries;
 mod snapshots;
 mod stories;
@@ -12,13 +13,22 @@ mod world;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus_tests::sim_runtime::{Sim, for_seeds};
+use openconsensus_tests::sim_runtime::{Sim, for_seeds, run_seed};
 use shards::protocol::{Reply, Request};
 use shards::scheduler::Goals;
 
 use world::World;
 
 const REPEAT: &str = "cargo test -p shards --test sim";
+
+/// Runs a scenario once. With `SEED` or `SEEDS` set it runs those seeds, and repeats the first to check determinism.
+fn scenario(simulation: impl Fn(&Sim)) {
+    if ["SEED", "SEEDS"].iter().any(|name| std::env::var_os(name).is_some()) {
+        for_seeds(REPEAT, 1, simulation);
+    } else if let Err(failure) = run_seed(1, simulation) {
+        panic!("{}", failure.describe(REPEAT));
+    }
+}
 
 fn small() -> Goals {
     Goals {
@@ -65,5 +75,5 @@ fn a_store_grows_over_its_hosts_and_splits_and_finds_everything_again() {
         assert!(join_all(clients).await.into_iter().all(|value| value == Ok(Some(vec![7; 100]))));
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::lock::Mutex;
 use openconsensus::{BoxFuture, GroupId};
-use openconsensus_tests::sim_runtime::{Sim, SimRuntime, for_seeds};
+use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
 use shards::client::{Client, Error};
 use shards::command::{Answer, Command};
 use shards::directory::replica_id;
@@ -16,7 +16,7 @@ use shards::scheduler::Goals;
 use shards::transaction::Write;
 use shards::versions::LATEST;
 
-use crate::REPEAT;
+use crate::scenario;
 use crate::world::{Links, World};
 
 const HOST: &str = "host-1";
@@ -195,7 +195,7 @@ fn every_key_of_a_batch_is_written_exactly_once() {
             (faults.faults_left, faults.sent) = (6, Vec::new());
         }
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Applies the first request, drops its response and splits the region at `b`. Later it rejects the chosen commands.
@@ -229,7 +229,7 @@ fn a_batch_that_was_applied_is_never_reported_as_not_applied() {
         assert_eq!(client.put_all(writes.into()).await, Err(Error::Unknown));
         assert_eq!(client.get(b"b").await, Ok(Some(vec![1])));
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Returns the result of a transaction whose one-phase commit is applied but not acknowledged, and its true commit timestamp.
@@ -247,7 +247,7 @@ async fn commit_across_split(sim: &Sim, rejects: fn(&Command) -> bool) -> (Resul
 
 #[test]
 fn a_transaction_that_was_applied_is_never_reported_as_not_applied() {
-    for_seeds(REPEAT, 1, |sim| {
+    scenario(|sim| {
         let rejects = |command: &Command| matches!(command, Command::Commit { .. });
         assert_eq!(sim.run(commit_across_split(sim, rejects)).0, Err(Error::Unknown));
     });
@@ -255,7 +255,7 @@ fn a_transaction_that_was_applied_is_never_reported_as_not_applied() {
 
 #[test]
 fn a_transaction_retried_across_a_split_returns_its_true_commit_timestamp() {
-    for_seeds(REPEAT, 1, |sim| {
+    scenario(|sim| {
         let (result, commit) = sim.run(commit_across_split(sim, |_| false));
         assert_eq!(result, Ok(commit));
     });
@@ -277,5 +277,5 @@ fn a_host_does_not_acknowledge_a_retry_whose_keys_it_skips() {
         assert_eq!(cluster.get(b'c').await.0, None);
         assert_eq!(write(b"b").await, Ok(()));
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, select};
 use openconsensus::{BoxFuture, GroupId, MembershipChange};
-use openconsensus_tests::sim_runtime::{Sim, for_seeds};
+use openconsensus_tests::sim_runtime::Sim;
 use shards::client::{Client, Transaction};
 use shards::command::{Command, Refused};
 use shards::directory::{Directory, HOSTS_MAX, replica_id};
@@ -16,7 +16,7 @@ use shards::transaction::Write;
 use shards::versions::LATEST;
 
 use crate::world::{SimClient, World};
-use crate::{REPEAT, small};
+use crate::{scenario, small};
 
 async fn directory(client: &SimClient) -> Directory {
     match client.ask_directory(|| Request::Map).await {
@@ -108,7 +108,7 @@ fn a_region_moves_to_another_host_and_back() {
         }
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// It gets both halves and their data afterwards.
@@ -134,7 +134,7 @@ fn a_host_that_was_cut_off_during_a_split_catches_up() {
         assert_eq!(client.scan(b"", b"", 1000).await.unwrap(), pairs);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// What was on a host that never comes back is copied to others.
@@ -155,7 +155,7 @@ fn a_host_that_is_gone_is_replaced_and_one_that_leaves_is_emptied() {
         assert_eq!(client.scan(b"", b"", 1000).await.unwrap(), pairs);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// What keys were long ago takes no room for ever, also when clients have died in the middle of transactions.
@@ -198,7 +198,7 @@ fn old_versions_are_forgotten_and_who_still_wants_to_read_them_is_told_so() {
         assert!(error.to_string().contains("garbage-collected"), "{error}");
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A client had no answer, and wrote again. Nobody had read the region at a time for long, so its clock stood, and each version was forgotten as soon as it was
@@ -233,7 +233,7 @@ fn a_write_that_comes_again_changes_nothing_in_a_region_whose_clock_nobody_needs
         }
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Somebody read what another one had written, and then wrote in another region, whose clock was behind. A third one, who had begun before, saw the second
@@ -259,7 +259,7 @@ fn who_sees_a_write_sees_all_that_its_writer_had_seen() {
         }
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Those that are cut off get nothing until they are back, and then all of it.
@@ -284,7 +284,7 @@ fn a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_without_it() {
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), left);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// On request each replica leads in turn; the one that leads can be removed, and can come back and lead again.
@@ -315,7 +315,7 @@ fn leadership_goes_where_it_is_wanted_and_leaders_can_be_removed() {
         until_led(&world, 1, leads, true).await;
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A client that knew only a host without the directory got no answer, although one host that works is to be enough.
@@ -331,7 +331,7 @@ fn a_client_that_knows_any_host_finds_the_directory() {
         }
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A new leader of the directory had heard of a part of the regions only, and sent leaderships, also that of the directory, to hosts that seemed to have
@@ -370,7 +370,7 @@ fn a_new_leader_of_the_directory_moves_nothing_before_it_knows_all_hosts() {
         }
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 #[test]
@@ -393,7 +393,7 @@ fn two_keys_are_in_one_region_until_it_is_large_and_the_old_one_refuses_what_it_
         assert!(answers.iter().any(names_region), "{answers:?}");
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 #[test]
@@ -413,7 +413,7 @@ fn clients_that_count_at_the_same_time_begin_anew_until_each_has_counted_once() 
         assert_eq!(counts, (0..8).collect::<Vec<u8>>());
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A region that has lost its data stayed for ever.
@@ -438,7 +438,7 @@ fn regions_without_data_are_joined_to_their_neighbours_until_there_is_one() {
         world.hosts.until(Duration::from_secs(20), "nothing to be left of the others", replicas).await;
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A replica that a split makes is made by applying it. Here a snapshot took the place of that entry, and the region went on without a replica for
@@ -485,7 +485,7 @@ fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_reg
         world.hosts.network().heal();
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 #[test]
@@ -506,7 +506,7 @@ fn of_two_replicas_the_one_that_leads_is_removed_and_the_other_goes_on_alone() {
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Older and newer versions are refused, and so is a second split by the same order.
@@ -531,7 +531,7 @@ fn a_region_is_split_only_by_an_order_for_what_it_is_now() {
         assert_eq!(client.scan(b"", b"", 100).await.unwrap().len(), 10);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Hosts are started again by the command that has started them at first. By then the first host may have left, with the directory. The store stood still:
@@ -561,7 +561,7 @@ fn hosts_find_the_directory_after_a_restart_when_the_first_host_has_left() {
         until(&world, "host 1 to get something", |now| !is_without_1(now)).await;
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// Of three hosts, the first does not keep the directory, and takes the second for its leader, which is gone.
@@ -585,7 +585,7 @@ fn a_client_that_is_led_astray_asks_the_other_hosts_too() {
         let hosts = ["astray", "right"].map(String::from).to_vec();
         assert_eq!(Client::new(sim.world().clone(), Astray, hosts).time().await, Ok(2));
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A leader had invited a replica to a host, and led no more when it answered. That host had no place for another replica of the region ever after.
@@ -602,7 +602,7 @@ fn a_replica_that_was_invited_and_forgotten_makes_room_for_another() {
         until(&world, "the move", |now| hosts_of(now, 1).contains(&to)).await;
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// A replica was copied to a new host, and meanwhile another one was taken away. That ended the change that would have let the new one vote, and it never did.
@@ -626,7 +626,7 @@ fn a_replica_that_is_still_copied_votes_in_the_end_when_another_one_is_removed()
         until(&world, "three replicas that vote", has_left).await;
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// An order that cannot be carried out is not repeated for ever, and the region gets others.
@@ -649,7 +649,7 @@ fn an_order_that_cannot_be_carried_out_makes_room_for_another() {
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
 
 /// All clients wanted a few keys, which were in one region and so on one host.
@@ -690,5 +690,5 @@ fn a_region_with_many_requests_is_split_among_its_keys_and_hosts_share_the_work(
         futures::join!(asking, watching);
         world.hosts.check();
     }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+    scenario(|sim| sim.run(run(sim)));
 }
