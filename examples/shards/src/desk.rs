@@ -240,9 +240,7 @@ impl Desk {
         if bytes < MERGED_BYTES_MAX {
             return Ok(());
         }
-        Err(format!(
-            "the next region, {next}, has {bytes} bytes; a merge needs fewer than {MERGED_BYTES_MAX}"
-        ))
+        Err(format!("the next region, {next}, has {bytes} bytes; the merge limit is {MERGED_BYTES_MAX}"))
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {

@@ -1,4 +1,4 @@
-//! Questions and answers over gRPC.
+//! The client protocol over gRPC.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -85,7 +85,11 @@ impl Grpc {
         // Nothing was asked yet: another host may do it.
         let mut host = self.connect(address).await.ok_or(Failure::NotLeader(None))?;
         match tokio::time::timeout(ANSWER_TIMEOUT, host.ask(Question { postcard })).await {
-            Ok(Ok(answer)) => postcard::from_bytes(&answer.into_inner().postcard).map_err(unable)?,
+            Ok(Ok(answer)) => postcard::from_bytes(&answer.into_inner().postcard).unwrap_or_else(|error| {
+                tracing::warn!(address, %error, "cannot decode a response: use the host's version of shards");
+                // The host may have applied the request.
+                Err(Failure::Unknown)
+            }),
             Ok(Err(_)) | Err(_) => {
                 self.connections().remove(address);
                 Err(Failure::Unknown)
@@ -118,7 +122,7 @@ pub(crate) fn service<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> ShardsS
 impl<L: Logs> Shards for Service<L> {
     async fn ask(&self, question: Call<Question>) -> Result<Response<Answer>, Status> {
         let request = postcard::from_bytes(&question.into_inner().postcard)
-            .map_err(|error| Status::invalid_argument(format!("not a question of this version: {error}")))?;
+            .map_err(|error| Status::invalid_argument(format!("cannot decode the request: {error}")))?;
         let reply: Result<Reply, Failure> = self.0.answer(request).await;
         let postcard = postcard::to_stdvec(&reply).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(Answer { postcard: postcard.into() }))

@@ -13,6 +13,7 @@ pub mod client;
 mod clock;
 pub mod command;
 mod dashboard;
+mod data_dir;
 pub mod demo;
 mod desk;
 pub mod directory;

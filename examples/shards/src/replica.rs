@@ -333,7 +333,8 @@ impl Contents {
         if rest.len() < length {
             return Ok(None);
         }
-        let contents = decode(&rest[..length])?;
+        let contents: Self = decode(&rest[..length])?;
+        contents.rows.iter().try_for_each(Row::check)?;
         buffer.advance(4 + length);
         Ok(Some(contents))
     }

@@ -1,9 +1,7 @@
 //! `shards serve`: starts and stops a host.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,16 +13,15 @@ use kv::tls::TlsArgs;
 use kv::via::{Via, parse_detour};
 use openconsensus::{Config, Host, TokioRuntime, Tuning};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Services};
-use openconsensus_wal::{HostLog, Identity, WalOptions};
 
 use crate::Shard;
 use crate::dashboard::Dashboard;
+use crate::data_dir;
 use crate::directory::{HOSTS_MAX, HostInfo};
 use crate::grpc::{Grpc, service};
-use crate::replicas::Replicas;
 use crate::scheduler::Goals;
 use crate::server::Server;
-use crate::store::Store;
+use crate::store::CACHE_MIB;
 
 /// How many leaderships a host that stops gives away at a time.
 const HANDED_OVER_AT_ONCE: usize = 64;
@@ -60,6 +57,9 @@ pub struct ServeArgs {
     /// 0 disables leases: a quorum confirms every read
     #[arg(long, default_value_t = 1000, value_name = "PPM")]
     lease_drift_ppm: u64,
+    /// Size of the database's page cache
+    #[arg(long, default_value_t = CACHE_MIB, value_name = "MIB")]
+    cache_mib: u32,
     /// Address of the web dashboard
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     dashboard: Option<String>,
@@ -74,7 +74,7 @@ pub struct ServeArgs {
 ///
 /// # Errors
 ///
-/// Why it could not start.
+/// The host could not start, or its database failed.
 pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let tls = args.tls.tls("shards", false)?;
     let page = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
@@ -92,11 +92,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     };
     let network = network.map_err(Failure::refused)?;
 
-    fs::create_dir_all(&args.data_dir)?;
-    let log =
-        HostLog::open(args.data_dir.join("log"), &Identity::new("shards", args.id), &WalOptions::default());
-    let store = Store::open(&args.data_dir.join("regions.redb"))?;
-    let replicas = Replicas::new(store, Arc::new(log.map_err(Failure::refused)?));
+    let replicas = data_dir::open(&args.data_dir, args.id, args.cache_mib)?;
+    let store = replicas.store().clone();
     let tuning = Tuning { write_stall_timeout_ms: 1000, ..Tuning::default() };
     let config = Config {
         election_timeout_ms: 500,
@@ -129,12 +126,20 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         page.as_ref().map_or_else(String::new, |page| format!(", dashboard at http://{}/", page.address()));
     kv::outcome::write_line(format_args!("ready: host {} at {address}{shown}", args.id))?;
 
-    stopped().await?;
+    let exit = tokio::select! {
+        signal = stopped() => signal.map(|()| Exit::Done),
+        error = store.failed() => {
+            let file = args.data_dir.join(data_dir::DATABASE);
+            Err(Failure::fatal(format!("{}: {}", file.display(), data_dir::with_remedy(&error, args.id))))
+        }
+    };
     tracing::info!("stopping");
-    host.hand_over(HANDED_OVER_AT_ONCE).await;
+    if exit.is_ok() {
+        host.hand_over(HANDED_OVER_AT_ONCE).await;
+    }
     host.shutdown().await;
     serving.shutdown().await;
-    Ok(Exit::Done)
+    exit
 }
 
 /// Returns when the process is told to stop.

@@ -21,10 +21,16 @@ use serde::{Deserialize, Serialize};
 use crate::Shard;
 use crate::directory::{self, Directory};
 use crate::region::{Key, Region};
-use crate::versions::{LOCKS, MARKS, Rows, Timestamp, VERSIONS, decode, encode, io_error, row_bytes};
+use crate::versions::{
+    LOCKS, Lock, MARKS, Rows, Timestamp, VERSIONS, Version, decode, encode, io_error, row_bytes,
+};
 
+mod fault;
+mod open;
 mod view;
 
+use fault::Fault;
+pub(crate) use open::{CACHE_MIB, Checked};
 pub(crate) use view::{KeyReader, View};
 
 /// By group.
@@ -70,13 +76,17 @@ pub(crate) struct Replica {
 /// The database of a host. Cheap to clone; all clones are one.
 #[derive(Clone)]
 pub struct Store {
-    database: Arc<Database>,
-    latest: Latest,
+    shared: Arc<Shared>,
     writer: Writer,
 }
 
-/// How often something was committed, and what all see who read until that happens again.
-type Latest = Arc<Mutex<(u64, Option<View>)>>;
+/// What the handles share with the writer thread.
+struct Shared {
+    /// The number of commits, and the view that readers share until the next one.
+    latest: Mutex<(u64, Option<View>)>,
+    database: Database,
+    fault: Fault,
+}
 
 #[derive(Clone)]
 enum Writer {
@@ -106,21 +116,13 @@ pub(crate) struct Tables<'t> {
 }
 
 impl Store {
-    /// Opens the database in a file, or makes it.
+    /// Opens or creates a database file. Verifies every page now, and again whenever it is read from disk.
     ///
     /// # Errors
     ///
-    /// It cannot be opened.
+    /// `InvalidData` if the file is corrupt, `Unsupported` if it is intact but has another format. Both leave it unchanged.
     pub fn open(file: &Path) -> io::Result<Self> {
-        let database =
-            Database::builder().set_cache_size(256 << 20).create(file).map_err(io::Error::other)?;
-        let (jobs, queue) = mpsc::channel();
-        let store = Self::with(database, Writer::Thread(jobs))?;
-        let (database, latest) = (store.database.clone(), store.latest.clone());
-        std::thread::Builder::new()
-            .name("shards-store".into())
-            .spawn(move || write_all(&database, &latest, &queue))?;
-        Ok(store)
+        Checked::open(file, CACHE_MIB)?.accept()
     }
 
     /// A database in memory, which writes on the thread of its callers: for simulations.
@@ -136,10 +138,19 @@ impl Store {
 
     fn with(database: Database, writer: Writer) -> io::Result<Self> {
         // So that all tables exist.
-        let transaction = database.begin_write().map_err(io::Error::other)?;
-        Tables::open(&transaction)?.check_format()?;
+        let transaction = begin(&database, true)?;
+        Tables::open(&transaction)?
+            .single
+            .insert(FORMAT, encode(&FORMAT_NOW)?.as_slice())
+            .map_err(io_error)?;
         transaction.commit().map_err(io::Error::other)?;
-        Ok(Self { database: Arc::new(database), latest: Arc::default(), writer })
+        let shared = Shared { database, latest: Mutex::default(), fault: Fault::default() };
+        Ok(Self { shared: Arc::new(shared), writer })
+    }
+
+    /// Waits until the store finds a corrupt page, or a write finds an undecodable row. All later reads and writes fail.
+    pub(crate) async fn failed(&self) -> io::Error {
+        self.shared.fault.wait().await
     }
 
     /// Does some work in a transaction that others may share, and returns when it is committed. With `is_durable` it is synced too, and so is
@@ -149,9 +160,11 @@ impl Store {
         is_durable: bool,
         work: impl FnOnce(&mut Tables<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        let fault = self.shared.fault.clone();
+        fault.check()?;
         let (answer, answered) = oneshot::channel();
         let work = move |tables: &mut Tables<'_>| -> Answer {
-            let result = work(tables);
+            let result = work(tables).inspect_err(|error| fault.report(error));
             Box::new(move |committed| drop(answer.send(committed.and(result))))
         };
         let job = Job { work: Box::new(work), is_durable };
@@ -159,7 +172,7 @@ impl Store {
             Writer::Thread(jobs) => drop(jobs.send(job)),
             Writer::Here(lock) => {
                 let _lock = lock.lock().unwrap_or_else(PoisonError::into_inner);
-                carry_out(&self.database, &self.latest, vec![job], is_durable);
+                carry_out(&self.shared, vec![job], is_durable);
             }
         }
         answered.await.unwrap_or_else(|_| Err(io::Error::other("the database was closed")))
@@ -177,17 +190,18 @@ impl Store {
 
     /// The state at this moment, for as long as it is held.
     pub(crate) fn read(&self) -> io::Result<View> {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        self.shared.fault.check()?;
+        let mut latest = self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(view) = &latest.1 {
             return Ok(view.clone());
         }
-        let transaction = self.database.begin_read().map_err(io::Error::other)?;
+        let transaction = self.shared.database.begin_read().map_err(io::Error::other)?;
         Ok(latest.1.insert(View::new(transaction).map_err(io::Error::other)?).clone())
     }
 
     /// How often something was committed. As long as this is the same, so is everything here.
     pub(crate) fn commits(&self) -> u64 {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner).0
+        self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner).0
     }
 }
 
@@ -198,7 +212,7 @@ impl std::fmt::Debug for Store {
 }
 
 /// Carries out jobs until nobody can send any more.
-fn write_all(database: &Database, latest: &Latest, queue: &Receiver<Job>) {
+fn write_all(shared: &Shared, queue: &Receiver<Job>) {
     let mut changes = 0;
     loop {
         let first = match queue.recv_timeout(SYNC_IDLE) {
@@ -213,21 +227,31 @@ fn write_all(database: &Database, latest: &Latest, queue: &Receiver<Job>) {
         if is_durable {
             changes = 0;
         }
-        carry_out(database, latest, jobs, is_durable);
+        carry_out(shared, jobs, is_durable);
     }
 }
 
+fn begin(database: &Database, is_durable: bool) -> io::Result<WriteTransaction> {
+    let mut transaction = database.begin_write().map_err(io::Error::other)?;
+    if is_durable {
+        // Otherwise crash recovery takes a flipped bit in this commit for a torn write, and silently rolls it back.
+        transaction.set_two_phase_commit(true);
+    } else {
+        transaction.set_durability(Durability::None).map_err(io::Error::other)?;
+    }
+    Ok(transaction)
+}
+
 /// One transaction for all of them.
-fn carry_out(database: &Database, latest: &Latest, jobs: Vec<Job>, is_durable: bool) {
+fn carry_out(Shared { database, latest, fault }: &Shared, jobs: Vec<Job>, is_durable: bool) {
     let mut answers = Vec::new();
     let committed = (|| {
-        let mut transaction = database.begin_write().map_err(io::Error::other)?;
-        if !is_durable {
-            transaction.set_durability(Durability::None).map_err(io::Error::other)?;
-        }
+        let transaction = begin(database, is_durable)?;
         let mut tables = Tables::open(&transaction)?;
         answers.extend(jobs.into_iter().map(|job| (job.work)(&mut tables)));
         drop(tables);
+        // A job that failed halfway must not be committed.
+        fault.check()?;
         transaction.commit().map_err(io::Error::other)
     })();
     {
@@ -253,25 +277,6 @@ impl<'t> Tables<'t> {
             })
         })();
         opened.map_err(io::Error::other)
-    }
-
-    /// Whether this program can read what is there. A new database gets its format.
-    fn check_format(&mut self) -> io::Result<()> {
-        let found: Option<u64> =
-            self.single.get(FORMAT).map_err(io_error)?.map(|format| decode(format.value())).transpose()?;
-        if found.is_none() && self.replicas.iter().map_err(io_error)?.next().is_none() {
-            return self.single.insert(FORMAT, encode(&FORMAT_NOW)?.as_slice()).map(drop).map_err(io_error);
-        }
-        // The first format did not say so.
-        let found = found.unwrap_or(1);
-        if found == FORMAT_NOW {
-            return Ok(());
-        }
-        let what = format!(
-            "the database has format {found}, and this program reads {FORMAT_NOW}: export the store with the program that has written it, and import \
-             it into a new one"
-        );
-        Err(io::Error::new(io::ErrorKind::InvalidData, what))
     }
 
     /// The keys of a space.
@@ -406,6 +411,15 @@ pub(crate) enum Row {
 }
 
 impl Row {
+    /// Fails if this program cannot decode the row.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        match self {
+            Self::Version(_, _, bytes) => Version::decode(bytes).map(drop),
+            Self::Lock(_, bytes) => decode::<Lock>(bytes).map(drop),
+            Self::Mark(..) => Ok(()),
+        }
+    }
+
     /// What it counts with in the size of a region.
     pub(crate) fn bytes(&self) -> u64 {
         match self {

@@ -88,10 +88,13 @@ impl Version {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let (writer, rest) = bytes.split_first_chunk().ok_or_else(damaged)?;
-        let (has_value, value) = rest.split_first().ok_or_else(damaged)?;
-        Ok(Self { writer: u64::from_le_bytes(*writer), value: (*has_value == 1).then(|| value.into()) })
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (writer, value) = match bytes.split_first_chunk() {
+            Some((writer, [0])) => (writer, None),
+            Some((writer, [1, value @ ..])) => (writer, Some(value.into())),
+            _ => return Err(undecodable("an unknown kind of MVCC version")),
+        };
+        Ok(Self { writer: u64::from_le_bytes(*writer), value })
     }
 }
 
@@ -101,8 +104,10 @@ impl Lock {
     }
 }
 
-fn damaged() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "a stored record is damaged")
+/// The error for bytes that cannot be decoded. Checksums find corruption earlier, so another version of the program wrote them.
+pub(crate) fn undecodable(cause: impl std::fmt::Display) -> io::Error {
+    let message = format!("a record cannot be decoded ({cause}): run the version of shards that wrote it");
+    io::Error::new(io::ErrorKind::Unsupported, message)
 }
 
 pub(crate) fn io_error(error: StorageError) -> io::Error {
@@ -117,7 +122,11 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> io::Result<T> {
-    postcard::from_bytes(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    match postcard::take_from_bytes(bytes).map_err(undecodable)? {
+        (value, []) => Ok(value),
+        // Writing the value back would drop them.
+        _ => Err(undecodable("it has unknown fields")),
+    }
 }
 
 /// Reads the keys of a space, which is where a region keeps them on a host.

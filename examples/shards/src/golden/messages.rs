@@ -1,8 +1,10 @@
 //! A sample of every command and protocol message. Fields have distinct values, so that swapping two changes the bytes.
 
-use openconsensus::LogTime;
+use openconsensus::{Config, Groups, LogTime, Raft, RaftLogStorage, TokioRuntime};
+use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork};
 
 use super::Golden;
+use crate::Shard;
 use crate::command::{Answer, Command, Refused};
 use crate::directory::{self, Directory, HostInfo, Placed};
 use crate::order::Order;
@@ -229,4 +231,19 @@ fn errors_keep_their_bytes() {
     golden.variants("Refused", &refused);
     golden.variants("Refusal", &refusals);
     golden.assert_matches("errors");
+}
+
+#[tokio::test]
+async fn the_log_of_a_host_guards_commands_and_accepts_them_all() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, machine) = crate::data_dir::open(dir.path(), 1, 1).unwrap().open(7, 2001).await.unwrap();
+    assert!(log.command_guard().is_some());
+    let network = GrpcNetwork::<Shard>::new(GrpcConfig::new("shards"), 1).unwrap();
+    let raft = Raft::start(2001, Config::default(), TokioRuntime, network, log, machine).await.unwrap();
+    raft.initialize([(2001, String::new())].into()).await.unwrap();
+    for command in commands().into_iter().chain(directory_commands().map(Command::Directory)) {
+        // The region may reject the command, but only after it was committed.
+        let _response = raft.write(command).await.unwrap();
+    }
+    raft.shutdown().await;
 }

@@ -6,6 +6,8 @@ use openconsensus::{Entries, LogId, LogTime, Payload};
 
 use super::*;
 use crate::region::Region;
+use crate::store::Checked;
+use crate::versions::Version;
 
 /// Region 8 was split off region 7. This host had not heard of it when region 8 lost its silent replica here and got a new one, which has newer data. Then the
 /// entry with the split came, and put the old data in its place.
@@ -50,4 +52,75 @@ fn a_split_that_comes_late_leaves_a_newer_replica_as_it_is() {
         "nobody needs them"
     );
     assert!(to_open.try_recv().is_err());
+}
+
+/// A replica with one key in a file without a page cache, after a bit of `target` was flipped on disk.
+fn corrupt_replica(file: &std::path::Path, target: &[u8]) -> RegionMachine {
+    let store = Checked::open(file, 0).unwrap().accept().unwrap();
+    let fill = |tables: &mut Tables<'_>| {
+        let region = Region { start: b"a".into(), ..Region::of_all_keys(7) };
+        tables.put_replica(7, &Replica { region, ..Replica::default() })?;
+        tables.put_applied(7, &AppliedState { last_applied: LogId::new(1, 1), ..AppliedState::default() })?;
+        // Enough rows that the target is not in the root page, which a view keeps in memory.
+        (0..100).try_for_each(|n| tables.put_row(0, &Row::Version(vec![b'b', n], 0, vec![1; 200])))?;
+        tables.rows(0).put_version(b"the key", 1, &Version { writer: 1, value: Some(b"the value".into()) })
+    };
+    block_on(store.write(true, fill)).unwrap();
+    let machine = RegionMachine::new(7, store, Arc::default(), unbounded().0).unwrap();
+    let mut bytes = std::fs::read(file).unwrap();
+    let offset = bytes.windows(target.len()).position(|window| window == target).unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(file, bytes).unwrap();
+    machine
+}
+
+#[test]
+fn no_scan_snapshot_split_or_merge_carries_a_flipped_bit() {
+    type Read = fn(&mut RegionMachine, Replica) -> io::Result<()>;
+    let scan: Read = |machine, _| machine.store.read()?.keys(0, |keys| keys.scan(b"", b"", 9, 999)).map(drop);
+    let snapshot: Read = |machine, _| {
+        block_on(block_on(machine.current_snapshot())?.unwrap().data.try_collect::<Vec<_>>()).map(drop)
+    };
+    let split: Read = |machine, replica| machine.store.read()?.border(&replica, None).map(drop);
+    let merge: Read = |machine, replica| machine.store.read()?.rows(&replica, None, usize::MAX).map(drop);
+    let relocate: Read = |machine, replica| {
+        block_on(machine.store.write(false, move |tables| tables.make_room(6, 0, &replica.region)))
+    };
+    // Rewriting a page would give its corrupt neighbours a valid checksum.
+    let rewrite: Read = |machine, _| {
+        block_on(machine.store.write(true, |tables| tables.put_row(0, &Row::Version(b"z".into(), 0, vec![]))))
+    };
+    for (number, read) in [scan, snapshot, split, merge, relocate, rewrite].into_iter().enumerate() {
+        for target in ["the key", "the value"] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut machine = corrupt_replica(&dir.path().join("db"), target.as_bytes());
+            let replica = machine.store.read().unwrap().replica(7).unwrap().unwrap();
+            let result = read(&mut machine, replica).map_err(|error| error.kind());
+            assert_eq!(result, Err(io::ErrorKind::InvalidData), "read {number} of {target}");
+            assert!(machine.store.read().is_err(), "the store has stopped");
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_of_a_newer_version_is_unsupported_and_leaves_the_state_unchanged() {
+    let piece =
+        |row| Contents { replica: Replica::default(), directory: None, rows: vec![row] }.frame().unwrap();
+    let known = piece(Row::Mark(b"k".into(), 1));
+    let mut new_field = [&known[..], &[7]].concat();
+    new_field[0] += 1;
+    for newer in [new_field.into(), piece(Row::Version(b"k".into(), 0, vec![2; 9]))] {
+        let store = Store::in_memory().unwrap();
+        block_on(store.write(false, |tables| tables.put_replica(7, &Replica::default()))).unwrap();
+        let mut machine = RegionMachine::new(7, store.clone(), Arc::default(), unbounded().0).unwrap();
+        let data = snapshot_stream(stream::iter([Ok(known.clone()), Ok(newer)]));
+        let snapshot = Snapshot { meta: SnapshotMeta::of(&AppliedState::default(), None), data };
+        assert_eq!(
+            block_on(machine.install_snapshot(snapshot)).unwrap_err().kind(),
+            io::ErrorKind::Unsupported
+        );
+        let view = store.read().unwrap();
+        assert_eq!(view.replica(7).unwrap(), Some(Replica::default()));
+        assert_eq!(view.rows(&Replica { space: 1, ..Replica::default() }, None, usize::MAX).unwrap(), []);
+    }
 }

@@ -236,7 +236,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             // It is not reported anew for every write.
             let step = (replica.bytes / 8).next_power_of_two();
             condition.bytes = replica.bytes / step * step;
-            let old = self.old_locks(view, &replica, time);
+            // Garbage collection must not pass a lock that could not be read.
+            let Ok(old) = self.old_locks(view, &replica, time) else {
+                has_seen_all = false;
+                continue;
+            };
             condition.old_lock = old.iter().map(|locked| locked.start).min();
             old_locks.extend(old);
             condition.has_one_key = view.has_one_key(&replica).unwrap_or_default();
@@ -271,12 +275,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     }
 
     /// Locks of transactions that began long before `time`.
-    fn old_locks(&self, view: &View, replica: &Replica, time: Timestamp) -> Vec<Locked> {
+    fn old_locks(&self, view: &View, replica: &Replica, time: Timestamp) -> std::io::Result<Vec<Locked>> {
         let Region { start, end, .. } = &replica.region;
-        let locks = view.keys(replica.space, |keys| keys.all_locks(start, end));
-        let mut old = locks.unwrap_or_default();
+        let mut old = view.keys(replica.space, |keys| keys.all_locks(start, end))?;
         old.retain(|locked| locked.start < self.ago(time, 4));
-        old
+        Ok(old)
     }
 
     /// The directory knows all that is in the report.

@@ -85,22 +85,13 @@ fn the_data_of_a_region_is_counted_before_it_gives_up_its_keys() {
 }
 
 #[test]
-fn a_database_of_another_format_is_refused() {
-    let store = store_with(vec![replica(region(7, "a", "d"), 1)], Vec::new());
-    let check = |format: Option<u64>| {
-        let check = move |tables: &mut Tables<'_>| {
-            match format {
-                Some(format) => tables.single.insert(FORMAT, encode(&format)?.as_slice()).map(drop),
-                None => tables.single.remove(FORMAT).map(drop),
-            }
-            .map_err(io_error)?;
-            tables.check_format()
-        };
-        block_on(store.write(false, check)).map_err(|error| error.to_string())
+fn a_write_that_finds_an_undecodable_row_commits_nothing_and_stops_the_store() {
+    let store = store_with(Vec::new(), vec![(1, Row::Lock(b"k".into(), vec![255]))]);
+    let halfway = |tables: &mut Tables<'_>| {
+        tables.put_hosts(&vec!["partial".into()])?;
+        tables.rows(1).reader().lock(b"k")
     };
-    assert_eq!(check(Some(FORMAT_NOW)), Ok(()));
-    for (format, name) in [(None, "format 1"), (Some(FORMAT_NOW + 1), "format 3")] {
-        let error = check(format).unwrap_err();
-        assert!(error.contains(name) && error.contains("export"), "{error}");
-    }
+    assert_eq!(block_on(store.write(true, halfway)).unwrap_err().kind(), io::ErrorKind::Unsupported);
+    assert!(store.read().is_err());
+    assert!(View::new(store.shared.database.begin_read().unwrap()).unwrap().hosts().unwrap().is_empty());
 }

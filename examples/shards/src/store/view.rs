@@ -8,12 +8,14 @@ use std::sync::Arc;
 use openconsensus::{AppliedState, GroupId, MembershipAt};
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition};
 
+use super::open::table_error;
 use super::{APPLIED, DIRECTORY, HOSTS, REMOVED, REPLICAS, Replica, Row, SINGLE, TIME};
 use crate::Shard;
 use crate::directory::{Directory, Placed};
 use crate::region::{Key, Region};
 use crate::versions::{
-    LAST_KEY, LOCKS, LockTable, MARKS, Reader, VERSIONS, VersionTable, decode, io_error, row_bytes,
+    LAST_KEY, LOCKS, Lock, LockTable, MARKS, Reader, VERSIONS, Version, VersionTable, decode, io_error,
+    row_bytes,
 };
 
 /// The state of a store at one moment.
@@ -48,7 +50,24 @@ impl View {
         &self,
         table: TableDefinition<'_, K, V>,
     ) -> io::Result<ReadOnlyTable<K, V>> {
-        self.opened.transaction.open_table(table).map_err(io::Error::other)
+        self.opened.transaction.open_table(table).map_err(table_error)
+    }
+
+    /// Fails if this program cannot decode a row of a replica or of the host.
+    pub(super) fn decode_all(&self) -> io::Result<()> {
+        for group in self.replicas()?.into_keys() {
+            self.applied(group)?;
+        }
+        for row in self.opened.versions.iter().map_err(io_error)? {
+            Version::decode(row.map_err(io_error)?.1.value())?;
+        }
+        for row in self.opened.locks.iter().map_err(io_error)? {
+            decode::<Lock>(row.map_err(io_error)?.1.value())?;
+        }
+        self.table(MARKS)?;
+        self.table(REMOVED)?;
+        self.directory()?;
+        self.hosts().map(drop)
     }
 
     pub(crate) fn replica(&self, group: GroupId) -> io::Result<Option<Replica>> {

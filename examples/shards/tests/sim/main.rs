@@ -1,6 +1,7 @@
 //! The store on simulated hosts, and as real processes.
 
 mod bank;
+mod data_dir;
 mod histories;
 mod oracle;
 mod page;

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use openconsensus_tests::eventually;
 use serde_json::Value;
 
-struct Killed(Child);
+pub(crate) struct Killed(pub(crate) Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {

@@ -1,0 +1,46 @@
+//! Opens the log and the database of a host, and tells the operator what to do if they are unusable.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use kv::outcome::{Failure, Result};
+use openconsensus::PostcardCodec;
+use openconsensus_wal::disk::Folder;
+use openconsensus_wal::{HostLog, Identity, WalOptions, inspect};
+
+use crate::Shard;
+use crate::replicas::Replicas;
+use crate::store::Checked;
+
+pub(crate) const DATABASE: &str = "regions.redb";
+
+/// Checks both stores before it writes to either, so that rejected data stays unchanged.
+pub(crate) fn open(
+    dir: &Path,
+    host: u64,
+    cache_mib: u32,
+) -> Result<Replicas<Arc<HostLog<Shard, PostcardCodec>>>> {
+    std::fs::create_dir_all(dir)?;
+    let open = || {
+        let log = dir.join("log");
+        if inspect::exists(&log)? {
+            inspect::verify_decodable::<Shard, PostcardCodec>(&Folder::new(&log))?;
+        }
+        let database = Checked::open(&dir.join(DATABASE), cache_mib)?;
+        let log = HostLog::open(log, &Identity::new("shards", host), &WalOptions::default())?;
+        Ok(Replicas::new(database.accept()?, Arc::new(log)))
+    };
+    open().map_err(|error| Failure::refused(with_remedy(&error, host)))
+}
+
+/// Describes a storage error. Only for corruption does it add the commands that replace the host.
+pub(crate) fn with_remedy(error: &io::Error, host: u64) -> String {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error.to_string();
+    }
+    format!(
+        "{error}\nTo replace this corrupt host, run `shards serve` with a new id, an empty --data-dir and --join, then `shards drain {host}`. \
+         Keep its files until `shards status` shows no regions on it."
+    )
+}
