@@ -310,6 +310,10 @@ fn engine_and_driver_are_deterministic() {
                 );
             }
         }
+        // The codecs' property tests must cover hash maps, whose order varies.
+        if source.path == "openconsensus/src/codec/tests.rs" {
+            return;
+        }
         source.words(&source.code, RANDOM, |word, line| {
             found.add(source, line, format!("`{word}` differs from run to run"));
         });
