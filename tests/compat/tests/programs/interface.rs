@@ -103,8 +103,13 @@ impl Interface {
         if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
             self.add(&format!("metric {name}"), kind);
         } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
-            for (label, _) in labels.split("\",").filter_map(|pair| pair.split_once('=')) {
+            for (label, value) in labels.split("\",").filter_map(|pair| pair.split_once('=')) {
                 self.add(&format!("metric {name}"), &format!("label={label}"));
+                // Words are part of the interface; ids, bucket bounds and versions are not.
+                let value = value.split('"').nth(1).unwrap();
+                if value.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
+                    self.add(&format!("metric {name}"), &format!("label={label}:{value}"));
+                }
             }
         }
     }
