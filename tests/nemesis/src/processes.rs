@@ -81,8 +81,11 @@ impl Processes {
     pub(crate) fn mount_small_disk(&mut self) -> Result<(), Error> {
         let Some((id, node)) = self.nodes.last_key_value() else { return Ok(()) };
         let mounted = SmallDisk::mount(&node.data, DISK_MIB).map_err(|error| error.to_string())?;
-        if mounted.is_none() && std::env::var_os("MUST_MOUNT").is_some() {
-            return Err("this system lets nobody but administrators mount a small disk".into());
+        if mounted.is_none() {
+            if std::env::var_os("MUST_MOUNT").is_some() {
+                return Err("no permission to mount a small disk".into());
+            }
+            eprintln!("warning: no permission to mount a small disk; skipping the full-disk fault");
         }
         self.small = mounted.map(|disk| Small { id: *id, _disk: disk, is_full: false });
         Ok(())

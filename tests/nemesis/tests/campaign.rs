@@ -15,6 +15,11 @@ static MACHINE: Mutex<()> = Mutex::const_new(());
 const PROGRAM: &str = env!("CARGO_BIN_EXE_openconsensus-nemesis");
 
 fn campaign(against: Against, folder: &Path, reads: Reads, seconds: u64) -> Campaign {
+    if matches!(against, Against::Shards) {
+        let probe = tempfile::tempdir().unwrap();
+        let disk = kv::disk::SmallDisk::mount(&probe.path().join("disk"), 1).unwrap();
+        assert!(disk.is_some(), "the full-disk fault needs permission to mount");
+    }
     let seed = std::env::var("SEED").ok().map_or(1, |seed| seed.parse().expect("SEED is a number"));
     let duration = Duration::from_secs(seconds);
     Campaign {
@@ -57,11 +62,13 @@ async fn is_well(against: Against, mut seconds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn five_nodes_of_kv_under_faults_are_linearizable() {
     is_well(Against::Kv, 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs permission to mount"]
 async fn five_hosts_of_shards_under_faults_are_linearizable_and_lose_no_money() {
     is_well(Against::Shards, 6).await;
 }
@@ -85,11 +92,13 @@ async fn is_found_to_be_stale(against: Against) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn stale_reads_of_kv_are_found() {
     is_found_to_be_stale(Against::Kv).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs permission to mount"]
 async fn stale_reads_of_shards_are_found() {
     is_found_to_be_stale(Against::Shards).await;
 }

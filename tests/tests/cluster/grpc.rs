@@ -271,7 +271,10 @@ async fn a_node_of_another_cluster_is_refused_with_both_names() {
 
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let silent = raft.add_learner(3, nobody, None).await.unwrap_err().to_string();
-    assert!(silent.contains("nodes {3} do not answer") && silent.contains("Connection refused"), "{silent}");
+    assert!(
+        silent.contains("nodes {3} are unreachable") && silent.contains("Connection refused"),
+        "{silent}"
+    );
 }
 
 #[tokio::test]

@@ -88,10 +88,7 @@ async fn where_two_nodes_are_being_replaced_the_one_to_replace_is_asked_for() {
     cluster.crash(6).await;
     cluster.start(8).await;
     let refused = replace(&cluster, 2, 8, LONG).await.unwrap_err().to_string();
-    assert!(
-        refused.contains("node 2 is being replaced already; this change needs the node that"),
-        "{refused}"
-    );
+    assert!(refused.contains("node 2 is being replaced already; name its successor"), "{refused}");
     // As it says. Node 7 is still waited for.
     replace(&cluster, 6, 8, Duration::from_millis(1)).await.unwrap_err();
     cluster.log_faults(7).release();

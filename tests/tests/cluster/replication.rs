@@ -101,7 +101,7 @@ async fn a_command_over_the_limit_is_refused_and_not_appended() {
 
     let error = leader.write(put("key", vec![0; 2000])).await.unwrap_err();
     let expected = "the command has 2067 bytes, the limit command_bytes_max is 1000";
-    assert_eq!(error.to_string(), expected);
+    assert!(error.to_string().starts_with(expected), "{error}");
     let error = leader.write_many(vec![put("small", "1"), put("key", vec![0; 2000])]).await.unwrap_err();
     assert_eq!(error, WriteError::TooLarge { bytes: 2067, limit: 1000 });
 

@@ -319,7 +319,7 @@ async fn a_node_whose_snapshot_is_damaged_starts_only_if_it_has_its_state() {
             continue;
         }
         let error = started.map(drop).unwrap_err().to_string();
-        assert!(error.contains("is damaged: its checksum is"), "{error}");
+        assert!(error.contains("is corrupt: its checksum is"), "{error}");
         assert!(error.contains("replace the node, under a new id"), "{error}");
     }
 }

@@ -5,7 +5,7 @@ use openconsensus::TokioRuntime;
 use openconsensus_tests::everywhere::check_cluster;
 use openconsensus_tests::sim_runtime::{NodeClock, for_seeds};
 
-use crate::smol_runtime::SmolRuntime;
+use super::smol_runtime::SmolRuntime;
 
 #[test]
 fn a_cluster_lives_on_tokio_with_many_threads() {
@@ -26,7 +26,7 @@ fn a_cluster_lives_on_smol() {
     smol::block_on(check_cluster(|| SmolRuntime));
 }
 
-const REPEAT: &str = "cargo test -p openconsensus-tests --test runtimes a_cluster_lives_in_a_simulation";
+const REPEAT: &str = "cargo test -p openconsensus-tests --test cluster a_cluster_lives_in_a_simulation";
 
 #[test]
 fn a_cluster_lives_in_a_simulation_and_does_the_same_each_time() {

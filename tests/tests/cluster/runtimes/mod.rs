@@ -10,7 +10,7 @@ use openconsensus_tests::CrashRuntime;
 use openconsensus_tests::conformance::check_runtime;
 use openconsensus_tests::sim_runtime::{NodeClock, Sim};
 
-use crate::smol_runtime::SmolRuntime;
+use self::smol_runtime::SmolRuntime;
 
 #[test]
 fn tokio_with_many_threads_conforms() {
