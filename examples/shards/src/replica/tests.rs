@@ -124,3 +124,12 @@ fn a_snapshot_of_a_newer_version_is_unsupported_and_leaves_the_state_unchanged()
         assert_eq!(view.rows(&Replica { space: 1, ..Replica::default() }, None, usize::MAX).unwrap(), []);
     }
 }
+
+#[test]
+fn a_flipped_bit_in_the_last_commit_before_a_crash_is_not_rolled_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, crashed] = ["db", "crashed"].map(|name| dir.path().join(name));
+    let _running = corrupt_replica(&file, b"the value");
+    std::fs::copy(file, &crashed).unwrap();
+    assert_eq!(Store::open(&crashed).unwrap_err().kind(), io::ErrorKind::InvalidData);
+}

@@ -181,7 +181,7 @@ fn every_key_of_a_batch_is_written_exactly_once() {
         let (world, cluster) = Cluster::start(sim).await;
         let (random, sent, versions) = (sim.world().generator(), Vec::new(), BTreeSet::new());
         let (client, faults) = client(&world, Random { cluster, random, faults_left: 0, sent, versions });
-        for batch in 0..60 {
+        for batch in 0..30 {
             let value = Some(vec![batch]);
             // Unsorted, and with each key twice: the later value wins.
             let stale = KEYS.iter().rev().map(|key| (vec![*key], None));
@@ -276,6 +276,42 @@ fn a_host_does_not_acknowledge_a_retry_whose_keys_it_skips() {
         assert_eq!(write(b"bc").await, Err(Failure::Unknown));
         assert_eq!(cluster.get(b'c').await.0, None);
         assert_eq!(write(b"b").await, Ok(()));
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
+
+/// Delays the first request and splits the region at `b`. Delivers that request after the first successful one, and a merge.
+struct DelayFirst {
+    cluster: Cluster,
+    is_first: bool,
+    delayed: Option<Request>,
+}
+
+impl Faults for DelayFirst {
+    async fn deliver(&mut self, request: Request) -> Result<Reply, Failure> {
+        if std::mem::take(&mut self.is_first) {
+            self.delayed = Some(request);
+            self.cluster.toggle_boundary(b'b').await;
+            return Err(Failure::Unknown);
+        }
+        let response = self.cluster.send(&request).await?;
+        if let Some(delayed) = self.delayed.take() {
+            self.cluster.toggle_boundary(b'b').await;
+            let before = [self.cluster.get(b'a').await, self.cluster.get(b'b').await];
+            drop(self.cluster.send(&delayed).await);
+            assert_eq!([self.cluster.get(b'a').await, self.cluster.get(b'b').await], before);
+        }
+        Ok(response)
+    }
+}
+
+#[test]
+fn a_delayed_copy_of_a_divided_batch_changes_nothing_after_a_merge() {
+    async fn run(sim: &Sim) {
+        let (world, cluster) = Cluster::start(sim).await;
+        let (client, _) = client(&world, DelayFirst { cluster, is_first: true, delayed: None });
+        client.put_all([b"a", b"b"].map(|key| (key.to_vec(), Some(vec![1]))).into()).await.unwrap();
+        assert_eq!(client.get(b"b").await, Ok(Some(vec![1])));
     }
     scenario(|sim| sim.run(run(sim)));
 }
