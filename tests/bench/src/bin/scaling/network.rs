@@ -7,8 +7,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use futures::FutureExt;
 use futures::future::Either;
 use openconsensus::{
-    AnyError, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Raft, RaftNetwork,
-    SnapshotStream,
+    AnyError, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Raft,
+    RaftNetwork, SnapshotStream,
 };
 use openconsensus_network_grpc::GrpcNetwork;
 
@@ -46,6 +46,13 @@ pub(crate) enum Net {
 }
 
 impl RaftNetwork<Blob> for Net {
+    fn command_guard(&self) -> Option<CommandGuard<Blob>> {
+        match self {
+            Self::Grpc(network) => network.command_guard(),
+            Self::Call { .. } => None,
+        }
+    }
+
     fn send(&self, peer: u64, node: Option<&String>, messages: Vec<Message<Blob>>) {
         match self {
             Self::Grpc(network) => network.send(peer, node, messages),

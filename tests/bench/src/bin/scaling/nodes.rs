@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openconsensus::{
-    Config, Entries, HardState, Index, LogId, LogState, PostcardCodec, Raft, RaftLogStorage, RoleName,
-    TokioRuntime, Tuning,
+    CommandGuard, Config, Entries, HardState, Index, LogId, LogState, PostcardCodec, Raft, RaftLogStorage,
+    RoleName, TokioRuntime, Tuning,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -82,6 +82,10 @@ pub(crate) struct Paced<L> {
 
 impl<L: RaftLogStorage<Blob> + Send> RaftLogStorage<Blob> for Paced<L> {
     type Reader = L::Reader;
+
+    fn command_guard(&self) -> Option<CommandGuard<Blob>> {
+        self.inner.command_guard()
+    }
 
     fn reader(&self) -> L::Reader {
         self.inner.reader()
