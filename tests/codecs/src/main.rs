@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use openconsensus_bench::{Contender, Failure, Options, Report, Sample, parameters};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const FORMATS: [&str; 5] = ["postcard", "rmp-serde", "ciborium", "minicbor-serde", "serde_json"];
-const ROUNDS: usize = 201;
+const FORMATS: [&str; 5] = ["rmp-serde", "postcard", "ciborium", "minicbor-serde", "serde_json"];
+/// Round trips between two readings of the clock.
 const ITERATIONS: u32 = 200;
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -97,20 +98,27 @@ fn failing_shapes(format: &str) -> Vec<&'static str> {
     shapes.into_iter().filter(|(_, survives)| !survives).map(|(shape, _)| shape).collect()
 }
 
-fn main() {
+fn measure(format: &str, duration: Duration) -> Result<Sample, Failure> {
     let put = Command::Put { key: "user/0123456789".into(), value: (0..100).collect(), lease: Some(7) };
-    let mut times = FORMATS.map(|_| Vec::new());
-    for _ in 0..ROUNDS {
-        for (format, times) in FORMATS.iter().zip(&mut times) {
-            let start = Instant::now();
-            (0..ITERATIONS).for_each(|_| drop(black_box(round_trip(format, black_box(&put)))));
-            times.push(start.elapsed() / ITERATIONS);
-        }
+    let (_, bytes) = round_trip(format, &put).ok_or("a put does not survive a round trip")?;
+    let (start, mut count) = (Instant::now(), 0.0);
+    while start.elapsed() < duration {
+        (0..ITERATIONS).for_each(|_| drop(black_box(round_trip(format, black_box(&put)))));
+        count += f64::from(ITERATIONS);
     }
-    for (format, mut times) in FORMATS.into_iter().zip(times) {
-        times.sort();
-        let (_, bytes) = round_trip(format, &put).expect("every format encodes a put");
-        let failing = failing_shapes(format).join(", ");
-        println!("{format:15} {bytes:4} bytes {:5} ns  fails: {failing}", times[ROUNDS / 2].as_nanos());
+    Ok(Sample::new()
+        .with("round_trip_ns", start.elapsed().as_secs_f64() * 1e9 / count)
+        .with("encoded_bytes", bytes as f64))
+}
+
+fn main() -> Result<(), Failure> {
+    let options: Options = clap::Parser::parse();
+    let (mut report, duration) = (Report::new("codecs", &options), options.duration());
+    let mut contenders: [Contender<'_>; _] =
+        FORMATS.map(|format| (format, Box::new(move |_| measure(format, duration)) as _));
+    report.compare(parameters! { value_bytes: 100 }, &mut contenders)?;
+    for format in FORMATS {
+        println!("{format:15} fails: {}", failing_shapes(format).join(", "));
     }
+    report.finish()
 }

@@ -30,7 +30,7 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [end_to_end(), one_group(), logs(), multi_raft()].into_iter().flatten().collect()
+    [end_to_end(), one_group(), logs(), multi_raft(), codecs()].into_iter().flatten().collect()
 }
 
 fn with_clients(what: &str, clients: u64) -> String {
@@ -85,6 +85,14 @@ fn logs() -> Vec<Figure> {
         figures.push(Figure::new("host_log", parameters! { groups: groups }, "ops_per_s", label.into()));
     }
     figures
+}
+
+fn codecs() -> Vec<Figure> {
+    let put =
+        |metric, label: &str| Figure::new("codecs", parameters! { value_bytes: 100 }, metric, label.into());
+    let time = |peer| put("round_trip_ns", "ns to encode and decode").against(peer);
+    let size = put("encoded_bytes", "encoded bytes").against("postcard");
+    vec![time("postcard"), time("ciborium"), time("minicbor-serde"), time("serde_json"), size]
 }
 
 fn multi_raft() -> Vec<Figure> {
