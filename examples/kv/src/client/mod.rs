@@ -150,7 +150,7 @@ impl Client {
         Self {
             connections: self.connections.clone(),
             session: self.session.clone(),
-            unknown_attempts: Arc::default(),
+            unknown_attempts: self.unknown_attempts.clone(),
             options: ClientOptions { timeout, ..self.options.clone() },
         }
     }
@@ -160,7 +160,12 @@ impl Client {
         self.options.timeout
     }
 
-    /// How many write attempts had an unknown outcome since `new` or `with_timeout`, clones included.
+    /// The same client, which counts its unknown attempts separately.
+    pub(crate) fn with_own_count(self) -> Self {
+        Self { unknown_attempts: Arc::default(), ..self }
+    }
+
+    /// How many write attempts had an unknown outcome, in this client and its clones.
     pub(crate) fn unknown_attempts(&self) -> u64 {
         self.unknown_attempts.load(Ordering::Relaxed)
     }

@@ -147,7 +147,7 @@ impl Worker {
     async fn send(&self, batch: &[Line]) -> Result<bool> {
         self.imported.lock().sent(batch);
         let commands = batch.iter().cloned().map(|(key, value)| Command::Put { key, value }).collect();
-        let client = self.client.with_timeout(BATCH_TIMEOUT);
+        let client = self.client.with_timeout(BATCH_TIMEOUT).with_own_count();
         let sent = client.apply_many(commands).await;
         sent.map_err(|error| Failure::negative(format!("the import: {error}")))?;
         self.imported.lock().acknowledged(batch);
