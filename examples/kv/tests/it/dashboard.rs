@@ -59,7 +59,7 @@ fn the_page_is_told_of_all_nodes_and_of_a_leader_that_dies() {
     let dead = after["members"].as_array().unwrap().iter().find(|one| one["member"]["id"] == id).unwrap();
     assert!(dead["status"].is_null() && dead["error"].is_string(), "{after}");
     let advice = after["attention"].to_string();
-    assert!(advice.contains("Start it, or look at the link to it."), "{advice}");
+    assert!(advice.contains("Start it, or check the link to it."), "{advice}");
     let events = after["events"].as_array().unwrap();
     let leads = format!("node {} leads in term ", after["leader"]);
     assert!(events[0]["what"].as_str().unwrap().starts_with(&leads), "{events:?}");

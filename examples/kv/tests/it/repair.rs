@@ -114,7 +114,7 @@ fn the_node_that_has_most_goes_on_when_a_majority_is_lost() {
     kv(&nowhere).fails(2, "peers cannot connect to 0.0.0.0:7001");
     // Nobody answers the question.
     let asked = kv(&recover);
-    assert!(asked.out.contains("Node 4 has most"), "{asked:?}");
+    assert!(asked.out.contains("Node 4 is the most up-to-date"), "{asked:?}");
     asked.fails(5, "nothing was changed");
     assert!(!first.dir.exists());
     kv(&[&recover[..], &["--yes"]].concat()).ok();
