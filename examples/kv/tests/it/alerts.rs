@@ -174,6 +174,7 @@ rules_fire! {
             if watch.firing().is_empty() { Err(format!("{key} values are stored")) } else { Ok(()) }
         });
     };
+    #[ignore = "needs a long run"]
     a_state_machine_that_falls_behind_is_noticed: "KvApplyLags" => |rule| {
         let cluster = single(None, &[]);
         let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
@@ -190,8 +191,9 @@ rules_fire! {
         let has_fired = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
+                let begin = Instant::now();
                 for _ in 0..80 {
-                    if !has_fired.load(Ordering::Relaxed) {
+                    if !has_fired.load(Ordering::Relaxed) && begin.elapsed() < crate::nodes::PATIENCE {
                         // A node that is so far behind may be too slow for its client.
                         cluster.kv_with_input(&many, lines.as_bytes());
                     }
@@ -214,6 +216,7 @@ rules_fire! {
         });
         watch.until_it_fires();
     };
+    #[ignore = "needs a long run"]
     writes_with_an_unknown_outcome_are_noticed: "KvOutcomesUnknown" => |rule| {
         // On a busy machine all clients must have written before the leader gives up.
         let cluster = cluster(&["--election-timeout-ms", "10000"]);

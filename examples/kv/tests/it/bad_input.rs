@@ -276,7 +276,7 @@ fn a_full_disk_ends_the_node_and_nothing_acknowledged_is_lost() {
     let list = format!("1={}", node.address);
     node.start_with_small_disk(6 << 20, &["--init", &list]);
     node.kv(&["put", "first", "of all"]).ok();
-    let value = "x".repeat(50_000);
+    let value = "x".repeat(120_000);
     let mut acknowledged = 0;
     let last = loop {
         let ended = node.kv(&["put", &format!("key{acknowledged:05}"), &value, "--timeout", "3"]);

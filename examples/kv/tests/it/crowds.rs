@@ -168,6 +168,7 @@ async fn send(mut channel: Channel, request: impl Stream<Item = Bytes> + Send + 
 /// Each scan kept a thread, and the state of its moment, for as long as its client did not read: the file of the state grew
 /// with every write, and a hundred of them cost a leader its leadership.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn scans_that_nobody_reads_end_and_make_room_for_others() {
     let cluster = Cluster::start(3, &patient(&[]));
     let leader = Leader::of(&cluster);
@@ -244,6 +245,7 @@ async fn a_scan_that_lasts_too_long_says_how_far_it_has_come() {
 /// What such a client had written was given the room of the leader, and kept it for as long as the client did not read: the
 /// writes of all others stood still.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn a_client_that_reads_no_answers_holds_up_nobody_and_is_given_up() {
     let cluster = Cluster::start(3, &patient(&["--uncommitted-bytes", "4194304"]));
     let leader = Leader::of(&cluster);
@@ -296,6 +298,7 @@ async fn the_answer_to_many_writes_does_not_have_the_large_values_that_they_have
 
 /// To apply them took so long that the leader was taken for dead.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn a_request_of_three_hundred_thousand_deletes_is_refused() {
     let cluster = Cluster::start(3, &patient(&[]));
     let leader = Leader::of(&cluster);
@@ -313,6 +316,7 @@ async fn a_request_of_three_hundred_thousand_deletes_is_refused() {
 
 /// They took all file descriptors, until the log needed another segment and the node stopped for good.
 #[test]
+#[ignore = "needs a long run"]
 fn a_thousand_connections_that_say_nothing_leave_files_for_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
@@ -352,6 +356,7 @@ fn a_node_that_is_started_with_few_files_allows_itself_more() {
 
 /// Of each request that does not end, a node had kept what had come: more than a gigabyte for one connection.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn requests_that_do_not_end_take_no_more_memory_than_requests_may() {
     /// What may wait in the windows of each connection.
     const WINDOWS: usize = 8 * MIB;

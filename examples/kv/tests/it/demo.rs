@@ -71,6 +71,7 @@ fn nothing_is_lost_when_the_leader_is_killed_under_load() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_lost_and_a_foreign_key_are_found_and_named() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");

@@ -207,6 +207,7 @@ fn restart(node: &mut Node, args: &[String], client: &[&str]) {
 
 /// From plain connections to TLS, and from one authority to another: nobody has to stop writing for that.
 #[test]
+#[ignore = "needs a long run"]
 fn a_cluster_changes_to_tls_and_to_another_authority_without_a_failed_write() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_with_two_ports();

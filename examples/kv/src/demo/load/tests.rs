@@ -111,7 +111,10 @@ impl Kv for Server {
             Fault::Repeats if now => (true, true, None),
             _ => (true, false, None),
         };
-        let mut forgetful = State { values: state.values.clone(), ..State::default() };
+        let mut forgetful = State::default();
+        if !carried_out {
+            forgetful.values.clone_from(&state.values);
+        }
         let target = if carried_out { &mut *state } else { &mut forgetful };
         let mut responses: Vec<_> = commands.iter().cloned().map(|command| target.apply(command)).collect();
         if repeated {
