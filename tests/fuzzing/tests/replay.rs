@@ -1,7 +1,7 @@
 //! Runs what the fuzz targets do over the corpus, and over random bytes for a moment.
 //!
 //! `FUZZ_RUNS` says how many random inputs each target gets, `FUZZ_SEED` where they begin. To look at one input, put it
-//! into the corpus.
+//! into the corpus. `FUZZ_SCALE` multiplies the default number of inputs; CI sets it to 10.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,7 +26,7 @@ fn replay(name: &str, target: fn(&[u8]), runs: u64) {
         }
     }
     let seed = number("FUZZ_SEED", 1);
-    for run in 0..number("FUZZ_RUNS", runs) {
+    for run in 0..number("FUZZ_RUNS", runs * number("FUZZ_SCALE", 1)) {
         let mut rng = fastrand::Rng::with_seed(seed + run);
         let mut data = if rng.bool() { rng.choice(&corpus).unwrap().clone() } else { Vec::new() };
         if !data.is_empty() {
@@ -52,15 +52,15 @@ fn replay(name: &str, target: fn(&[u8]), runs: u64) {
 
 #[test]
 fn engine_keeps_its_promises_whatever_happens() {
-    replay("engine", openconsensus_fuzzing::engine, 2000);
+    replay("engine", openconsensus_fuzzing::engine, 200);
 }
 
 #[test]
 fn grpc_decode_refuses_what_makes_no_sense() {
-    replay("grpc_decode", openconsensus_fuzzing::grpc_decode, 20_000);
+    replay("grpc_decode", openconsensus_fuzzing::grpc_decode, 2000);
 }
 
 #[test]
 fn open_store_finds_all_damage() {
-    replay("open_store", openconsensus_fuzzing::open_store, 200);
+    replay("open_store", openconsensus_fuzzing::open_store, 20);
 }

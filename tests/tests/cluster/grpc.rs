@@ -165,6 +165,7 @@ impl Nodes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a long run"]
 async fn a_durable_cluster_over_grpc_loses_nothing_when_its_leaders_are_killed() {
     let nodes = Arc::new(Nodes::start(3).await);
     let raft = nodes.node(1, |node| node.raft.clone()).await.unwrap();

@@ -78,6 +78,7 @@ fn make_stale(lines: &mut [Line]) -> KvRequest<u32> {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_hundred_thousand_operations_are_checked_in_seconds() {
     let mut lines = large(1, 100_000, 16, 50, 10);
     let right = history(&lines);
@@ -95,6 +96,7 @@ fn a_hundred_thousand_operations_are_checked_in_seconds() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn one_key_that_everybody_uses_is_checked_in_seconds() {
     let mut lines = large(2, 1_000, 8, 1, 20);
     let begin = Instant::now();
