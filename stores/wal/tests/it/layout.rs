@@ -278,7 +278,7 @@ fn a_log_of_another_node_or_version_or_codec_is_refused() {
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
     drop(second);
     change(&segment(dir.path(), 1), |bytes| {
-        bytes[8] = 1;
+        bytes[8] = 6;
         let mut sum = crc32fast::Hasher::new();
         sum.update(&bytes[..12]);
         sum.update(&bytes[16..4096]);
@@ -287,8 +287,8 @@ fn a_log_of_another_node_or_version_or_codec_is_refused() {
     let error = open_as(dir.path(), identity()).unwrap_err();
     assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
     let text = error.to_string();
-    assert!(text.contains("version 1 of the format of logs, but this program knows version 5"), "{text}");
-    assert!(text.contains("use the version of the program that wrote it, or replace the node"), "{text}");
+    assert!(text.contains("version 6 of the format of logs, but this program knows version 5"), "{text}");
+    assert!(text.ends_with("use the version of the program that wrote it"), "{text}");
 }
 
 #[test]
