@@ -10,7 +10,7 @@ use openconsensus::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, TokioRuntime}
 /// Some [`AsyncRuntime`] whose type does not matter, so that one network and one set of faults serves tokio, a
 /// simulation and any other executor. All clones are the same runtime.
 ///
-/// It may have somebody who listens to what happens ([`with_notes`](Self::with_notes)): a simulation, which makes it a
+/// It may have an observer of events ([`with_notes`](Self::with_notes)): a simulation, which makes it a
 /// part of its trace.
 #[derive(Clone)]
 pub struct AnyRuntime {
@@ -20,7 +20,7 @@ pub struct AnyRuntime {
 
 /// Who is told what happens, in the words of a reader.
 pub trait Notes: MaybeSend + MaybeSync + 'static {
-    /// `what` has happened now. It is formatted only if somebody looks at it.
+    /// Records that `what` happened now. It is formatted only if it is read.
     fn note(&self, what: fmt::Arguments<'_>);
 }
 
@@ -56,12 +56,12 @@ impl<R: AsyncRuntime> Erased for R {
 }
 
 impl AnyRuntime {
-    /// `runtime`, to which nobody listens.
+    /// Wraps `runtime` without an observer.
     pub fn new(runtime: impl AsyncRuntime) -> Self {
         Self { runtime: Arc::new(runtime), notes: None }
     }
 
-    /// `runtime`, with somebody who listens.
+    /// Wraps `runtime` with an observer.
     pub fn with_notes(runtime: impl AsyncRuntime, notes: impl Notes) -> Self {
         Self { runtime: Arc::new(runtime), notes: Some(Arc::new(notes)) }
     }
@@ -71,7 +71,7 @@ impl AnyRuntime {
         Self::new(TokioRuntime)
     }
 
-    /// Tells whoever listens what has happened.
+    /// Reports an event to the observer, if there is one.
     pub fn note(&self, what: fmt::Arguments<'_>) {
         if let Some(notes) = &self.notes {
             notes.note(what);

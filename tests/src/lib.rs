@@ -6,14 +6,13 @@
 //! - [`CrashRuntime`] runs a node on tokio and can kill it half-way through whatever it is doing.
 //! - [`Cluster`] puts them together over `openconsensus-memstore`; [`Client`] and [`Load`] write to it, and [`Writes`]
 //!   and [`Register`] check what came of it.
-//! - [`engines`] holds pure engines in virtual time; [`scenario`] plays stories about them that are written as text.
-//! - [`simulation`] runs many engines under one seed, with everything that can go wrong, and finds the few events that a
-//!   violation needs.
+//! - [`engines`] runs sans-I/O engines in virtual time; [`scenario`] drives them from scripts.
+//! - [`simulation`] injects seeded faults into engines, and shrinks a violation to the events that cause it.
 //! - [`sim_runtime`] runs whole nodes on one thread in virtual time, so that every run can be repeated: for the driver, and
 //!   for an application's own state machine and store.
 //! - [`everywhere`] is one cluster test for every runtime.
-//! - [`linearizability`] checks whether what clients saw is what one copy of the state could have answered.
-//! - [`snapshot_isolation`] does the same for transactions: whether snapshots explain what they have read.
+//! - [`linearizability`] checks client histories against a sequential model.
+//! - [`snapshot_isolation`] checks transaction histories.
 
 #![forbid(unsafe_code)]
 

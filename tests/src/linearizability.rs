@@ -1,11 +1,10 @@
-//! Linearizability: whether what clients saw can be explained by one copy of the state that does one thing at a time.
+//! A linearizability checker for client histories.
 //!
-//! Clients record what they ask for and what becomes of it in a [`History`]. A [`Model`] says what one copy of the state
-//! would have answered. [`check`] looks for an order of the operations in which each takes effect at one moment
-//! between its call and its end, and in which the model gives every answer that was seen. If there is none, the
-//! smallest part of the history that shows it is printed as a chart over time.
+//! Clients record calls and outcomes in a [`History`], and a [`Model`] gives the sequential specification. [`check`]
+//! searches for an order in which each operation takes effect between its call and its return, and the model gives every
+//! observed response. If there is none, it prints the smallest violating part as a timeline.
 //!
-//! An operation has one of three outcomes, and the checker treats each as what it is:
+//! An operation has one of three outcomes:
 //!
 //! | outcome | what is allowed |
 //! | --- | --- |

@@ -24,8 +24,8 @@ use crate::any_runtime::AnyRuntime;
 
 /// A network in memory. Cheap to clone; all clones are one network.
 ///
-/// Without faults it keeps the order of messages from one node to another and loses none. A cut loses everything that
-/// is under way. A node that is not connected cannot be reached, which its peers are told, as by a refused connection.
+/// Without faults, each link is ordered and lossless. A partition drops the messages in flight. A disconnected node is
+/// reported to its peers as unreachable.
 pub struct MemNetwork<C: TypeConfig> {
     hub: Arc<Hub<C>>,
 }

@@ -1,7 +1,6 @@
-//! Scenario scripts: a small language for stories about engines, with the expected output in the same file.
+//! Scenario scripts: commands for engines, with the expected output in the same file.
 //!
-//! A script says what happens to some nodes, and below each command stands what came of it. A reader sees the
-//! algorithm at work; a test plays the script again and compares. [`check`] does both for a file.
+//! Each command is followed by its output. [`check`] replays a file and compares the output.
 //!
 #![doc = include_str!("scenario/language.md")]
 

@@ -1,7 +1,7 @@
-//! Snapshot isolation: whether what clients saw of transactions can be explained by snapshots.
+//! A snapshot isolation checker for transaction histories.
 //!
 //! Under snapshot isolation a transaction reads from one snapshot, which has everything that was acknowledged before the
-//! transaction began, and is committed only if nobody else has written to its keys since that snapshot. This is also
+//! transaction began, and commits only if no other transaction has written its keys since that snapshot. This is also
 //! called *strong* snapshot isolation. Write skew is allowed: two transactions may each read what the other writes.
 //!
 //! Clients append elements to lists and read lists, because a list tells in which order its elements came. They record
@@ -29,8 +29,8 @@
 //! | name | a transaction |
 //! | --- | --- |
 //! | stale read | did not see what was acknowledged before it began |
-//! | vanished append | the same, and nobody else has ever seen it either |
-//! | lost update | appended behind an element that its own snapshot did not have |
+//! | vanished append | the same, and no other transaction saw it either |
+//! | lost update | appended after an element that its own snapshot did not have |
 //! | fractured read | saw one part of a transaction, or what came of it, and not another part |
 //! | long fork | saw one of two appends without the other, while a second one saw the other without the first |
 //! | circular information | saw something that itself depends on this transaction |
@@ -38,10 +38,9 @@
 //! | aborted read | saw an element of a transaction that was not committed |
 //! | unknown, repeated or early element, contradicting lists | saw a list that no appends make |
 //!
-//! A transaction with an unknown outcome has happened if somebody has seen an element of it; otherwise it does not matter.
-//! Let the last transaction read all keys, after all others have ended: then the order of all elements is known, and the
-//! answer is exact. Without it, what nobody has read since can hide a violation. No violation is ever reported where
-//! there is none.
+//! A transaction with an unknown outcome counts as committed if one of its elements was read, and is otherwise ignored.
+//! End with a transaction that reads all keys after all others have finished: the verdict is then exact. Without it,
+//! unread elements can hide a violation. There are no false positives.
 //!
 //! The method is that of Elle (Kingsbury and Alvaro) with the theorem of Cerone and Gotsman in "Analysing Snapshot
 //! Isolation"; `graph.rs` says how.

@@ -1,8 +1,8 @@
-//! Raft inside an event loop of one's own: three engines in one thread, without the driver, a runtime or async.
-//! `cargo run -p embedded` tells what happens.
+//! The sans-I/O engine in a custom event loop: three engines on one thread, without the driver or an async runtime. Run
+//! it with `cargo run -p embedded`.
 //!
-//! [`Node`] carries out what its engine asks for. What stands here is the application: a loop that knows three kinds of
-//! events (a letter arrives, a disk has done a write, a deadline passes) and the story that it plays.
+//! [`Node`] executes its engine's effects. This file has the scenario and the loop, which handles message arrivals,
+//! completed disk writes and timeouts.
 
 mod node;
 

@@ -1,4 +1,4 @@
-//! One node: an engine, and somebody who carries out what it asks for.
+//! One node: an engine and the code that executes its effects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

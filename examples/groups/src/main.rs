@@ -1,5 +1,5 @@
-//! A thousand replicated counters on three hosts, which talk over gRPC and store on disk. Each is a Raft group of its own, with its own
-//! leader. Each run adds one to all of them: `cargo run -p groups`, and once more.
+//! Multi-Raft: a thousand durable counters, each a Raft group, on three hosts connected by gRPC. Each `cargo run -p
+//! groups` increments them all.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! A network over HTTP: what a node sends to a peer is a POST, and its answer says that the peer has taken it.
+//! An HTTP transport: a node POSTs its messages, and the response acknowledges their delivery.
 //!
-//! [`RequestNetwork`](openconsensus::RequestNetwork) does the rest: queues, order, back-off and reports. Messages travel as JSON, which is
-//! easy to look at and not fast. Whoever can reach the port can speak for a node: put a proxy with TLS in front of it, or keep it in a
-//! network that you trust.
+//! [`RequestNetwork`](openconsensus::RequestNetwork) provides queues, ordering, backoff and unreachable reports. Messages
+//! are JSON, which is readable but slow. Any client that reaches the port can impersonate a node: use a proxy with mutual
+//! TLS, or a trusted network.
 
 use std::convert::Infallible;
 use std::error::Error;

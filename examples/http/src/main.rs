@@ -1,4 +1,4 @@
-//! Three nodes in one process that speak HTTP. `curl` can look at their ports, too.
+//! Three nodes in one process, connected over HTTP.
 
 use std::collections::BTreeMap;
 

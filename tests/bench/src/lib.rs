@@ -1,4 +1,4 @@
-//! What the measurements of openconsensus have in common, here and beside its peers.
+//! Code shared by the benchmarks and the comparisons with other libraries.
 //!
 //! A benchmark compares *contenders* that do the same work. Each *case* (so many clients, so many bytes) is measured in
 //! *rounds*: in every round each contender has its turn, in an order that alternates, so that whatever else the machine

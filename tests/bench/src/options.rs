@@ -12,7 +12,7 @@ pub struct Options {
     /// How long one contender is measured in one round, in seconds
     #[arg(long, default_value_t = 1.0)]
     pub seconds: f64,
-    /// Writes the result to a file in this folder, which is made if there is none
+    /// Writes the result to a file in this directory, creating it if needed
     #[arg(long, value_name = "FOLDER")]
     pub out: Option<PathBuf>,
     /// Does everything once and very briefly, to see that it works: the figures say nothing

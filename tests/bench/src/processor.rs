@@ -1,4 +1,4 @@
-//! How much time has passed, on the clock and on the processors.
+//! Elapsed wall time and CPU time.
 
 use std::io;
 use std::time::{Duration, Instant};

@@ -1,8 +1,7 @@
-//! Applies each break of `breaks.toml` to a copy of the workspace and shows which layers of the tests catch it.
+//! Applies each mutant of `breaks.toml` to a copy of the workspace and reports which test layers catch it.
 //!
-//! A break is what an engineer might have written by mistake: it compiles, it works most of the time, and it loses
-//! data. Each names the layers that must catch it. The command fails when one of them does not, when a break does not
-//! compile, and when its text does not stand in the source any more.
+//! A mutant is a plausible bug that compiles and usually works. Each names the layers that must catch it. The command
+//! fails if one of them misses it, if it does not compile, or if its text is no longer in the source.
 
 mod breaks;
 mod copy;
@@ -20,20 +19,19 @@ use breaks::Break;
 use copy::Copy;
 use layers::{Layer, Verdict};
 
-/// Shows that the tests catch mistakes: applies breaks one by one to a copy of the workspace and runs the layers of
-/// tests that must see them.
+/// Applies mutants one at a time to a copy of the workspace, and runs the test layers that must catch them.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Only breaks whose names contain this.
+    /// Only mutants whose names contain this.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// Only every Nth break, for a short run.
+    /// Only every Nth mutant, for a short run.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     every: u32,
     /// Run these layers too, although they need not catch it.
     #[arg(long, value_name = "LAYERS", value_delimiter = ',')]
     also: Vec<Layer>,
-    /// List the breaks and stop.
+    /// List the mutants and exit.
     #[arg(long)]
     list: bool,
 }

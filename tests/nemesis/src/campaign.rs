@@ -29,7 +29,7 @@ const CALM_MS: std::ops::Range<u64> = 0..600;
 /// A campaign of this length has injected each fault at least once, and must have seen what comes of them.
 const LONG: Duration = Duration::from_secs(100);
 
-/// The name of the history in the folder of a campaign.
+/// The name of the history file in a run's directory.
 const HISTORY: &str = "history.jsonl";
 
 /// What a campaign is against.
@@ -60,7 +60,7 @@ pub struct Campaign {
     pub folder: PathBuf,
 }
 
-/// Why a campaign has failed. All that is known stays in its folder.
+/// Why a run failed. Its directory is kept for diagnosis.
 #[derive(Clone, Debug)]
 pub struct Failed {
     /// What is wrong.

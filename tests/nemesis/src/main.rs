@@ -1,4 +1,4 @@
-//! `openconsensus-nemesis`: a campaign of faults against five processes of `kv` or `shards`, and the check of what their clients saw.
+//! `openconsensus-nemesis`: injects faults into five `kv` or `shards` processes and checks their client histories.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! What is under way between nodes, and whether it arrives.
+//! Messages in flight, and their delivery or loss.
 
 use openconsensus::engine::{Input, SnapshotId};
 use openconsensus::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Rest, Term};

@@ -3,7 +3,7 @@
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
 
-/// What one copy of the state would do, one operation after the other.
+/// The sequential specification that a history is checked against.
 ///
 /// All methods are pure: the same arguments give the same result, and they are called in any order, any number of
 /// times.
@@ -11,24 +11,24 @@ pub trait Model {
     /// Operations on different keys do not affect each other, and are checked apart. `()`-like keys put everything into
     /// one part.
     type Key: Clone + Ord + Display;
-    /// The state behind one key. Kept small: the checker holds many.
+    /// The state of one key. Keep it small: the checker holds many.
     type State: Clone + Eq + Hash + Debug;
-    /// What a client asks for.
+    /// A client's request.
     type Request: Clone + PartialEq + Debug;
-    /// What it is told.
+    /// The response to a request.
     type Response: Clone + Debug;
-    /// What an operation leaves behind that others can see, for [`leaves`](Self::leaves) and [`sees`](Self::sees).
+    /// An observable effect of an operation, for [`leaves`](Self::leaves) and [`sees`](Self::sees).
     type Mark: Clone + Ord;
 
     /// The part of the state that `request` is about.
     fn key(&self, request: &Self::Request) -> Self::Key;
 
-    /// The state behind `key` before the first operation.
+    /// The initial state of `key`.
     fn initial(&self, key: &Self::Key) -> Self::State;
 
     /// The state after `request` in `state`. `None` if it cannot have had this response there.
     ///
-    /// Without a response nobody knows what it was: then there always is a state after it.
+    /// Without a response the outcome is unknown, and the result must be `Some`.
     fn step(
         &self,
         state: &Self::State,
@@ -36,12 +36,11 @@ pub trait Model {
         response: Option<&Self::Response>,
     ) -> Option<Self::State>;
 
-    /// What `request` may leave behind. [`Marks::none`] promises that it does not change the state.
+    /// The marks that `request` may leave. [`Marks::none`] promises that it does not change the state.
     ///
-    /// Together with [`sees`](Self::sees) this lets the checker leave out operations with an unknown outcome of which
-    /// nobody has seen anything. The promise: if `a` leaves marks and `b` does not see one of them, then wherever `b`
-    /// is possible directly after `a`, it is also possible there without `a`, and leads to the same state, or it has
-    /// not changed the state.
+    /// With [`sees`](Self::sees), this lets the checker omit unobserved operations whose outcome is unknown. If `a`
+    /// leaves marks and `b` sees none of them, then wherever `b` is possible directly after `a`, it must also be possible
+    /// without `a`, and either lead to the same state or leave the state unchanged.
     ///
     /// The default promises nothing and is always right.
     fn leaves(&self, request: &Self::Request, response: Option<&Self::Response>) -> Marks<Self::Mark> {
@@ -49,7 +48,7 @@ pub trait Model {
         Marks::Any
     }
 
-    /// On what left marks the possibility or the effect of `request` may depend. See [`leaves`](Self::leaves).
+    /// The marks on which the validity or effect of `request` may depend. See [`leaves`](Self::leaves).
     ///
     /// The default promises nothing and is always right.
     fn sees(&self, request: &Self::Request, response: Option<&Self::Response>) -> Marks<Self::Mark> {
@@ -57,7 +56,7 @@ pub trait Model {
         Marks::Any
     }
 
-    /// An operation for people, in a few words. Without a response its outcome is not known.
+    /// Describes an operation briefly. Without a response, its outcome is unknown.
     fn describe(&self, request: &Self::Request, response: Option<&Self::Response>) -> String {
         match response {
             Some(response) => format!("{request:?} → {response:?}"),
@@ -66,7 +65,7 @@ pub trait Model {
     }
 }
 
-/// What operations leave behind or see.
+/// The effects that an operation leaves or observes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Marks<M> {
     /// Anything: no promise.

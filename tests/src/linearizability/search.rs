@@ -10,7 +10,7 @@
 //! - *Operations with unknown outcome are tried last and only before one that ended*, because an order need not contain
 //!   them: cut off those at its end, and each that is left stands before one that ended. Of equal ones the first is as
 //!   good as any. One that does not change the state is not needed. Nor is one of which the next operation sees nothing:
-//!   it can be left out, or moved behind the next one.
+//!   it can be left out, or moved after the next one.
 //! - *Fewer is better.* Of two configurations with the same ended operations and the same state, the one that has used up
 //!   fewer of the unknown ones can do all that the other can. So the other is not entered.
 

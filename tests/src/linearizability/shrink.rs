@@ -1,8 +1,7 @@
 //! Makes a violation small: leaves out or relaxes operations for as long as the rest still cannot be explained.
 //!
-//! Only what makes a history easier to explain is done to it, so that what remains is never a violation that the history
-//! does not have: an operation that leaves nothing behind is left out; one that does is relaxed, as if nobody knew its
-//! outcome, and disappears when nobody has seen anything of it.
+//! Each step only relaxes the history, so shrinking never introduces a violation. A read-only operation is removed. Any
+//! other gets an unknown outcome, and is removed if no operation observed it.
 
 use std::ops::Range;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! One directed link: a queue of messages that are under way, and the task that delivers them.
+//! One directed link: the messages in flight, and the task that delivers them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Commands about messages under way and the links between nodes.
+//! Commands for messages in flight and for links.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! Commands about time: which timers run out, and whether anybody notices that it passes.
+//! Commands that advance time, with or without firing timers.
 
 use std::time::{Duration, Instant};
 

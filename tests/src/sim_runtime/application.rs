@@ -4,12 +4,12 @@ use std::fmt::Debug;
 
 use openconsensus::{MaybeSend, MaybeSync, RaftLogStorage, RaftStateMachine, TypeConfig};
 
-/// What is run in a [`SimCluster`](super::SimCluster): how the stores of its nodes are opened.
+/// The application under test in a [`SimCluster`](super::SimCluster), which opens the stores of its nodes.
 ///
-/// The stores may be those of an application as they are, as long as they keep to the thread that polls them and ask
-/// nobody for time or chance: files that are read and written at once are fine, a thread for them is not.
+/// Production stores work unchanged if they stay on the polling thread and use no system clock or randomness. Synchronous
+/// file I/O is allowed; an I/O thread is not.
 ///
-/// What a node keeps on its disk belongs into the value that implements this trait: it outlives the node.
+/// Keep each node's durable data in the value that implements this trait, which outlives the node.
 pub trait SimApplication: MaybeSend + MaybeSync + 'static {
     /// The four types of the application.
     type Types: TypeConfig<NodeId = u64>;
@@ -26,8 +26,8 @@ pub trait SimApplication: MaybeSend + MaybeSync + 'static {
     /// gone by then, as after a crash.
     fn open(&self, id: u64) -> (Self::Log, Self::Machine, Self::Reader);
 
-    /// Node `id`, which does not run, loses all that it has stored. The next [`open`](Self::open) finds nothing, or a copy of what
-    /// node `copied` has stored now.
+    /// Wipes the disk of the stopped node `id`. The next [`open`](Self::open) finds nothing, or a copy of the current
+    /// data of node `copied`.
     ///
     /// The default keeps the disk, so that a simulated disk loss is only a crash and restart.
     fn replace_disk(&self, _id: u64, _copied: Option<u64>) {}
@@ -35,6 +35,6 @@ pub trait SimApplication: MaybeSend + MaybeSync + 'static {
     /// The state that a reader sees now. It must be the same on nodes that have applied the same entries.
     fn state(&self, reader: &Self::Reader) -> Self::State;
 
-    /// How node `id` is reached. The simulated network does not look at it.
+    /// The address of node `id`. The simulated network ignores it.
     fn address(&self, id: u64) -> <Self::Types as TypeConfig>::Node;
 }

@@ -55,9 +55,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// for_seeds("cargo test groups_survive", 1, |sim| sim.run(groups_survive(sim)));
 /// ```
 ///
-/// A host keeps what it has stored when it is killed: the writes that were done, and of the one that was under way nothing, a part or all. Everything is
-/// watched: that each term of a group has one leader, that no term, commit index or state goes back, that all nodes of a group apply the same
-/// entries with the same responses. What is found shows in [`check`](Self::check).
+/// A killed host keeps its completed writes, and none, part or all of the write in flight. [`check`](Self::check) reports
+/// two leaders in one term of a group, a term, commit index or state that regresses, and replicas that differ in their
+/// applied entries or responses.
 ///
 /// `S` is how a host's stores are read. Here it is your [`Groups`](openconsensus::Groups); in a [`SimCluster`](super::SimCluster), whose hosts have a
 /// single node without a `Host`, the reader of the application.

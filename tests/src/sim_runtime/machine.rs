@@ -1,4 +1,4 @@
-//! What becomes of the clocks of a machine that is suspended, and of the time of day that somebody sets.
+//! A machine's clocks under suspension and wall-clock changes.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! `RudeClients`: clients that ask for something and then do not behave, beside others who must not notice.
+//! `RudeClients`: misbehaving clients, which must not affect the others.
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -17,9 +17,8 @@ use crate::any_runtime::{AnyRuntime, Notes};
 
 /// A simulation: processes that run on one thread, in virtual time, in an order that a seed chooses.
 ///
-/// The same seed and the same program give the same run, decision by decision, as long as the program asks nothing but
-/// its [`SimRuntime`] for time and chance, keeps to the thread, and never depends on the order of a hash map. Two runs
-/// can be compared by [`trace_hash`](Self::trace_hash).
+/// A seed reproduces a run exactly if the program takes time and randomness only from its [`SimRuntime`], stays on the
+/// thread, and does not depend on hash map order. Compare two runs by [`trace_hash`](Self::trace_hash).
 ///
 /// Dropping it ends every task.
 pub struct Sim {

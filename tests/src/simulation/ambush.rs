@@ -1,4 +1,4 @@
-//! Elections behind the back of a leader that goes on serving reads by its lease: what leases must survive.
+//! Elections that a leader does not see while it serves lease reads.
 
 use std::ops::Range;
 

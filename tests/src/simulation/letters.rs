@@ -1,4 +1,4 @@
-//! What is under way between nodes, named so that a name still means something when other events are left out.
+//! Messages in flight, with ids that stay valid when shrinking removes other events.
 
 use std::collections::VecDeque;
 use std::fmt;

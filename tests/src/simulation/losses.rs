@@ -1,4 +1,4 @@
-//! Nodes that are started without their folders, or with wrong ones, mostly when they are needed most; and what operators do then.
+//! Nodes that restart with a wiped or wrong disk at critical moments, and the operator's remedies.
 
 use super::agenda::Due;
 use super::event::{Change, Happening};

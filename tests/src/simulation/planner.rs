@@ -1,4 +1,4 @@
-//! Decides what happens next, by a seed: when letters arrive and disks are done, and what goes wrong.
+//! Schedules message deliveries, disk completions and faults from a seed.
 
 use std::collections::VecDeque;
 

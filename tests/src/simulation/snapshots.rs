@@ -1,4 +1,4 @@
-//! Snapshots in a simulation: built or not, damaged on the disk, sent; and logs that are purged by hand.
+//! Simulated snapshot builds, failures, corruption and transfers, and manual purges.
 
 use openconsensus::engine::Input;
 use openconsensus::{AnyError, InstallSnapshot};

@@ -1,4 +1,4 @@
-//! The first stores of nodes, and the wrong ones that nodes come back with: an empty one, or the folder of another node.
+//! The initial stores of nodes, and the wrong ones they restart with: empty, or another node's.
 
 use openconsensus::{HardState, LogId, Payload, StoreId};
 

@@ -1,4 +1,4 @@
-//! Machines that are suspended: the process stands still, and so does its clock. Whoever relies on a lease must be told.
+//! Suspended machines: process and clock both pause, so a lease holder must be notified.
 
 use openconsensus::engine::Input;
 

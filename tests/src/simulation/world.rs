@@ -1,4 +1,4 @@
-//! The simulated world: engines, disks, clocks and letters, and what each event does to them.
+//! The simulated engines, disks, clocks and messages, and the effect of each event on them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

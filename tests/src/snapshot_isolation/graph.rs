@@ -1,7 +1,7 @@
 //! `Graph`: which transaction depends on which, and the search for a shortest cycle that snapshots cannot explain.
 //!
 //! A transaction *depends* on one that must have been committed before its own snapshot was taken: it has read an element
-//! of that one, appended behind it (or the second of them would not have been committed), or began after it was
+//! of that one, appended after it (or the second of them would not have been committed), or began after it was
 //! acknowledged. A transaction has *missed* the append of another one when it has read the list before that: its snapshot
 //! was taken before the other one was committed.
 //!

@@ -1,5 +1,5 @@
-//! A durable, replicated key-value store of one's own. This is one node of it, which takes commands from its standard
-//! input. Start three, each in a terminal of its own:
+//! One node of a minimal durable key-value store, which reads commands from standard input. Start three, in separate
+//! terminals:
 //!
 //! ```text
 //! cargo run -p counter --bin minimal_kv -- 1 kv-data/1 1=127.0.0.1:7501,2=127.0.0.1:7502,3=127.0.0.1:7503

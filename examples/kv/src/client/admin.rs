@@ -13,7 +13,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not answer.
+    /// `Unavailable` when it does not respond.
     pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, ClientError> {
         let answer = self
             .call(self.plan(Target::Once(endpoint), Safety::Read), |mut node| async move {
@@ -27,7 +27,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not answer.
+    /// `Unavailable` when it does not respond.
     pub async fn checksum(&self, endpoint: &str) -> Result<Checksum, ClientError> {
         let answer = self
             .call(self.plan(Target::Once(endpoint), Safety::LongRead), |mut node| async move {
@@ -42,8 +42,8 @@ impl Client {
         })
     }
 
-    /// Builds a snapshot on the node at `endpoint`. Tried once. Doing so twice does no harm, so a node that does not
-    /// answer is `Unavailable`, although it may go on building.
+    /// Builds a snapshot on the node at `endpoint`, without retrying. The call is idempotent, so a timeout is
+    /// `Unavailable` even though the build may continue.
     ///
     /// # Errors
     ///
@@ -62,8 +62,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Refused` when the snapshot does not go so far. `Unavailable` when the node does not answer, and when a snapshot
-    /// is on its way from or to it.
+    /// `Refused` if the snapshot does not cover `upto`. `Unavailable` if the node does not respond, or is sending or
+    /// receiving a snapshot.
     pub async fn purge(&self, endpoint: &str, upto: Option<u64>) -> Result<(u64, u64), ClientError> {
         let answer = self
             .call(self.plan(Target::Once(endpoint), Safety::LongRead), |mut node| async move {
@@ -73,21 +73,20 @@ impl Client {
         Ok((answer.index, answer.term))
     }
 
-    /// The membership in force, as the leader has it. When none leads, the latest one that a node knows which answers.
+    /// The leader's effective membership, or without a leader the latest among the reachable nodes.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when no node answers in time.
+    /// `Unavailable` when no node responds in time.
     pub async fn member_list(&self) -> Result<Membership, ClientError> {
         Ok(self.any_status().await?.membership.unwrap_or_default())
     }
 
-    /// The status of the leader. When none is known or it does not answer, that of the node that answers and knows the latest
-    /// membership.
+    /// The leader's status. If no leader responds, that of the reachable node with the latest membership.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when no node answers in time.
+    /// `Unavailable` when no node responds in time.
     pub async fn any_status(&self) -> Result<NodeStatus, ClientError> {
         let answer = self
             .call(self.plan(Target::Any, Safety::Read), |mut node| async move {
@@ -138,8 +137,8 @@ impl Client {
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
-    /// Puts node `id`, which has an empty folder, in the place of the member `old`, and waits for up to `wait` until that is done.
-    /// Asked again, it only waits.
+    /// Replaces the member `old` with node `id`, whose data directory is empty, and waits up to `wait` for completion. A
+    /// repeated call only waits.
     ///
     /// # Errors
     ///
@@ -164,7 +163,7 @@ impl Client {
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
-    /// Lets learners vote.
+    /// Promotes learners to voters.
     ///
     /// # Errors
     ///
@@ -194,7 +193,7 @@ impl Client {
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
-    /// Makes voters learners: they go on receiving the log, and vote no more.
+    /// Demotes voters to learners.
     ///
     /// # Errors
     ///
@@ -209,7 +208,7 @@ impl Client {
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
-    /// Changes where member `id` is reached.
+    /// Changes the address of member `id`.
     ///
     /// # Errors
     ///
@@ -224,7 +223,7 @@ impl Client {
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
-    /// Hands leadership to `target`, or to whom it is quickest. Returns the new leader.
+    /// Transfers leadership to `target`, or to the most up-to-date voter. Returns the new leader.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! One call: which node is asked, what its answer means, and whether to ask again.
+//! One call: choosing a node, interpreting its response, and deciding whether to retry.
 
 use std::error::Error;
 use std::io;

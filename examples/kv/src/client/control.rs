@@ -29,7 +29,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not answer. Doing it again does no harm.
+    /// `Unavailable` when it does not respond. Doing it again does no harm.
     pub async fn pause_elections(&self, endpoint: &str, pause: bool) -> Result<(), ClientError> {
         self.call(self.plan(Target::Once(endpoint), Safety::LongRead), |mut node| async move {
             node.pause_elections(proto::PauseRequest { pause }).await
@@ -42,7 +42,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not answer. Doing it again does no harm.
+    /// `Unavailable` when it does not respond. Doing it again does no harm.
     pub async fn pause_heartbeats(&self, endpoint: &str, pause: bool) -> Result<(), ClientError> {
         self.call(self.plan(Target::Once(endpoint), Safety::LongRead), |mut node| async move {
             node.pause_heartbeats(proto::PauseRequest { pause }).await
@@ -55,7 +55,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Refused` when it leads itself, and where nodes read by lease. `Unavailable` when it does not answer; doing it
+    /// `Refused` when it leads itself, and where nodes use lease reads. `Unavailable` when it does not respond; doing it
     /// again does no harm.
     pub async fn forget_leader(&self, endpoint: &str) -> Result<(), ClientError> {
         self.call(self.plan(Target::Once(endpoint), Safety::LongRead), |mut node| async move {
@@ -71,7 +71,7 @@ impl Client {
     /// # Errors
     ///
     /// `Refused` when a value is wrong or cannot change while the node runs; nothing has changed then. `Unavailable` when it
-    /// does not answer; doing it again does no harm.
+    /// does not respond; doing it again does no harm.
     pub async fn configure(
         &self,
         endpoint: &str,

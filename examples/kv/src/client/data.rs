@@ -8,21 +8,21 @@ use super::{Client, ClientError, Command, Response};
 use crate::proto;
 
 impl Client {
-    /// Carries out one command. Returns when it is committed and applied.
+    /// Writes one command, and returns once it is committed and applied.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Unknown` only when the command may have been carried out.
+    /// See [`ClientError`]; `Unknown` only if the command may have been applied.
     pub async fn apply(&self, command: Command) -> Result<Response, ClientError> {
         let mut responses = self.apply_many(vec![command]).await?;
         responses.pop().ok_or_else(|| unknown("the response is empty"))
     }
 
-    /// Carries out commands in order, each in an entry of its own, and returns a response for each.
+    /// Writes commands in order, one entry each, and returns their responses.
     ///
     /// # Errors
     ///
-    /// As [`apply`](Self::apply). After `Unknown` any number of them, from the first on, may have been carried out.
+    /// As [`apply`](Self::apply). After `Unknown`, any prefix of them may have been applied.
     pub async fn apply_many(&self, commands: Vec<Command>) -> Result<Vec<Response>, ClientError> {
         self.apply_in_session(commands.into_iter().map(proto::Command::from).collect(), false).await
     }
@@ -69,7 +69,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when the node does not answer in time.
+    /// `Unavailable` when the node does not respond in time.
     pub async fn get_local(&self, endpoint: &str, key: &str) -> Result<Option<Vec<u8>>, ClientError> {
         self.get_at(Target::Only(endpoint), key, Freshness::Local).await
     }
@@ -147,7 +147,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when the node does not answer in time.
+    /// `Unavailable` when the node does not respond in time.
     pub async fn scan_pages_local(
         &self,
         endpoint: &str,
@@ -192,7 +192,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` when the node does not answer in time.
+    /// `Unavailable` when the node does not respond in time.
     pub async fn backup_local(&self, endpoint: &str) -> Result<BackupParts, ClientError> {
         self.backup_at(endpoint, proto::Consistency::Local).await
     }

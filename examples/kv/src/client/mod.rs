@@ -1,9 +1,8 @@
 //! The client: finds and follows the leader, and retries only what is safe to retry.
 //!
-//! Commands are written in a session of the client. So they are carried out once, however often they are sent, and the client sends
-//! them until there is an answer. A write ends as [`ClientError::Unknown`] only when there was none before the deadline. Reads change
-//! nothing and are retried until the deadline. Changes of the membership are sent again only when it is certain that they have not
-//! happened.
+//! Writes are retried in a session, so they are applied exactly once. A write ends as [`ClientError::Unknown`] only if no
+//! response arrives before the deadline. Reads are retried until the deadline. A membership change is retried only if it
+//! definitely had no effect.
 
 mod admin;
 mod call;
@@ -37,7 +36,7 @@ pub struct ClientOptions {
     pub timeout: Duration,
     /// How long a connection may take to be made before another node is tried. Default 1 s.
     pub connect_timeout: Duration,
-    /// How long a node may take to answer a read, or a write in a session, before another one is asked. Default 2 s.
+    /// How long to wait for a read or a session write before trying another node. Default 2 s.
     pub attempt_timeout: Duration,
     /// The shortest wait before a retry; it doubles with each. The wait is drawn at random between half of it and all
     /// of it. Default 10 ms.
@@ -124,7 +123,7 @@ pub struct Checksum {
     pub keys: u64,
 }
 
-/// A client of one cluster. Clones share its connections and what it knows of the leader; calls run beside each other.
+/// A client of one cluster. Clones share connections and the leader hint, and calls run concurrently.
 #[derive(Clone, Debug)]
 pub struct Client {
     connections: Arc<Connections>,

@@ -1,4 +1,4 @@
-//! Writes that are sent until there is an answer, and carried out once.
+//! Exactly-once writes, retried until a response arrives.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -23,8 +23,8 @@ pub struct Watcher<'a> {
 }
 
 impl Client {
-    /// Watches the keys from `start` on, that are below `end` if there is one: every change behind the entry `after`, in order, none left out
-    /// and none twice, also if nodes fail or another one leads. Without `after` it begins with the state at the first call of
+    /// Watches the keys from `start` up to, but excluding, `end`. Yields every change after the entry `after` once and in
+    /// order, also across failovers. Without `after`, it starts from the state at the first call of
     /// [`next`](Watcher::next).
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
         let request = proto::WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), after };
@@ -33,11 +33,11 @@ impl Client {
 }
 
 impl Watcher<'_> {
-    /// The next entry that has changed any of the keys, with all that it has changed of them. Waits until there is one.
+    /// Waits for the next entry that changes a watched key, and returns its changes to those keys.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when no node answers in time, or none remembers changes from so long ago: read the keys, and watch from there on.
+    /// `Unavailable` if no node responds in time, or none retains changes that old: read the keys and watch from there.
     pub async fn next(&mut self) -> Result<ChangedEntry, ClientError> {
         loop {
             if let Some(entry) = self.entries.pop_front() {
@@ -59,7 +59,7 @@ impl Watcher<'_> {
         }
     }
 
-    /// The entry up to which all changes have been taken, if any node has answered.
+    /// The index up to which all changes have been returned, once a node has responded.
     pub fn upto(&self) -> Option<u64> {
         self.entries.front().map(|next| next.index - 1).or(self.request.after)
     }

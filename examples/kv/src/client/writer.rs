@@ -1,4 +1,4 @@
-//! `Writer`: commands of many callers over one stream, those that come together in one request.
+//! `Writer`: batches the commands of many callers on one stream.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `Money`: a bank whose accounts are in many regions, and somebody who counts all of it again and again.
+//! `Money`: a bank with accounts in many regions, and an auditor that repeatedly sums them.
 
 use std::fmt;
 use std::time::Duration;

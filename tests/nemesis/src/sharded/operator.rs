@@ -1,4 +1,4 @@
-//! `Operator`: somebody who wants something of a sharded store all the time, whatever state it is in.
+//! `Operator`: sends administrative requests to a sharded store continuously, also during faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Readers beside the writer.
+//! Reads concurrent with writes.
 
 use std::cell::{Cell, RefCell};
 

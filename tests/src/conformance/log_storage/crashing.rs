@@ -1,4 +1,4 @@
-//! Opened again after every write, after a crash at any point, after a write that failed, and with damage.
+//! Reopening after every write, a crash at any point, a failed write, and corruption.
 
 use openconsensus::{HardState, RaftLogReader, RaftLogStorage, TypeConfig};
 

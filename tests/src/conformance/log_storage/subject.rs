@@ -1,4 +1,4 @@
-//! `Subject`: a log storage under test beside its model.
+//! `Subject`: a log storage under test, and its model.
 
 use std::ops::Range;
 

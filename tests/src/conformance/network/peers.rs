@@ -1,4 +1,4 @@
-//! Peers that stop, come back, move, or are somebody else.
+//! Peers that stop, restart, move, or have the wrong identity.
 
 use std::time::Duration;
 

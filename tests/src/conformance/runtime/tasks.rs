@@ -1,4 +1,4 @@
-//! Tasks: they run, all of them, beside each other, and are woken from anywhere.
+//! All tasks run concurrently, and can be woken from anywhere.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Building snapshots, beside whatever else happens.
+//! Building snapshots concurrently with other calls.
 
 use bytes::Bytes;
 use futures::future::join;

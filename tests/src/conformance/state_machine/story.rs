@@ -1,4 +1,4 @@
-//! `Story`: a log to apply, and what it must come to at every entry.
+//! `Story`: a log to apply, and the expected result at every entry.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `Subject`: a state machine under test, and how far it has come in its story.
+//! `Subject`: a state machine under test, and its position in the log.
 
 use openconsensus::{AppliedState, Index, RaftStateMachine, Snapshot, TypeConfig};
 

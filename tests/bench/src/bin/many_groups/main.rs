@@ -1,5 +1,4 @@
-//! Thousands of groups on three hosts: what they cost when nobody uses them, what writes cost when they are spread over them, and how long a
-//! host that dies is missed.
+//! Multi-Raft on three hosts: the cost of idle groups, of writes spread over many groups, and of a host failure.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin many_groups -- --out results

@@ -45,7 +45,7 @@ struct Arguments {
     /// Where the log of each node is.
     #[arg(long, value_enum, default_value_t = LogKind::Sparse)]
     log: LogKind,
-    /// Files are made below this folder, and removed.
+    /// The directory for temporary files.
     #[arg(long, default_value = "target/memory")]
     data: PathBuf,
     /// The smallest command, in bytes.

@@ -2,14 +2,13 @@
 //! away, a large import, and time.
 //!
 //! ```sh
-//! cargo run --profile fast -p openconsensus-bench --bin scaling -- --data /a/folder/on/a/disk
+//! cargo run --profile fast -p openconsensus-bench --bin scaling -- --data DIR
 //! cargo run --profile fast -p openconsensus-bench --bin scaling -- --only restart --entries 10000000 --rounds 3
 //! ```
 //!
-//! Every measurement is a process of its own, in which all nodes and clients run on a runtime of two threads; so memory
-//! and processor time are those of a whole cluster, and of its clients, where more than one node is measured. There is no
-//! peer in it: contenders are kinds of log storage and network. Where messages travel by a function call, nodes share what
-//! was encoded, so only the rows over gRPC show what a follower in a process of its own would have to do.
+//! Each measurement runs all nodes and clients in one process with two runtime threads, so memory and CPU time cover them
+//! all. It compares log stores and networks, not libraries. Nodes connected by function calls share encoded entries, so
+//! only the gRPC rows include the full cost of a follower.
 
 #![forbid(unsafe_code)]
 
@@ -32,7 +31,7 @@ use clap::{Parser, Subcommand};
 use openconsensus_bench::{Failure, Sample};
 use serde::{Deserialize, Serialize};
 
-/// One measurement, carried out by a process of its own.
+/// One measurement, run in a separate process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Task {
     Throughput(throughput::Throughput),

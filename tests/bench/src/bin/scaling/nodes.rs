@@ -133,7 +133,7 @@ pub(crate) struct Plan {
     pub(crate) log: LogKind,
     pub(crate) net: NetKind,
     pub(crate) config: Config,
-    /// Files go here, a folder for each node.
+    /// The parent of the nodes' data directories.
     pub(crate) folder: PathBuf,
     /// Of each state machine.
     pub(crate) slots: usize,

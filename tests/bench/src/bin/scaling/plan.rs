@@ -28,7 +28,7 @@ pub(crate) enum Part {
     Restart,
     /// A follower that was away.
     CatchUp,
-    /// Small writes beside a large import.
+    /// Small writes during a large import.
     Import,
     /// Full load for a long time.
     Soak,
@@ -50,7 +50,7 @@ pub(crate) struct Arguments {
     /// Only these kinds of log storage
     #[arg(long, value_enum, value_delimiter = ',')]
     logs: Vec<LogKind>,
-    /// Files are made below this folder, and removed: the disk under it is measured
+    /// The directory for temporary files, on the disk to be measured
     #[arg(long, default_value = "target/scaling")]
     data: PathBuf,
     /// The length of the log whose restart is measured
@@ -62,7 +62,7 @@ pub(crate) struct Arguments {
     /// How much a follower lacks that was away, in MiB
     #[arg(long, default_value_t = 256)]
     lacking_mib: u64,
-    /// How large the import is that others write beside, in MiB
+    /// The size of the concurrent import, in MiB
     #[arg(long, default_value_t = 512)]
     import_mib: u64,
 }

@@ -1,4 +1,4 @@
-//! How long a node with a long log takes to come back, beside what its disk takes to read the same files.
+//! The restart time of a node with a long log, compared with a raw read of its files.
 
 use std::path::{Path, PathBuf};
 
