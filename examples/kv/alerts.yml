@@ -19,7 +19,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.peer }} does not answer its leader
+          summary: Node {{ $labels.peer }} does not respond to its leader
           description: The cluster goes on without it, but may not survive the loss of another node. Start it, or check the link to it.
       - alert: KvMemberReplaced
         expr: openconsensus_peer_replaced == 1

@@ -71,7 +71,7 @@ impl<C: TypeConfig> Local<C> {
         };
         self.check_fit(&hello, metadata).map_err(|difference| {
             Status::failed_precondition(format!(
-                "node {} refuses node {}: {difference}",
+                "node {} rejects node {}: {difference}",
                 self.id, hello.sender_id
             ))
         })?;

@@ -149,7 +149,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                 Ok(Err((kind, reason))) => return End::Failed(kind, self.describe(&target, &reason)),
                 Err(_) => {
                     let reason = format!(
-                        "no answer within {} ms (connect_timeout_ms is {})",
+                        "no response within {} ms (connect_timeout_ms is {})",
                         limit.as_millis(),
                         config.connect_timeout_ms
                     );
@@ -251,7 +251,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             };
             match message.into_message::<C, K>() {
                 Ok(message) => self.reporter.receive(self.peer.id, message).await,
-                Err(error) => return format!("its answer makes no sense: {error}"),
+                Err(error) => return format!("its response is invalid: {error}"),
             }
         }
     }

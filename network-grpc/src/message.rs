@@ -183,7 +183,7 @@ fn decode_body<C: TypeConfig, K: EntryCodec<C>>(body: raft_message::Body) -> Res
             Body::WriteRequest { process, number, condition, commands }
         }
         Proto::WriteResponse(proto::WriteResponse { number, answer }) => {
-            let answer = answer.ok_or_else(|| missing("the answer to a write"))?;
+            let answer = answer.ok_or_else(|| missing("the response to a write"))?;
             Body::WriteResponse { number, answer: decode_write(answer) }
         }
         Proto::ChangeRequest(request) => change::decode_request::<C, K>(request)?,
@@ -194,7 +194,7 @@ fn decode_body<C: TypeConfig, K: EntryCodec<C>>(body: raft_message::Body) -> Res
             Body::TransferRequest { transfer, target: target.map(K::decode_node_id).transpose()? }
         }
         Proto::TransferResponse(proto::TransferResponse { transfer, answer }) => {
-            let answer = answer.ok_or_else(|| missing("the answer to a transfer"))?;
+            let answer = answer.ok_or_else(|| missing("the response to a transfer"))?;
             Body::TransferResponse { transfer, answer: decode_transfer::<C, K>(answer)? }
         }
         Proto::Removed(removed) => Body::Removed {

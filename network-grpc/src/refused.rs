@@ -35,7 +35,7 @@ impl Refused {
         let caller = caller.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
         let (count, trouble) = &mut *self.lock();
         *count += 1;
-        trouble.add(PeerErrorKind::Refused, format!("a call from {caller} is refused: {reason}"));
+        trouble.add(PeerErrorKind::Refused, format!("a call from {caller} is rejected: {reason}"));
     }
 
     pub(crate) fn calls(&self) -> RefusedCalls {

@@ -80,7 +80,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
     /// })
     /// # }
     /// ```
-    #[must_use = "the service without the check goes on believing everybody"]
+    #[must_use = "the original service still accepts every caller"]
     pub fn with_check(
         self,
         check: impl Fn(&Extensions, C::NodeId) -> Result<(), String> + Send + Sync + 'static,
@@ -123,7 +123,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
             let id = shared.local.check::<K>(hello, metadata, connection)?;
             let checked = self.check.as_ref().map_or(Ok(()), |check| check(connection, id));
             checked.map_err(|reason| {
-                Status::unauthenticated(format!("node {} refuses node {id}: {reason}", shared.local.id))
+                Status::unauthenticated(format!("node {} rejects node {id}: {reason}", shared.local.id))
             })?;
             let peer = shared.introduced(id);
             peer.ok_or_else(|| Status::resource_exhausted("too many different senders have called this node"))

@@ -112,7 +112,7 @@ impl Incoming {
     }
 
     fn broken(&self, reason: &str) -> Status {
-        Status::aborted(format!("the transfer broke off after {} bytes: {reason}", self.bytes))
+        Status::aborted(format!("the transfer was interrupted after {} bytes: {reason}", self.bytes))
     }
 }
 

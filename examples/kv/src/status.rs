@@ -81,7 +81,7 @@ async fn ask(client: &Client, member: Member, cluster: Option<String>) -> Member
         }
         Ok(NodeStatus { id, cluster, cluster_id, .. }) => {
             let cluster = [Some(cluster), cluster_id].into_iter().flatten().collect::<Vec<_>>().join(" ");
-            let error = format!("wrong node: {} answers as node {id} of cluster {cluster}", member.address);
+            let error = format!("wrong node: {} responds as node {id} of cluster {cluster}", member.address);
             MemberStatus { member, status: None, error: Some(error) }
         }
         Err(ClientError::Unavailable { last, .. }) => {
@@ -215,8 +215,8 @@ pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
     let mut remarks = Vec::new();
     for MemberStatus { member: Member { id, .. }, error, .. } in &cluster.members {
         match (silent.contains(id), error) {
-            (true, Some(error)) => remarks.push(format!("node {id} does not answer the leader: {error}")),
-            (true, None) => remarks.push(format!("node {id} does not answer the leader")),
+            (true, Some(error)) => remarks.push(format!("node {id} does not respond to the leader: {error}")),
+            (true, None) => remarks.push(format!("node {id} does not respond to the leader")),
             (false, Some(error)) => remarks.push(format!("node {id}: {error}")),
             (false, None) => {}
         }
@@ -228,7 +228,7 @@ pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
         remarks.extend(status.conditions.iter().map(|condition| format!("node {id}: {condition}")));
     }
     match leader {
-        None => remarks.push("no leader has answered".into()),
+        None => remarks.push("no leader has responded".into()),
         Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
             remarks.push("a membership change is in progress".into());
         }
@@ -290,8 +290,8 @@ mod tests {
         assert_eq!(
             remarks(&cluster),
             [
-                "node 2 does not answer the leader",
-                "node 3 does not answer the leader: unreachable: connection refused",
+                "node 2 does not respond to the leader",
+                "node 3 does not respond to the leader: unreachable: connection refused",
             ]
         );
     }
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn a_cluster_without_a_leader_says_so() {
         let cluster = ClusterStatus { leader: None, members: vec![member(1, "follower", 2, 10, 10)] };
-        assert_eq!(remarks(&cluster), ["no leader has answered"]);
+        assert_eq!(remarks(&cluster), ["no leader has responded"]);
         assert!(table(&cluster).to_string().contains('?'));
     }
 }

@@ -95,7 +95,7 @@ fn encode_response<C: TypeConfig, K: EntryCodec<C>>(
 pub(super) fn decode_response<C: TypeConfig, K: EntryCodec<C>>(
     response: ChangeResponse,
 ) -> Result<Body<C>, CodecError> {
-    let answer = match response.answer.ok_or_else(|| missing("the answer to a change of the membership"))? {
+    let answer = match response.answer.ok_or_else(|| missing("the response to a membership change"))? {
         Answer::Begun(Appended { term, index }) => Ok(LogId::new(term, index)),
         Answer::Refused(refusal) => Err(Box::new(decode_refusal::<C, K>(refusal)?)),
     };

@@ -96,7 +96,7 @@ async fn a_server_of_the_application_refuses_a_caller_that_lies_about_its_id() {
     eventually("a refusal", || three.last_error(2).is_some()).await;
     let error = three.last_error(2).unwrap();
     assert_eq!(error.kind, PeerErrorKind::Refused);
-    assert!(error.text.contains("node 2 refuses node 3: its certificate is that of node 1"), "{error}");
+    assert!(error.text.contains("node 2 rejects node 3: its certificate is that of node 1"), "{error}");
     let data = snapshot_stream(stream::iter([Ok(vec![3; 100].into())]));
     three.send_snapshot(2, &address, install_snapshot(3, Some(100)), data).await.unwrap_err();
     one.send(2, Some(&address), vec![heartbeat(1)]);

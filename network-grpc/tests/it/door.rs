@@ -215,7 +215,7 @@ async fn a_snapshot_that_was_corrupted_or_cut_is_refused() {
             Code::DataLoss,
             "has 10 bytes, the sender sent 11",
         ),
-        (vec![snapshot_start(1), chunk()], Code::Aborted, "broke off after 10 bytes"),
+        (vec![snapshot_start(1), chunk()], Code::Aborted, "was interrupted after 10 bytes"),
         (vec![snapshot_start(1), chunk(), snapshot_start(1)], Code::InvalidArgument, "may follow"),
         (vec![snapshot_start(1), Kind::Abort("no more".into())], Code::DataLoss, "no more"),
     ] {

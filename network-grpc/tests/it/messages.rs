@@ -192,7 +192,7 @@ async fn a_peer_that_accepts_and_says_nothing_is_given_up() {
     a.heartbeat_until(2, &address, "attempts", || 4 <= a.recorder.heard().unreachable.len()).await;
     let error = a.network.last_error(2).unwrap();
     assert_eq!(error.kind, PeerErrorKind::Unreachable);
-    assert!(error.text.contains("no answer within 150 ms (connect_timeout_ms is 50)"), "{error}");
+    assert!(error.text.contains("no response within 150 ms (connect_timeout_ms is 50)"), "{error}");
 }
 
 /// On a busy machine a handshake took a little longer than the limit. Each attempt was given up and the next one began anew, so

@@ -73,7 +73,7 @@ async fn dropping_the_transfer_ends_the_stream_of_the_receiver_in_an_error() {
         b.recorder.until("the broken snapshot", |heard| heard.snapshots.len() == 1).await;
         let heard = b.recorder.heard();
         let error = heard.snapshots[0].as_ref().unwrap_err();
-        assert!(error.contains("broke off"), "{error}");
+        assert!(error.contains("was interrupted"), "{error}");
     }
 }
 

@@ -165,7 +165,7 @@ impl<C: TypeConfig> Incoming<C> {
                 (state.heard.max(began), state.data.is_none())
             };
             if is_broken && shared.watch.latest().term != self.term {
-                return "the transfer broke off, and its leader was replaced".into();
+                return "the transfer was interrupted, and its leader was replaced".into();
             }
             let now = clock.now();
             if heard + timeout <= now {

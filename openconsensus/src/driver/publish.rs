@@ -188,7 +188,7 @@ fn trace_changes<C: TypeConfig>(before: &Vital<C>, after: &Vital<C>, metrics: &R
     }
     if before.membership != after.membership {
         let membership = &metrics.membership;
-        tracing::info!(name: "raft.membership", %node, at = %membership.log_id, membership = %membership.membership, "membership in force");
+        tracing::info!(name: "raft.membership", %node, at = %membership.log_id, membership = %membership.membership, "effective membership changed");
     }
     if before.standing != after.standing {
         match after.standing {

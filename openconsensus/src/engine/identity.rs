@@ -300,7 +300,7 @@ impl<C: TypeConfig> Engine<C> {
             let Introduction { store, cluster, .. } = self.introduction();
             tracing::warn!(
                 name: "raft.stranger", node = %self.id, %from, %store, %cluster, meant = ?message.recipient,
-                "a node speaks to another store or cluster under the id of this one: its messages are refused"
+                "rejecting messages addressed to this node id in another store or cluster"
             );
         }
         if message.body.is_led() {
@@ -361,7 +361,7 @@ impl<C: TypeConfig> Engine<C> {
         match cluster {
             Some(cluster) => tracing::error!(
                 name: "raft.peer_misplaced", node = %cx.id, peer = %from, %cluster,
-                "a node of another cluster answers at the address of a member: correct the address"
+                "a node of another cluster responds at the address of a member: correct the address"
             ),
             None => tracing::error!(
                 name: "raft.peer_replaced", node = %cx.id, peer = %from, store = %who.store,

@@ -141,7 +141,7 @@ impl<C: TypeConfig> Engine<C> {
     fn steps_down(&mut self, now: Instant) -> bool {
         let (node, term) = (self.id, self.term);
         if self.config.tuning.check_quorum && !self.hears_quorum(now) {
-            tracing::warn!(name: "raft.quorum_lost", %node, term, "no quorum answers: leadership is given up");
+            tracing::warn!(name: "raft.quorum_lost", %node, term, "lost contact with a quorum; stepping down");
         } else if self.hangs_on_its_disk(now) {
             tracing::warn!(name: "raft.disk_stalled", %node, term, "the log storage hangs: leadership is given up");
             self.ask_successor(now);

@@ -174,7 +174,7 @@ impl fmt::Display for Reserve {
         let free = free_bytes >> 20;
         let what = match room {
             Room::Enough => return write!(f, "the disk of {} has {free} MiB free", dir.display()),
-            Room::Low => "nothing is written that lets the data grow",
+            Room::Low => "writes that add data are rejected",
             Room::Out => "nothing is written",
         };
         let wanted = (2 * self.looking.bytes).saturating_sub(held_bytes) >> 20;

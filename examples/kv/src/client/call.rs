@@ -204,7 +204,7 @@ impl Client {
         match tokio::time::timeout_at(until, send(node)).await {
             Err(_) => open(
                 safety,
-                format!("no answer from {address} in time; `kv status` shows whether it hears of a leader"),
+                format!("no response from {address} in time; `kv status` shows whether it has a leader"),
             ),
             Ok(Err(status)) => judge_status(address, safety, &status),
             Ok(Ok(answer)) => {

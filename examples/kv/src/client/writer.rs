@@ -76,7 +76,7 @@ impl Writer {
         let command = proto::Command::from(command);
         let applied = match alone.timeout() {
             Duration::ZERO => {
-                Err(ClientError::Unavailable { waited_ms: 0, last: "no answer in time".into() })
+                Err(ClientError::Unavailable { waited_ms: 0, last: "no response in time".into() })
             }
             _ => alone.apply_numbered(&[write], vec![command.clone()], false).await,
         };

@@ -148,7 +148,7 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
         }
         MemberCommand::Remove { change: args, ids } => {
             let change = args.client()?.member_remove(&ids).await?;
-            args.print(&change, &format!("no members any more: {}", list(&ids)))?;
+            args.print(&change, &format!("removed: {}", list(&ids)))?;
         }
         MemberCommand::Demote { change: args, ids } => {
             let change = args.client()?.member_demote(&ids).await?;

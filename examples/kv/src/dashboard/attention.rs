@@ -8,8 +8,8 @@ const ALERTS: &str = include_str!("../../alerts.yml");
 
 /// Words of a remark, and the rule for the same matter. What is most urgent comes first.
 const RULES: [(&str, &str); 5] = [
-    ("no leader has answered", "KvNoLeader"),
-    ("does not answer the leader", "KvMemberSilent"),
+    ("no leader has responded", "KvNoLeader"),
+    ("does not respond to the leader", "KvMemberSilent"),
     ("has lost its data, or some of it", "KvMemberReplaced"),
     ("is nearly full", "KvDiskReserveInUse"),
     ("its elections are paused", "KvElectionsPaused"),

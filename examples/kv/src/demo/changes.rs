@@ -39,7 +39,7 @@ impl Changes<'_> {
         self.cluster.add_node(id)?;
         let answers = |statuses: &Statuses| match statuses.get(&id) {
             Some(_) => Ok(()),
-            None => Err("it does not answer".into()),
+            None => Err("it does not respond".into()),
         };
         self.cluster.wait_until(&format!("node {id} to start"), self.timeout, answers).await?;
         let address = self.cluster.address(id)?.to_owned();
@@ -91,7 +91,7 @@ impl Changes<'_> {
             let is_certain = answer.is_ok();
             let look = |statuses: &Statuses| match current_leader(statuses) {
                 None => Err("no node leads".to_owned()),
-                Some(leader) if is_joint(leader) => Err("a change is under way".into()),
+                Some(leader) if is_joint(leader) => Err("a membership change is in progress".into()),
                 Some(leader) if is_done(leader) => Ok(true),
                 Some(_) if is_certain => Err("it does not".into()),
                 Some(_) => Ok(false),

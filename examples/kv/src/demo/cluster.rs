@@ -348,7 +348,7 @@ fn no_node(id: u64) -> Failure {
 pub(super) fn healthy_leader<'a>(running: &[u64], statuses: &'a Statuses) -> Result<&'a NodeStatus, String> {
     let leader = current_leader(statuses).ok_or("no node leads")?;
     for id in running {
-        let status = statuses.get(id).ok_or_else(|| format!("node {id} does not answer"))?;
+        let status = statuses.get(id).ok_or_else(|| format!("node {id} does not respond"))?;
         if status.leader != Some(leader.id) || status.term != leader.term {
             return Err(format!("node {id} does not follow node {} in term {}", leader.id, leader.term));
         }
@@ -408,7 +408,7 @@ mod tests {
 
         let mut statuses = three();
         statuses.remove(&3);
-        assert_eq!(missing(&statuses), "node 3 does not answer");
+        assert_eq!(missing(&statuses), "node 3 does not respond");
         assert!(healthy_leader(&[1, 2], &statuses).is_ok());
 
         let mut statuses = three();

@@ -220,7 +220,7 @@ impl Import {
         match (self.on_error, sent.refused.first()) {
             (OnError::Continue, _) | (OnError::Stop, None) => Ok(()),
             (OnError::Stop, Some((line, _))) => {
-                Err(Failure::refused(format!("stopped, because line {line} was refused")))
+                Err(Failure::refused(format!("stopped, because line {line} was rejected")))
             }
         }
     }

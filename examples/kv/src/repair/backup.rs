@@ -76,7 +76,7 @@ fn describe(path: &Path) -> Result<String> {
     let meta = backup.meta();
     let members: Vec<String> = meta.membership.membership.nodes().keys().map(u64::to_string).collect();
     Ok(format!(
-        "cluster {:?} up to entry {}, {} bytes, all checksums right; its members were {}",
+        "cluster {:?} up to entry {}, {} bytes, all checksums valid; its members were {}",
         backup.cluster(),
         meta.last,
         meta.size_bytes.unwrap_or_default(),

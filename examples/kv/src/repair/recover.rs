@@ -61,7 +61,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
     };
     let Survivor { folder, identity, log_lost, .. } = survivors.swap_remove(latest.place);
     let id = identity.node.parse().map_err(|_| {
-        Failure::refused(format!("{} is of {identity}, which is no node of kv", folder.display()))
+        Failure::refused(format!("{} belongs to {identity}, which is not a kv node", folder.display()))
     })?;
     say!(
         "Node {id} is the most up-to-date. The new cluster has everything up to its entry {}, and up to entry {} nothing is missing. Writes are \

@@ -26,10 +26,10 @@ pub(super) async fn initialize(raft: &Raft<Kv>, list: &NodeList) -> Result<()> {
             // A leader may have found this node meanwhile.
             Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => return Ok(()),
             Err(InitializeError::Join(JoinError::Silent { nodes, .. })) => {
-                format!("the cluster begins when these nodes have been started too: {nodes:?}")
+                format!("bootstrap is waiting for these nodes to start: {nodes:?}")
             }
             Err(InitializeError::Join(JoinError::Refused { reason, .. })) => {
-                format!("the cluster begins when this is corrected: {reason}")
+                format!("bootstrap is blocked until this is corrected: {reason}")
             }
             Err(error @ InitializeError::Incomplete { .. }) => {
                 tracing::warn!("{error}");

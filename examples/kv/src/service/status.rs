@@ -98,13 +98,13 @@ fn refused_calls(network: &GrpcNetwork<Kv>) -> Option<String> {
 fn impostors(metrics: &RaftMetrics<Kv>) -> impl Iterator<Item = String> {
     let peers = members(metrics).filter_map(|(id, peer)| match peer.other_cluster {
         Some(cluster) => Some(format!(
-            "a node of cluster {cluster} answers at the address of node {id}: correct the address"
+            "a node of cluster {cluster} responds at the address of node {id}: correct the address"
         )),
         None => peer.replaced.then(|| format!("node {id} has lost its data, or some of it: {REPLACE}")),
     });
     let stranger = metrics.stranger.map(|stranger| {
         let why = mistake(&stranger, metrics.membership.membership.cluster());
-        format!("it has refused {} messages, the last of them of {why}", metrics.counters.messages_refused)
+        format!("it has rejected {} messages, the last of them of {why}", metrics.counters.messages_refused)
     });
     peers.chain(stranger)
 }

@@ -152,7 +152,7 @@ rules_fire! {
         other.kv(&["member", "add", &format!("4={}", ours.nodes[0].address)]);
         watch.until_it_fires();
         let status = ours.kv(&["status"]).ok();
-        assert!(status.contains("node 1 refuses node 1: it belongs to cluster \"other\""), "{status}");
+        assert!(status.contains("node 1 rejects node 1: it belongs to cluster \"other\""), "{status}");
     };
     #[ignore = "needs permission to mount"]
     a_disk_with_little_room_is_noticed: "KvDiskNearlyFull" => |rule| {

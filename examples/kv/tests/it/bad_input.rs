@@ -113,7 +113,7 @@ fn a_wrong_node_at_the_address_of_a_member_is_named() {
     let id = cluster.nodes[gone].id;
     let table = cluster.kv(&["status"]).ok();
     assert!(table.contains(&format!("node {id}: wrong node")), "{table}");
-    assert!(table.contains("answers as node 9"), "{table}");
+    assert!(table.contains("responds as node 9"), "{table}");
     let leader = &cluster.nodes[cluster.leader()];
     until("the leader to say so in its status", || {
         let status = cluster.status_of(leader.id);
@@ -161,7 +161,11 @@ fn a_first_member_with_another_cluster_name_is_named_and_the_cluster_begins_when
     cluster.nodes[0].start(&["--init", &list]);
     until("the reason", || {
         let log = cluster.nodes[0].log();
-        if log.contains("the cluster begins when this is corrected: node 2 at") { Ok(()) } else { Err(log) }
+        if log.contains("bootstrap is blocked until this is corrected: node 2 at") {
+            Ok(())
+        } else {
+            Err(log)
+        }
     });
     cluster.nodes[1].terminate();
     fs::remove_dir_all(&cluster.nodes[1].dir).unwrap();
@@ -187,8 +191,8 @@ fn a_wrong_address_of_a_member_is_shown_as_that_until_it_is_corrected() {
             if status.contains(says) { Ok(status) } else { Err(status) }
         })
     };
-    let status = status_with(&ours, &format!("answers at the address of node {id}: correct the address"));
-    assert!(status.contains(&format!("node {id}: wrong node: {wrong} answers as node {id} of")), "{status}");
+    let status = status_with(&ours, &format!("responds at the address of node {id}: correct the address"));
+    assert!(status.contains(&format!("node {id}: wrong node: {wrong} responds as node {id} of")), "{status}");
     assert!(!status.contains("has lost its data"), "{status}");
     status_with(&other, "takes this node for one of its own: correct the address there");
     ours.kv(&["member", "address", &format!("{id}={right}")]).ok();

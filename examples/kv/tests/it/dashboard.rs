@@ -54,7 +54,7 @@ fn the_page_is_told_of_all_nodes_and_of_a_leader_that_dies() {
         data["leader"].as_u64().is_some_and(|leader| leader != id)
             && data["attention"]
                 .to_string()
-                .contains(&format!("node {id} does not answer the leader: unreachable"))
+                .contains(&format!("node {id} does not respond to the leader: unreachable"))
     });
     let dead = after["members"].as_array().unwrap().iter().find(|one| one["member"]["id"] == id).unwrap();
     assert!(dead["status"].is_null() && dead["error"].is_string(), "{after}");
@@ -176,7 +176,7 @@ fn a_browser_shows_the_cluster_and_says_when_nobody_answers() {
     let names: Vec<String> =
         cluster.nodes.iter().map(|node| format!("{} at {}", node.id, node.address)).collect();
     let nobody_is_missed = r#"<p id="lost" role="alert"></p>"#;
-    let well = ["leads in term", "3 of 3 nodes answer", ">Nothing.</li>", nobody_is_missed];
+    let well = ["leads in term", "3 of 3 nodes respond", ">Nothing.</li>", nobody_is_missed];
     displays(
         &browser,
         &address,
@@ -184,11 +184,11 @@ fn a_browser_shows_the_cluster_and_says_when_nobody_answers() {
     );
 
     cluster.nodes[lost].kill();
-    let silent = ["2 of 3 nodes answer", "does not answer the leader", ">no answer</td>", ">no</td>"];
+    let silent = ["2 of 3 nodes respond", "does not respond to the leader", ">no response</td>", ">no</td>"];
     displays(&browser, &address, &silent);
 
     let (_, _, text) = ask(&address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n");
     assert!(!text.contains("://"), "the page has something from elsewhere");
     let page = render(&browser, &serve_once(text));
-    assert!(page.contains("The node has not answered since"), "{page}");
+    assert!(page.contains("The node has not responded since"), "{page}");
 }

@@ -168,7 +168,7 @@ fn a_member_that_came_back_without_its_data_is_told_of_everywhere() {
     assert!(own["stranger"].is_u64(), "{own}");
     let table = cluster.kv(&["status"]).ok();
     assert!(table.contains(&format!("node {id}: {replaced}")), "{table}");
-    assert!(table.contains(&format!("node {lost_id}: it has refused")), "{table}");
+    assert!(table.contains(&format!("node {lost_id}: it has rejected")), "{table}");
     let scrape = Scrape::of(&metrics_address(&cluster.nodes[leader]));
     let series = format!("openconsensus_peer_replaced{{node=\"{id}\",peer=\"{lost_id}\"}}");
     assert_eq!(scrape.value(&series), 1.0);

@@ -218,7 +218,7 @@ fn every_section_is_run() {
     }
 }
 
-const NEARLY_FULL: &str = "nothing is written that lets the data grow";
+const NEARLY_FULL: &str = "writes that add data are rejected";
 
 /// What `kv import` reads: the keys `k0` to `k7`, with 1 MiB in all.
 fn eight_values() -> String {
@@ -335,7 +335,7 @@ fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
     cluster.kv_with_input(&["import", "-"], eight_values().repeat(30).as_bytes()).ok();
     assert_eq!(cluster.nodes[2].wait().code(), Some(6));
     assert!(cluster.nodes[2].log().contains("No space left on device"));
-    until("the leader to miss it", || says(&cluster, "node 3 does not answer the leader"));
+    until("the leader to miss it", || says(&cluster, "node 3 does not respond to the leader"));
 
     others(&cluster.nodes[2], 0);
     cluster.nodes[2].start(&options);

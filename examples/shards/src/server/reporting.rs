@@ -310,7 +310,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             match order.carry_out(&raft, group, replicas.store(), client).await {
                 Ok(()) => server.has_news(),
                 // It comes again with the next report, if it is still wanted.
-                Err(reason) => tracing::info!(group, ?order, reason, "the order is not carried out"),
+                Err(reason) => tracing::info!(group, ?order, reason, "the order was not executed"),
             }
             if let Some(led) = lock(&server.inner.led).get_mut(&group) {
                 led.has_order = false;
