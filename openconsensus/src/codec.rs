@@ -4,6 +4,8 @@
 mod depth;
 #[cfg(feature = "serde")]
 mod equivalence;
+#[cfg(feature = "msgpack")]
+mod fields;
 mod guard;
 #[cfg(feature = "msgpack")]
 mod msgpack;

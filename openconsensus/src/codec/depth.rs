@@ -1,6 +1,7 @@
-//! Decoding with limits: on nesting depth, and on unknown fields.
+//! Decoding with a limit on how deep values may be nested.
 //!
-//! A recursive type is decoded recursively, so crafted bytes could overflow the stack and abort the process. This wraps a serde
+//! A type that contains itself, such as a batch of commands that may hold batches, is decoded by a function that calls
+//! itself. Made up bytes could let it do so until the stack overflows, which ends the process. This wraps a serde
 //! deserializer and everything that it hands out, and counts the levels.
 
 use std::fmt;
@@ -10,46 +11,36 @@ use serde::de::{
     Visitor,
 };
 
-/// What a decoder accepts.
-#[derive(Clone, Copy)]
-pub(super) struct Limits {
-    /// How many more levels it may descend.
-    pub(super) levels: u32,
-    /// Whether a field that the type lacks is an error, unless its value is null.
-    pub(super) rejects_unknown_fields: bool,
-}
+/// The nesting limit of the supplied codecs.
+pub(super) const LEVELS_MAX: u32 = 128;
 
-impl Limits {
-    pub(super) const DEFAULT: Self = Self { levels: 128, rejects_unknown_fields: false };
-}
-
-/// Decodes a value within `limits`.
-pub(super) fn deserialize<'de, T, D>(deserializer: D, limits: Limits) -> Result<T, D::Error>
+/// Decodes a value whose parts are nested at most `levels` deep.
+pub(super) fn deserialize<'de, T, D>(deserializer: D, levels: u32) -> Result<T, D::Error>
 where
     T: Deserialize<'de>,
     D: Deserializer<'de>,
 {
-    T::deserialize(Limited { inner: deserializer, limits })
+    T::deserialize(Limited { inner: deserializer, levels })
 }
 
 /// Something of serde's, and how many levels it may still descend.
 struct Limited<T> {
     inner: T,
-    limits: Limits,
+    levels: u32,
 }
 
 impl<T> Limited<T> {
     /// `inner`, in the same level.
     #[inline]
     fn beside<U>(&self, inner: U) -> Limited<U> {
-        Limited { inner, limits: self.limits }
+        Limited { inner, levels: self.levels }
     }
 
     /// `inner`, one level down.
     #[inline]
     fn below<U, E: Error>(&self, inner: U) -> Result<Limited<U>, E> {
-        match self.limits.levels.checked_sub(1) {
-            Some(levels) => Ok(Limited { inner, limits: Limits { levels, ..self.limits } }),
+        match self.levels.checked_sub(1) {
+            Some(levels) => Ok(Limited { inner, levels }),
             None => Err(E::custom("values are nested too deep")),
         }
     }
@@ -81,20 +72,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
         deserialize_map()
         deserialize_struct(name: &'static str, fields: &'static [&'static str])
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
-        deserialize_identifier()
-    }
-
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        if !self.limits.rejects_unknown_fields {
-            let visitor = self.beside(visitor);
-            return self.inner.deserialize_ignored_any(visitor);
-        }
-        match Option::<()>::deserialize(self.inner) {
-            Ok(None) => visitor.visit_unit(),
-            Ok(Some(())) | Err(_) => Err(D::Error::custom(
-                "the command has a field that this program does not read (adding or removing one needs a new schema version)",
-            )),
-        }
+        deserialize_identifier() deserialize_ignored_any()
     }
 
     fn is_human_readable(&self) -> bool {
@@ -221,7 +199,7 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<A> {
     #[inline]
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
         let (value, variant) = self.inner.variant_seed(seed)?;
-        Ok((value, Limited { inner: variant, limits: self.limits }))
+        Ok((value, Limited { inner: variant, levels: self.levels }))
     }
 }
 
@@ -274,7 +252,7 @@ mod tests {
     }
 
     fn decoded(bytes: &[u8], levels: u32) -> postcard::Result<Tree> {
-        deserialize(&mut postcard::Deserializer::from_bytes(bytes), Limits { levels, ..Limits::DEFAULT })
+        deserialize(&mut postcard::Deserializer::from_bytes(bytes), levels)
     }
 
     #[test]
@@ -294,7 +272,7 @@ mod tests {
     fn bytes_that_would_overflow_the_stack_are_refused() {
         // A batch that holds a batch that holds a batch, and so on.
         for step in [&[1, 1][..], &[2, 1], &[3]] {
-            assert!(decoded(&step.repeat(5_000_000), Limits::DEFAULT.levels).is_err());
+            assert!(decoded(&step.repeat(5_000_000), LEVELS_MAX).is_err());
         }
     }
 }

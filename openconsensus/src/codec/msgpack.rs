@@ -4,8 +4,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::depth::{self, Limits};
-use super::{CodecError, EntryCodec, equivalence};
+use super::{CodecError, EntryCodec, depth, equivalence, fields};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 
@@ -42,16 +41,12 @@ impl MessagePackCodec {
     ///
     /// The bytes do not encode such a value, or it is nested too deep.
     pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-        decode_within(bytes, Limits::DEFAULT)
-    }
-}
-
-fn decode_within<T: DeserializeOwned>(bytes: &[u8], limits: Limits) -> Result<T, CodecError> {
-    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
-    let value = depth::deserialize(&mut deserializer, limits).map_err(CodecError::new)?;
-    match bool::deserialize(&mut deserializer) {
-        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
-        Ok(_) | Err(_) => Err(CodecError("bytes are left over after the value".into())),
+        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+        let value = depth::deserialize(&mut deserializer, depth::LEVELS_MAX).map_err(CodecError::new)?;
+        match bool::deserialize(&mut deserializer) {
+            Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+            Ok(_) | Err(_) => Err(CodecError("bytes are left over after the value".into())),
+        }
     }
 }
 
@@ -80,10 +75,19 @@ where
         let mut bytes = &bytes[..];
         let (version, writer) = (take_version(&mut bytes)?, take_version(&mut bytes)?);
         C::SCHEMA.check_reads(version)?;
-        // A writer at another schema version has declared, by the command's version, which fields matter. A writer at this one has
-        // changed the type without saying so, and to ignore its field would make replicas diverge.
-        let rejects_unknown_fields = writer == C::SCHEMA.newest();
-        decode_within(bytes, Limits { rejects_unknown_fields, ..Limits::DEFAULT })
+        let command = Self::decode(bytes)?;
+        // A field of an older writer is one that this program has removed on purpose.
+        if C::SCHEMA.newest() <= writer {
+            let mut encoded_again = Vec::with_capacity(bytes.len());
+            Self::encode(&command, &mut encoded_again)?;
+            if let Some(field) = fields::find_dropped(bytes, &encoded_again)? {
+                return Err(CodecError(format!(
+                    "this program would ignore the field `{field}` of a command; a new field needs a new schema version, in \
+                     both `SCHEMA` and `command_version`"
+                )));
+            }
+        }
+        Ok(command)
     }
 
     fn read_back_command(original: &C::Command, bytes: Bytes) -> Result<C::Command, CodecError> {

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::depth::{self, Limits};
-use super::{CodecError, EntryCodec, equivalence};
+use super::{CodecError, EntryCodec, depth, equivalence};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 
@@ -41,7 +40,7 @@ impl PostcardCodec {
     /// When the bytes are not the encoding of such a value, or it is nested too deep.
     pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-        let value = depth::deserialize(&mut deserializer, Limits::DEFAULT).map_err(explain)?;
+        let value = depth::deserialize(&mut deserializer, depth::LEVELS_MAX).map_err(explain)?;
         let rest = deserializer.finalize().map_err(CodecError::new)?;
         if !rest.is_empty() {
             return Err(CodecError(format!("{} bytes are left over after the value", rest.len())));
@@ -72,7 +71,7 @@ fn read_back<T: Serialize + DeserializeOwned + Debug>(original: &T, bytes: &[u8]
         .map_err(|error| {
             CodecError(format!(
                 "{error}; postcard stores no names, so `skip_serializing_if` and skipped variants also shift what follows them: \
-                 change the type, or use MessagePackCodec"
+                 change the type, or use MessagePackCodec for both the stores and the network"
             ))
         })
 }

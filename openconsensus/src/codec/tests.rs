@@ -245,6 +245,29 @@ fn an_old_program_never_ignores_a_field_that_matters() {
     assert!(sent::<Undeclared, Old>(new(Some(9))).unwrap_err().0.contains("needs a new schema version"));
 }
 
+#[test]
+fn a_new_field_is_noticed_inside_buffered_content_and_without_a_command_version() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Wrapped<T> {
+        Put(T),
+    }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct RenamedPut {
+        #[serde(alias = "key")]
+        id: u8,
+    }
+    config!(Before, Wrapped<OldPut>, ());
+    config!(Renamed, Wrapped<RenamedPut>, ());
+    config!(Forgetful, Wrapped<NewPut>, (), const SCHEMA: Schema = Schema::new("puts", 1..=2););
+    config!(Removed, Wrapped<OldPut>, (), const SCHEMA: Schema = Schema::new("puts", 2..=3););
+    let (old, new) = (Wrapped::Put(OldPut { key: 1 }), |ttl| Wrapped::Put(NewPut { ttl, key: 1 }));
+    assert!(sent::<Forgetful, Before>(new(Some(9))).unwrap_err().0.contains("the field `ttl`"));
+    assert_eq!(sent::<Forgetful, Before>(new(None)), Ok(old.clone()));
+    assert_eq!(sent::<Forgetful, Removed>(new(Some(9))), Ok(old.clone()));
+    assert_eq!(sent::<Before, Renamed>(old), Ok(Wrapped::Put(RenamedPut { id: 1 })));
+}
+
 /// Field names are part of the format, also the private ones of `Membership`.
 #[test]
 fn the_bytes_of_msgpack_1_are_stable() {
