@@ -249,8 +249,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                 Ok(None) => return "it ended the call".into(),
                 Err(status) => return describe(&status),
             };
-            match message.into_message::<C, K>() {
-                Ok(message) => self.reporter.receive(self.peer.id, message).await,
+            match self.peer.undecodable.decode::<C, K>(message) {
+                Ok(None) => {}
+                Ok(Some(message)) => self.reporter.receive(self.peer.id, message).await,
                 Err(error) => return format!("its response is invalid: {error}"),
             }
         }
@@ -258,10 +259,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
 
     fn describe(&self, address: &str, reason: &str) -> String {
         let what = match self.lane {
-            Lane::Urgent => "small messages",
+            Lane::Urgent => "control messages",
             Lane::Bulk => "entries",
         };
-        format!("node {} at {address} gets no {what}: {reason}", self.peer.id)
+        format!("cannot send {what} to node {} at {address}: {reason}", self.peer.id)
     }
 }
 

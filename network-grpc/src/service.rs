@@ -219,7 +219,9 @@ impl<C: TypeConfig> Inner<C> {
             }
             if reason.is_some() != reported_undecodable {
                 // The metadata of the next call tells the peer.
-                return Err(Status::aborted(reason.unwrap_or_else(|| "it accepts entries again".into())));
+                return Err(Status::aborted(
+                    reason.unwrap_or_else(|| "reconnect to clear an earlier decode error".into()),
+                ));
             }
         }
     }
@@ -229,7 +231,7 @@ impl<C: TypeConfig> Inner<C> {
         let (id, reason) = (self.shared.local.id, peer.undecodable.reason()?);
         Some(format!(
             "node {id} cannot decode the entries of node {}, which a newer or different program wrote: {reason}; \
-             upgrade node {id} and keep its data",
+             keep the data of node {id}, and run it with the build of that leader",
             peer.id
         ))
     }

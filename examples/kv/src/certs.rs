@@ -20,6 +20,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Clone, Debug, Args)]
 pub struct CertsArgs {
     /// Output directory. An existing CA in it signs the certificates
+    #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// The nodes that get a certificate. There is always one for clients
     #[arg(value_name = "ID")]

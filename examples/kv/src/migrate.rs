@@ -58,7 +58,8 @@ pub(crate) fn run(args: &MigrateArgs) -> Result<Exit> {
 fn failure(error: MigrateError) -> Failure {
     match error {
         MigrateError::ClusterIdRequired => Failure::usage(format!(
-            "{error}; run `uuidgen` once, and pass the result as --cluster-id on every member"
+            "{error}; run `uuidgen` once, and pass the result as --cluster-id on every member. If some are \
+             migrated already, `kv migrate` on a stopped one prints their id"
         )),
         MigrateError::OtherClusterId { .. } => {
             Failure::refused(format!("{error}; if that id was a mistake, run `kv migrate --undo` first"))
@@ -74,7 +75,7 @@ pub(crate) fn explain(data_dir: &Path, error: &OpenError) -> String {
     match error {
         OpenError::NeedsMigration { version, .. } => format!(
             "{dir} has storage format {version} of an earlier release, and is unchanged: stop all members and run \
-             `kv migrate --data-dir {dir}`"
+             `kv migrate --data-dir {dir}`, with the same --cluster-id on each"
         ),
         error => error.to_string(),
     }

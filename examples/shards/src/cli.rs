@@ -95,7 +95,7 @@ enum Command {
         store: StoreArgs,
         region: GroupId,
     },
-    /// Split a region so that the new one starts at KEY
+    /// Request a split, so that a new region starts at KEY. It does not wait, and a restart can drop it: check `regions`
     Split {
         #[command(flatten)]
         store: StoreArgs,

@@ -65,7 +65,7 @@ async fn a_peer_that_restarts_on_its_port_is_found_again() {
     assert!(!status.urgent_connected);
     let error = status.last_error.unwrap();
     assert_eq!(error.kind, PeerErrorKind::Unreachable);
-    let begin = format!("node 2 at {address} gets no small messages: ");
+    let begin = format!("cannot send control messages to node 2 at {address}: ");
     assert!(error.text.starts_with(&begin) && error.text.contains("refused"), "{error}");
 
     let b = Node::start_with(2, config(), Recorder::default(), &address).await;

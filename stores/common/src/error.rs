@@ -125,8 +125,8 @@ impl About<'_> {
             // Without a payload it comes from the operating system, and says nothing about the data.
             io::ErrorKind::Unsupported if error.get_ref().is_some() => OpenError::UnsupportedFormat {
                 file,
-                found: format!("data of another program version ({error})"),
-                supported: "no way to decode it".into(),
+                found: format!("intact data of a newer or different program ({})", cause(&error)),
+                supported: "only its own types and versions".into(),
             },
             _ => OpenError::Io { file, error },
         }
@@ -136,4 +136,10 @@ impl About<'_> {
 /// The error for corrupt bytes. Use `Unsupported` for intact bytes that cannot be decoded.
 pub fn invalid_data(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
+}
+
+/// The text of an error, without the advice of `CodecError::into_unsupported`: [`OpenError`] gives its own.
+fn cause(error: &io::Error) -> String {
+    let text = error.to_string();
+    text.split_once("; the data is intact").map_or(&*text, |(cause, _)| cause).to_owned()
 }

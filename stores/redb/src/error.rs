@@ -72,7 +72,9 @@ pub(crate) fn catch_damage<T>(
 pub(crate) fn io_error(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,
-        redb::Error::Corrupted(what) => io::Error::new(io::ErrorKind::InvalidData, what),
+        redb::Error::Corrupted(what) => {
+            io::Error::new(io::ErrorKind::InvalidData, format!("it fails redb's integrity check ({what})"))
+        }
         error => io::Error::other(error),
     }
 }

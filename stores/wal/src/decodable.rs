@@ -56,6 +56,6 @@ fn undecodable(file: &Path, what: &str, error: &CodecError) -> OpenError {
     OpenError::UnsupportedFormat {
         file: file.into(),
         found: format!("{what} that is intact and cannot be decoded ({error})"),
-        supported: "other application types".into(),
+        supported: "only its own types and versions".into(),
     }
 }

@@ -98,7 +98,8 @@ fn refused_calls(network: &GrpcNetwork<Kv>) -> Option<String> {
 fn impostors(metrics: &RaftMetrics<Kv>) -> impl Iterator<Item = String> {
     let peers = members(metrics).filter_map(|(id, peer)| match peer.other_cluster {
         Some(cluster) => Some(format!(
-            "a node of cluster {cluster} responds at the address of node {id}: correct the address"
+            "a node of cluster {cluster} responds at the address of node {id}: correct the address{}",
+            id_mismatch(cluster, metrics.membership.membership.cluster())
         )),
         None => peer.replaced.then(|| format!("node {id} has lost its data, or some of it: {REPLACE}")),
     });
@@ -107,6 +108,15 @@ fn impostors(metrics: &RaftMetrics<Kv>) -> impl Iterator<Item = String> {
         format!("it has rejected {} messages, the last of them of {why}", metrics.counters.messages_refused)
     });
     peers.chain(stranger)
+}
+
+/// Both ids in full: a mistyped one may differ only in its last digits.
+fn id_mismatch(theirs: ClusterId, ours: ClusterId) -> String {
+    format!(
+        " (cluster id {:032x} is not {:032x}; after `kv migrate`, check --cluster-id)",
+        theirs.bits(),
+        ours.bits()
+    )
 }
 
 /// What is wrong with a node whose messages are refused in cluster `ours`, and what is to be done.
@@ -120,7 +130,8 @@ fn mistake(stranger: &Stranger<Kv>, ours: ClusterId) -> String {
     } else {
         format!(
             "node {id} of cluster {theirs}, which takes this node for one of its own: correct the address there, or stop \
-             that cluster if this one has taken its place"
+             that cluster if this one has taken its place{}",
+            id_mismatch(theirs, ours)
         )
     }
 }
