@@ -195,6 +195,10 @@ impl<C: StoredConfig> OldNode<C> {
         options: &Options,
     ) -> Result<(Survivor<C>, Vec<PathBuf>), MigrateError> {
         swap::check_movable(dir)?;
+        let real = dir.canonicalize().at(dir)?;
+        if real.ends_with(BACKUP) && real.with_file_name(STATE).exists() {
+            return Err(MigrateError::StaleCopy(dir.into()));
+        }
         if dir.join(BACKUP).try_exists().at(dir)? {
             return Err(MigrateError::Exists(dir.join(BACKUP)));
         }

@@ -32,6 +32,9 @@ pub enum MigrateError {
          move them back", .0.display()
     )]
     NotInDirectory(PathBuf),
+    /// The directory holds the old files of a migrated node, which may lack its later votes and entries.
+    #[error("{} is the stale copy that a migration left: the data directory is its parent", .0.display())]
+    StaleCopy(PathBuf),
     /// There are no old files to restore.
     #[error("there is no migration to undo: {} does not exist", .0.display())]
     NoBackup(PathBuf),

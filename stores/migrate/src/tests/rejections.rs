@@ -131,3 +131,11 @@ fn an_undo_never_forgets_a_vote() {
     drop(log);
     rejected!(dir, crate::undo::<Kv>(&dir), MigrateError::ChangedSinceMigration);
 }
+
+#[test]
+fn the_old_files_of_a_migrated_node_are_not_migrated_again() {
+    let dir = golden("wal");
+    migrate(&dir).unwrap();
+    let copy = dir.path().join("format-1");
+    rejected!(dir, crate::migrate::<Kv>(&copy, &Options::default()), MigrateError::StaleCopy(_));
+}
