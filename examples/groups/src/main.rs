@@ -136,7 +136,7 @@ impl Groups<Counter> for Counters {
         if file.exists() {
             fs::remove_file(file)?;
         }
-        // At last: as long as the log knows the group, this is called again after a crash.
+        // The log goes last: after a crash the host reopens the group, and the caller can remove it again.
         self.log.remove(group).await
     }
 }

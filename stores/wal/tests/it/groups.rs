@@ -234,8 +234,9 @@ fn on_a_full_disk_nothing_is_moved_that_needs_more_room() {
         let log = open_log(&disk).unwrap();
         let [mut lagging, mut busy] = [1, 2].map(|number| block_on(log.group(number)).unwrap());
         block_on(lagging.append(entries(1..51, 1000), 0)).unwrap();
+        // Five of these leave space in a segment for the small entries, also if no spare segment is ready.
         for index in 1..=before {
-            block_on(busy.append(entries(index..index + 1, 8000), 0)).unwrap();
+            block_on(busy.append(entries(index..index + 1, 10_000), 0)).unwrap();
             block_on(busy.purge(LogId::new(1, index))).unwrap();
         }
         disk.leave_space(0);
