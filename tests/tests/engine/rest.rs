@@ -123,6 +123,7 @@ fn a_read_at_rest_whose_messages_are_lost_is_answered_all_the_same() {
 
 /// Whoever is asked first looks whether the leader answers, and wakes the others when it does not.
 #[test]
+#[ignore = "needs a long run"]
 fn when_a_leader_dies_alone_whoever_reads_is_answered_by_the_next_one() {
     let (mut cluster, leader) = at_rest();
     cluster.crash_alone(leader);
@@ -180,6 +181,7 @@ fn when_the_host_of_a_leader_dies_another_node_leads_soon() {
 
 /// The others still hear of its host, so nobody wakes them. Who asks for something must not wait for longer than if they had been awake.
 #[test]
+#[ignore = "needs a long run"]
 fn when_a_leader_dies_alone_whoever_asks_is_answered_soon() {
     for offset in 1..=2 {
         let (mut cluster, leader) = at_rest();

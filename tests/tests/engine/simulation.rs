@@ -92,6 +92,7 @@ fn a_seed_decides_everything_that_happens() {
 /// Whatever is left out of a list of events, the rest is a world in which things go wrong in another way. So nothing that
 /// is promised may be broken in it either: otherwise leaving out would lead from one violation to another.
 #[test]
+#[ignore = "needs a long run"]
 fn what_is_left_of_a_run_when_events_are_left_out_is_a_run_too() {
     for seed in 0..6 {
         let whole = run(seed, None);

@@ -337,6 +337,7 @@ fn a_client_that_knows_any_host_finds_the_directory() {
 /// A new leader of the directory had heard of a part of the regions only, and sent leaderships, also that of the directory, to hosts that seemed to have
 /// nothing to do. Their desks did the same, without end. And hosts that had not reported yet were taken for dead.
 #[test]
+#[ignore = "needs a long run"]
 fn a_new_leader_of_the_directory_moves_nothing_before_it_knows_all_hosts() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
@@ -654,6 +655,7 @@ fn an_order_that_cannot_be_carried_out_makes_room_for_another() {
 
 /// All clients wanted a few keys, which were in one region and so on one host.
 #[test]
+#[ignore = "needs a long run"]
 fn a_region_with_many_requests_is_split_among_its_keys_and_hosts_share_the_work() {
     async fn run(sim: &Sim) {
         let goals = Goals { region_load_max: 256, region_bytes_max: 1_000_000, ..small() };

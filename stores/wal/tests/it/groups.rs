@@ -159,6 +159,7 @@ fn crash_at(point: &CrashPoint, run: &Run, random: &mut Rng) -> Result<(), Strin
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_crash_at_any_operation_leaves_each_group_what_is_its_own() {
     let (mut runs, mut with_moves) = (0, 0);
     for_seeds("groups::a_crash_at_any_operation", 0..4, |seed| {

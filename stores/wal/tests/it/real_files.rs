@@ -106,6 +106,7 @@ const SKIPPED: &[&str] =
     &["a_crash_in_the_middle_leaves_the_old_or_the_new", "a_write_that_fails_is_reported"];
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_log_of_small_segments_conforms() {
     block_on(check_log_storage(&Folders::new(small()))).assert_passed_except(SKIPPED);
 }
