@@ -161,7 +161,9 @@ fn a_first_member_with_another_cluster_name_is_named_and_the_cluster_begins_when
     cluster.nodes[0].start(&["--init", &list]);
     until("the reason", || {
         let log = cluster.nodes[0].log();
-        if log.contains("bootstrap is blocked until this is corrected: node 2 at") {
+        if log.contains(
+            "bootstrap is blocked until this is corrected: cannot send control messages to node 2 at",
+        ) {
             Ok(())
         } else {
             Err(log)

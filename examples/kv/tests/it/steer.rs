@@ -198,7 +198,7 @@ fn a_read_is_as_fresh_as_it_was_asked_to_be() {
     }
     for freshness in [&["--within", "0.001"][..], &["--entry", &next], &[]] {
         let asked = alone.kv(&[&["get", "k", "--timeout", "2"], freshness].concat());
-        asked.fails(3, "`kv status` shows whether it hears of a leader");
+        asked.fails(3, "`kv status` shows whether it has a leader");
     }
     alone.kv(&["get", "k", "--within", "1", "--entry", "1"]).fails(2, "--entry");
 }
