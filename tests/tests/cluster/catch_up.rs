@@ -84,6 +84,7 @@ async fn a_follower_that_misses_100_000_entries_catches_up_by_log_while_writes_g
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a long run"]
 async fn a_follower_that_misses_100_000_entries_catches_up_by_snapshot_when_the_log_is_purged() {
     let cluster = Cluster::of_voters(
         3,

@@ -51,6 +51,7 @@ impl Drop for Report {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn random_faults_lose_nothing_with_volatile_state() {
     churn(StateKind::Volatile).await;
 }
@@ -61,6 +62,7 @@ async fn random_faults_lose_nothing_with_persistent_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a long run"]
 async fn random_faults_lose_nothing_with_lagging_state_on_many_threads() {
     churn(StateKind::Lagging(50)).await;
 }

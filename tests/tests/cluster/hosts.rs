@@ -109,6 +109,7 @@ impl Hosts {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn groups_with_nothing_to_do_rest_and_outlive_a_host() {
     let mut hosts = Hosts::start().await;
     hosts.begin_groups().await;

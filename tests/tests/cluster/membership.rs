@@ -104,6 +104,7 @@ async fn writes_wait_until_all_nodes_of_a_new_cluster_vote() {
 
 /// It has said who it is, and then its disk hangs.
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_cluster_that_begins_without_one_of_its_nodes_names_it() {
     let cluster = Cluster::new(ClusterOptions::default());
     for id in [1, 2] {

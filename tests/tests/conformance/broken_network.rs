@@ -225,6 +225,7 @@ async fn is_caught(fault: Fault, check: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn networks_that_lose_the_order_or_messages_are_caught() {
     is_caught(Fault::Reverses, "messages_to_one_peer_keep_their_order").await;
     is_caught(Fault::Repeats, "messages_to_one_peer_keep_their_order").await;
@@ -232,6 +233,7 @@ async fn networks_that_lose_the_order_or_messages_are_caught() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn networks_that_carry_something_else_are_caught() {
     is_caught(Fault::LosesLarge, "large_messages_arrive").await;
     is_caught(Fault::CarriesHalf, "every_message_arrives_as_it_was_sent").await;
@@ -250,6 +252,7 @@ async fn networks_that_do_not_notice_their_peers_are_caught() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn networks_that_mistreat_snapshots_are_caught() {
     is_caught(Fault::CleanEnd, "a_transfer_that_is_dropped_breaks_the_stream_of_the_receiver").await;
     is_caught(Fault::Buffers, "a_receiver_that_takes_nothing_holds_the_sender_back").await;

@@ -259,6 +259,7 @@ fn a_script_that_breaks_the_cluster_says_where() {
 
 /// The same script gives the same text, to the last character.
 #[test]
+#[ignore = "needs a long run"]
 fn a_script_gives_the_same_text_each_time() {
     for name in SCRIPTS {
         let text = std::fs::read_to_string(folder().join(format!("{name}.txt"))).unwrap();

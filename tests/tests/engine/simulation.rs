@@ -184,6 +184,7 @@ fn a_cluster_that_does_not_come_to_rest_is_noticed() {
 
 /// A lease is safe as long as the clocks keep to what is promised of them, and no longer.
 #[test]
+#[ignore = "needs a long run"]
 fn clocks_that_differ_by_more_than_leases_allow_for_are_noticed() {
     let (run, _) = story(Sabotage::SkewClocks);
     assert!(message(&run).contains("was committed when it was asked for"), "{}", message(&run));

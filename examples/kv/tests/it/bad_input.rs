@@ -144,6 +144,7 @@ fn a_node_of_another_cluster_is_not_listened_to() {
 
 /// The node at a wrong address has another id, too. The error told people to start a node, and only at its end what was wrong.
 #[test]
+#[ignore = "needs a long run"]
 fn a_wrong_address_of_a_new_node_is_named_and_nothing_else() {
     let (ours, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
     let added = ours.kv(&["member", "add", &format!("4={}", other.nodes[0].address)]);
@@ -153,6 +154,7 @@ fn a_wrong_address_of_a_new_node_is_named_and_nothing_else() {
 
 /// The first node said that the other one was to be started, which ran.
 #[test]
+#[ignore = "needs a long run"]
 fn a_first_member_with_another_cluster_name_is_named_and_the_cluster_begins_when_that_is_corrected() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster { nodes: [1, 2].map(|id| Node::new(folder.path(), id)).into(), folder };

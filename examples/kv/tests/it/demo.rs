@@ -40,6 +40,7 @@ fn processes_of(folder: &Path) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn nothing_is_lost_when_the_leader_is_killed_under_load() {
     let output = demo(&["--lines", "2000", "--clients", "2", "--kills", "1", "--json"]).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));

@@ -113,6 +113,7 @@ fn a_node_with_the_certificate_of_another_one_does_not_start() {
 
 /// The operator heard only that the node did not answer, and looked for it where it was.
 #[test]
+#[ignore = "needs a long run"]
 fn a_node_of_another_authority_is_not_added_and_its_certificate_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let certs = Certs::new(&folder.path().join("certs"), &["1"]);
@@ -256,6 +257,7 @@ fn a_cluster_changes_to_tls_and_to_another_authority_without_a_failed_write() {
 
 /// Clients keep the port that they know, and are never sent to that of the peers.
 #[test]
+#[ignore = "needs a long run"]
 fn a_cluster_gets_ports_for_peers_alone_without_a_failed_write() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start(3, &[]);

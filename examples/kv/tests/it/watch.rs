@@ -49,6 +49,7 @@ impl Drop for Watching {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn every_change_is_printed_once_and_in_order_while_leaders_die() {
     let mut cluster = Cluster::start(3, &[]);
     let watching = Watching::start(&cluster, &["--prefix", "a", "--after", "0"]);

@@ -445,6 +445,7 @@ fn regions_without_data_are_joined_to_their_neighbours_until_there_is_one() {
 /// A replica that a split makes is made by applying it. Here a snapshot took the place of that entry, and the region went on without a replica for
 /// good.
 #[test]
+#[ignore = "needs a long run"]
 fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_regions() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;

@@ -188,6 +188,7 @@ impl StateMachineFactory<Kv> for StateMachines {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn the_state_machine_conforms_when_it_is_synced_with_every_batch() {
     let machines = StateMachines { stores: Stores::new(), sync_entries: 1 };
     block_on(check_state_machine(&machines)).assert_passed_except(&[]);

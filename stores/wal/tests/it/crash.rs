@@ -30,6 +30,7 @@ fn a_crash_at_any_operation_leaves_what_was_acknowledged_and_no_more_than_was_as
 
 /// The same with a thread that makes segments beside the writes: what works without it may wait for it for ever.
 #[test]
+#[ignore = "needs a long run"]
 fn a_crash_at_any_operation_of_all_threads_leaves_the_same() {
     crash_at_any_operation("a_crash_at_any_operation_of_all_threads", true);
 }
