@@ -45,7 +45,9 @@ impl Drop for Report {
             }
             eprintln!("the run came to: {}", steps.join("; "));
             let seed = self.seed;
-            eprintln!("repeat with: SEED={seed} cargo test -p openconsensus-tests --test cluster churn");
+            eprintln!(
+                "repeat with: SEED={seed} cargo test -p openconsensus-tests --test cluster churn -- --include-ignored"
+            );
         }
     }
 }

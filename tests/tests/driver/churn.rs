@@ -8,8 +8,12 @@ use openconsensus_tests::sim_runtime::{KvCampaign, for_seeds};
 #[test]
 #[ignore = "needs a long run"]
 fn what_clients_see_is_linearizable_whatever_goes_wrong() {
-    for_seeds("cargo test -p openconsensus-tests --test driver whatever_goes_wrong", 6, |sim| {
-        let report = KvCampaign::of_seed(sim.seed()).run(sim);
-        println!("seed {}: {report:?}", sim.seed());
-    });
+    for_seeds(
+        "cargo test -p openconsensus-tests --test driver whatever_goes_wrong -- --include-ignored",
+        6,
+        |sim| {
+            let report = KvCampaign::of_seed(sim.seed()).run(sim);
+            println!("seed {}: {report:?}", sim.seed());
+        },
+    );
 }

@@ -10,8 +10,8 @@
 //! ```sh
 //! cargo test -p openconsensus-tests --test model
 //! cargo test --release -p openconsensus-tests --test model
-//! MODEL_BOUND=medium cargo test --release -p openconsensus-tests --test model -- --nocapture
-//! MODEL_BOUND=large MODEL_SECONDS=600 cargo test --release -p openconsensus-tests --test model snapshots -- --nocapture
+//! MODEL_BOUND=medium cargo test --release -p openconsensus-tests --test model -- --include-ignored --nocapture
+//! MODEL_BOUND=large MODEL_SECONDS=600 cargo test --release -p openconsensus-tests --test model snapshots -- --include-ignored --nocapture
 //! ```
 //!
 //! The small bound is explored completely in a release build, and wherever `MODEL_BOUND=small` asks for it, as `.ci/run` does. Otherwise a

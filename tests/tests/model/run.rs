@@ -148,5 +148,7 @@ pub(crate) fn find(rule: &str, system: System) {
 
 fn command() -> String {
     let bound = std::env::var("MODEL_BOUND").unwrap_or_else(|_| "small".to_owned());
-    format!("MODEL_BOUND={bound} cargo test --release -p openconsensus-tests --test model -- --nocapture")
+    format!(
+        "MODEL_BOUND={bound} cargo test --release -p openconsensus-tests --test model -- --include-ignored --nocapture"
+    )
 }

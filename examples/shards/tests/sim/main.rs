@@ -20,7 +20,7 @@ use shards::scheduler::Goals;
 
 use world::World;
 
-const REPEAT: &str = "cargo test -p shards --test sim";
+const REPEAT: &str = "cargo test -p shards --test sim -- --include-ignored";
 
 /// Runs a scenario once. With `SEED` or `SEEDS` set it runs those seeds, and repeats the first to check determinism.
 fn scenario(simulation: impl Fn(&Sim)) {

@@ -56,7 +56,7 @@ pub(crate) fn for_seeds(test: &str, default: Range<u64>, mut check: impl FnMut(u
     for seed in seeds(default) {
         if let Err(error) = check(seed) {
             panic!(
-                "seed {seed}:\n{error}\n\nRepeat it with:\n  WAL_SEEDS={seed} cargo test -p openconsensus-wal --test it -- \
+                "seed {seed}:\n{error}\n\nRepeat it with:\n  WAL_SEEDS={seed} cargo test -p openconsensus-wal --test it -- --include-ignored \
                  {test}\n"
             );
         }
