@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::free_ports;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum Command {
+pub(super) enum Command {
     Text(String),
     Cached(u8, #[serde(skip)] u8),
     Labels(HashMap<u8, u8>),
@@ -34,7 +34,7 @@ enum Command {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Journal;
+pub(super) struct Journal;
 
 impl TypeConfig for Journal {
     type Command = Command;

@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use openconsensus::MessagePackCodec;
+use openconsensus_redb::Backup;
+
+use super::serde_types::Journal;
 use super::{Node, free_ports};
 
 struct Cluster {
@@ -15,9 +19,12 @@ struct Cluster {
 }
 
 impl Cluster {
+    fn empty() -> Self {
+        Self { nodes: BTreeMap::new(), dir: tempfile::tempdir().unwrap(), port: free_ports(), total: 0 }
+    }
+
     fn of(release: &str, size: u16) -> Self {
-        let mut cluster =
-            Self { nodes: BTreeMap::new(), dir: tempfile::tempdir().unwrap(), port: free_ports(), total: 0 };
+        let mut cluster = Self::empty();
         (1..=size).for_each(|id| cluster.restart(id, release));
         assert_eq!(cluster.ask(1, "bootstrap"), "ok");
         (2..=size).for_each(|id| cluster.join(id, "ok"));
@@ -179,4 +186,21 @@ fn a_member_that_cannot_decode_the_log_is_inactive_and_named_until_it_is_upgrade
     assert!(peers.contains("schema version 2 is required"), "{peers}");
     cluster.restart(3, "v2");
     cluster.add_everywhere();
+}
+
+/// The archive has msgpack/1 entries, state and snapshot format 4, and session rows of formats 1 and 2. A `v2` node wrote it with
+/// `bootstrap`, `add 5`, `multiply 3`, `compact`, `add 6` and `multiply 2`.
+#[test]
+fn the_golden_messagepack_data_opens() {
+    let mut cluster = Cluster::empty();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/msgpack.tar.gz");
+    assert!(
+        Command::new("tar").args(["-xzf", archive]).current_dir(&cluster.dir).status().unwrap().success()
+    );
+    // A snapshot's header depends only on the node types.
+    let snapshot = cluster.dir.path().join("1/snapshots/00000001-at-4.snapshot");
+    assert_eq!(Backup::<Journal>::open_with_codec(snapshot, MessagePackCodec).unwrap().meta().last.index, 4);
+    cluster.restart(1, "v2");
+    assert_eq!(cluster.ask(1, "version"), "supported 2, in use 2");
+    assert_eq!(cluster.ask(1, "add 1"), "43");
 }
