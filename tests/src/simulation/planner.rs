@@ -127,7 +127,7 @@ impl Planner {
     pub(super) fn next(&mut self, world: &mut World) -> Event {
         loop {
             if let Some(what) = self.at_once.pop_front() {
-                return Event { at_us: world.now_us, what, waits: false };
+                return Event { at_us: world.now_us.max(self.now_us), what, waits: false };
             }
             let (at_us, due) = self.agenda.pop();
             let at_us = at_us.max(world.now_us);
