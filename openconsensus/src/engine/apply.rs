@@ -8,7 +8,7 @@ use crate::message::{InstallSnapshot, InstallSnapshotResponse};
 use crate::type_config::TypeConfig;
 
 use super::effects::WriteId;
-use super::{Apply, Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint};
+use super::{Apply, Dirty, Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint};
 
 /// A snapshot that is being installed, or that waits for that.
 #[derive(Clone, Debug)]
@@ -30,14 +30,14 @@ fingerprint! { Installing<C> {
 impl<C: TypeConfig> Engine<C> {
     /// Hands over committed and stable entries, as many as the state machine may have before it. Called once for each
     /// time that the effects are taken.
-    pub(super) fn apply(&mut self) {
+    pub(super) fn apply(&mut self) -> Option<Apply<C>> {
         if self.snapshots.installing.is_some() {
-            return;
+            return None;
         }
         let start = self.log.dispatched() + 1;
         let ready = self.log.committed().min(self.log.stable());
         if ready < start {
-            return;
+            return None;
         }
         let applied = self.log.applied().index;
         let bytes_end = self.log.sizes().end_of(applied, self.config.tuning.apply_bytes_max);
@@ -46,7 +46,7 @@ impl<C: TypeConfig> Engine<C> {
         // An entry that is larger than the limit goes alone.
         let mut end = ready.min(room_end.max(applied + 1)) + 1;
         if end <= start {
-            return;
+            return None;
         }
         let mut entries = self.log.recent_range(start..end);
         if let Some(first) = entries.first()
@@ -57,17 +57,21 @@ impl<C: TypeConfig> Engine<C> {
             end = first.index;
         }
         self.log.dispatched_to(end - 1);
-        self.effects.apply = Some(Apply { range: start..end, entries });
+        Some(Apply { range: start..end, entries })
     }
 
     pub(super) fn on_applied(&mut self, last: LogId) {
         let before = self.log.applied().index;
         self.log.applied_to(last);
+        if self.log.dispatched() < self.log.committed().min(self.log.stable()) || self.may_compact() {
+            self.dirty = Dirty::All;
+        }
         if let Role::Leader(leader) = &self.role
             && before < leader.term_start
             && leader.term_start <= last.index
         {
             self.effects.leadership.push(LeadershipEvent::Ready { term: self.term });
+            self.dirty = Dirty::All;
         }
     }
 

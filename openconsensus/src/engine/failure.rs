@@ -33,7 +33,6 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.stop_all();
         // Nothing may leave that depends on what may not be on the disk.
         self.effects.messages.clear();
-        self.effects.apply = None;
         // That it leads no more depends on nothing.
         if let Some(successor) = successor {
             self.effects.messages.push((successor, Message::new(term, Body::TimeoutNow)));

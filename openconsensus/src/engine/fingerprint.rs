@@ -156,7 +156,7 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
     {
         let Engine { id, config, log, writes, effects, .. } = engine;
         assert!(
-            effects.write.is_none() && effects.messages.is_empty() && effects.snapshots.is_empty(),
+            effects.messages.is_empty() && effects.snapshots.is_empty(),
             "the effects of node {id} have not been taken: {effects:?}"
         );
         self.writes = writes.done_and_next();

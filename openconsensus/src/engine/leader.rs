@@ -22,7 +22,7 @@ use super::snapshot::Snapshots;
 use super::tick::{Rounds, Standstill};
 use super::timer::Timer;
 use super::transfer::{RefusedTransfer, Transfer};
-use super::{Effects, Engine, Reply, RequestId, Role, SnapshotEffect, WriteHold};
+use super::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, WriteHold};
 
 /// The state of a leader.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ pub(super) struct Context<'a, C: TypeConfig> {
     clock: &'a LogClock,
     pub(super) snapshots: &'a Snapshots<C>,
     pub(super) counters: &'a mut Counters,
-    pub(super) effects: &'a mut Effects<C>,
+    pub(super) effects: &'a mut Outbox<C>,
     next_number: &'a mut u64,
 }
 
@@ -240,6 +240,8 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = std::mem::replace(&mut self.role, Role::Follower(None)) else { return };
         self.effects.leadership.push(LeadershipEvent::Stopped { term: self.term });
         self.timers.stop(Timer::Tick);
+        // Peers no longer hold back a purge.
+        self.dirty = Dirty::All;
         self.give_up_joining();
         if let Some(transfer) = leader.transfer {
             self.await_transfer(&transfer);

@@ -10,6 +10,7 @@ mod apply;
 mod beats;
 mod change;
 mod clock;
+mod collect;
 mod deprecated;
 pub mod driving;
 mod effects;
@@ -60,6 +61,7 @@ use crate::type_config::TypeConfig;
 
 use change::PendingChange;
 use clock::LogClock;
+use collect::{Dirty, Outbox};
 use election::Campaign;
 use fingerprint::fingerprint;
 use follower::Heard;
@@ -123,7 +125,9 @@ pub struct Engine<C: TypeConfig> {
     /// Tells the requests of this node from those before its restart.
     process: u64,
     counters: Counters,
-    effects: Effects<C>,
+    effects: Outbox<C>,
+    /// The parts of the state that the steps since the last collection of effects may have changed.
+    dirty: Dirty,
     activity: Activity,
     /// An operator wants this node to start no elections on its own.
     elections_paused: bool,
@@ -140,7 +144,7 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, open_transfers, joining, held_replies;
     // The chance decides when elections are due, and nothing else after the start. Only people look at strangers, and only state
     // machines at the time of day. Numbers are counted from that of the process.
-    nothing: config, clock, rng, counters, effects, stranger, named_stranger, process
+    nothing: config, clock, rng, counters, effects, dirty, stranger, named_stranger, process
 } }
 
 /// Why the driver should queue writes for now.
@@ -212,7 +216,8 @@ impl<C: TypeConfig> Engine<C> {
             next_number,
             process: next_number,
             counters: Counters::default(),
-            effects: Effects { state_changed: true, ..Effects::default() },
+            effects: Outbox::new(),
+            dirty: Dirty::All,
             activity: Activity::new(recovered.is_watched, now),
             elections_paused: false,
             heartbeats_paused: false,
@@ -232,6 +237,7 @@ impl<C: TypeConfig> Engine<C> {
         let before = self.before();
         self.clock.tick(now);
         self.effects.state_changed = true;
+        self.dirty = self.dirty.max(Dirty::after(&input));
         if self.failed {
             self.refuse(input);
         } else {
@@ -295,31 +301,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// What must be done now, for all steps since the last call. Everything that follows from the state rather than
-    /// from one input is decided here: commit, what to send, what to apply, what to purge.
-    pub fn take_effects(&mut self, now: Instant) -> Effects<C> {
-        let before = self.before();
-        self.clock.tick(now);
-        if !self.failed {
-            self.lead(now);
-            self.forward_reads(now);
-            self.forward_transfers(now);
-            self.give_up_forwarded(now);
-            self.conclude_changes(now);
-            self.look_at_standing();
-            self.apply();
-            self.tend_snapshots(now);
-            self.effects.write = self.writes.take(now, self.hard_state(), &mut self.log);
-            self.log.shrink_tail(self.tail_bytes_max());
-        }
-        self.address_messages();
-        self.check_step(&before);
-        self.check_now();
-        std::mem::take(&mut self.effects)
-    }
-
     /// When to step with [`Input::Timeout`] at the latest, unless something else happens before. Stepping earlier does
-    /// no harm. `None` only after [`Input::StorageFailed`].
+    /// no harm. `None` on an idle quiesced leader, and after [`Input::StorageFailed`].
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next()
     }

@@ -233,7 +233,7 @@ impl<C: TypeConfig> Context<'_, C> {
 }
 
 /// Nobody waits any more for the snapshot that a peer is being sent.
-fn discard_snapshot<C: TypeConfig>(effects: &mut super::Effects<C>, progress: Option<Progress>) {
+fn discard_snapshot<C: TypeConfig>(effects: &mut super::Outbox<C>, progress: Option<Progress>) {
     if let Some(ProgressState::Snapshot { id, .. }) = progress.as_ref().map(Progress::state) {
         effects.snapshots.push(SnapshotEffect::Discard { id: *id });
     }

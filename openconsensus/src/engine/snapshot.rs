@@ -99,8 +99,25 @@ impl<C: TypeConfig> Snapshots<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
+    /// A cheap test for whether [`tend_snapshots`](Self::tend_snapshots) may have work. It errs towards `true`.
+    pub(super) fn may_compact(&self) -> bool {
+        let (config, bytes) = (&*self.config, self.log.sizes().all());
+        let (snapshot, purged) = (self.snapshots.last.index, self.log.purged().index);
+        let entries = self.log.applied().index.saturating_sub(snapshot);
+        let lowest = |limit: u64| limit / 100 * (100 - config.tuning.snapshot_jitter_percent);
+        snapshot < purged
+            || config.snapshot_after_entries.is_some_and(|limit| lowest(limit) <= entries)
+            || config.snapshot_after_bytes.is_some_and(|limit| lowest(limit) <= bytes)
+            || config.tuning.snapshot_after_ms.is_some()
+            || config.log_keep_entries < snapshot - purged
+            || config.tuning.log_keep_bytes < bytes
+    }
+
     /// Builds a snapshot when it is time, and purges what is no longer needed.
     pub(super) fn tend_snapshots(&mut self, now: Instant) {
+        if !self.may_compact() {
+            return self.timers.stop(Timer::Snapshot);
+        }
         let due = self.snapshot_due(now);
         if due.is_some_and(|due| due <= now) {
             self.build_snapshot(Vec::new());

@@ -1,0 +1,141 @@
+//! Collection of effects: derives them from the state, and moves them into the driver's buffers.
+
+use std::time::Instant;
+
+use crate::leadership::LeadershipEvent;
+use crate::message::{Body, Message};
+use crate::type_config::TypeConfig;
+
+use super::{Effects, Engine, Input, LogRead, Reply, RequestId, SnapshotEffect};
+
+/// The [`Effects`] that steps have produced since the last collection. It owns no memory after a collection.
+#[derive(Clone, Debug)]
+pub(super) struct Outbox<C: TypeConfig> {
+    pub(super) messages: Vec<(C::NodeId, Message<C>)>,
+    pub(super) replies: Vec<(RequestId, Reply<C>)>,
+    pub(super) reads: Vec<LogRead>,
+    pub(super) snapshots: Vec<SnapshotEffect<C>>,
+    pub(super) leadership: Vec<LeadershipEvent>,
+    pub(super) state_changed: bool,
+}
+
+impl<C: TypeConfig> Outbox<C> {
+    pub(super) fn new() -> Self {
+        let Effects { messages, replies, reads, snapshots, leadership, .. } = Effects::default();
+        Self { messages, replies, reads, snapshots, leadership, state_changed: true }
+    }
+}
+
+/// How much the next collection must derive. Each level includes the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Dirty {
+    Nothing,
+    /// Everything except log compaction.
+    Replication,
+    All,
+}
+
+impl Dirty {
+    /// The lowest level after `input`. Its handler may raise it.
+    pub(super) fn after<C: TypeConfig>(input: &Input<C>) -> Self {
+        match input {
+            Input::Applied { .. } | Input::LeaderLives { .. } | Input::TimeOfDay { .. } => Self::Nothing,
+            Input::Write { .. }
+            | Input::Persisted { .. }
+            | Input::Receive {
+                message: Message { body: Body::Append { .. } | Body::Commit { .. }, .. },
+                ..
+            } => Self::Replication,
+            _ => Self::All,
+        }
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Returns the work for all steps since the last call. The engine decides here what to commit, send, apply and purge.
+    ///
+    /// [`collect_effects`](Self::collect_effects) does the same without allocating.
+    pub fn take_effects(&mut self, now: Instant) -> Effects<C> {
+        let mut effects = Effects::default();
+        self.collect_effects(now, &mut effects);
+        effects
+    }
+
+    /// Like [`take_effects`](Self::take_effects), but appends to the lists of `effects`, and sets its other fields. The engine keeps
+    /// no buffer, so one `Effects` can serve all engines of a thread.
+    ///
+    /// # Panics
+    ///
+    /// If `effects` still holds a `write` or an `apply`, which would be lost.
+    pub fn collect_effects(&mut self, now: Instant, effects: &mut Effects<C>) {
+        assert!(
+            effects.write.is_none() && effects.apply.is_none(),
+            "take `write` and `apply` out of the effects before collecting more"
+        );
+        if self.has_effects() {
+            let before = self.before();
+            self.lend_buffers(effects);
+            self.clock.tick(now);
+            if !self.failed {
+                self.derive_effects(now, effects);
+            }
+            self.dirty = Dirty::Nothing;
+            self.address_messages();
+            self.check_step(&before);
+            self.check_now();
+            hand_over(&mut self.effects.reads, &mut effects.reads);
+            hand_over(&mut self.effects.snapshots, &mut effects.snapshots);
+            hand_over(&mut self.effects.leadership, &mut effects.leadership);
+        }
+        hand_over(&mut self.effects.messages, &mut effects.messages);
+        hand_over(&mut self.effects.replies, &mut effects.replies);
+        effects.state_changed = std::mem::take(&mut self.effects.state_changed);
+    }
+
+    /// Borrows the empty lists of `effects` until the next [`collect_effects`](Self::collect_effects), so that the steps in between
+    /// allocate nothing for messages and replies.
+    pub fn lend_buffers(&mut self, effects: &mut Effects<C>) {
+        lend(&mut effects.messages, &mut self.effects.messages);
+        lend(&mut effects.replies, &mut self.effects.replies);
+    }
+
+    /// Whether there may be effects to collect, other than [`state_changed`](Effects::state_changed).
+    pub fn has_effects(&self) -> bool {
+        self.dirty != Dirty::Nothing
+    }
+
+    fn derive_effects(&mut self, now: Instant, effects: &mut Effects<C>) {
+        self.lead(now);
+        self.forward_reads(now);
+        self.forward_transfers(now);
+        self.give_up_forwarded(now);
+        self.conclude_changes(now);
+        self.look_at_standing();
+        effects.apply = self.apply();
+        if self.dirty == Dirty::All {
+            self.tend_snapshots(now);
+        }
+        effects.write = self.writes.take(now, self.hard_state(), &mut self.log);
+        self.log.shrink_tail(self.tail_bytes_max());
+    }
+}
+
+fn lend<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    if to.capacity() == 0 && from.is_empty() {
+        std::mem::swap(from, to);
+    }
+}
+
+/// Moves all items to the end of `to`, and leaves `from` without memory.
+#[inline]
+fn hand_over<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    #[cold]
+    fn append<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+        to.append(&mut std::mem::take(from));
+    }
+    match (from.capacity(), to.capacity()) {
+        (0, _) => {}
+        (_, 0) => std::mem::swap(from, to),
+        _ => append(from, to),
+    }
+}
