@@ -11,9 +11,9 @@ use crate::commands::{
     CampaignArgs, CasArgs, ConfigArgs, DeleteArgs, ForgetLeaderArgs, GetArgs, MemberArgs, PauseArgs,
     PurgeArgs, PutArgs, ScanArgs, SnapshotArgs, TransferArgs, WatchArgs,
 };
-use crate::outcome::{Exit, Failure, Result, say};
+use crate::outcome::{Exit, Result, say};
 use crate::tls::TlsArgs;
-use crate::{bench, certs, commands, demo, export, import, log, logging, migrate, repair, serve, status};
+use crate::{bench, certs, commands, demo, export, import, log, migrate, repair, serve, status};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -155,35 +155,17 @@ pub fn parse_seconds(text: &str) -> std::result::Result<Duration, String> {
 
 /// Runs the program to its end.
 pub fn main(cli: Cli) -> ExitCode {
-    let result = start_logging(&cli).and_then(|()| {
-        let runtime = match &cli.command {
-            Command::Serve(args) => args.runtime(),
-            _ => tokio::runtime::Builder::new_multi_thread().enable_all().build(),
-        };
-        let runtime = runtime.map_err(|error| Failure::negative(format!("cannot start threads: {error}")))?;
-        let result = runtime.block_on(run(cli.command));
-        // A thread that is blocked in a read of standard input must not hold up the end.
-        runtime.shutdown_timeout(Duration::from_secs(1));
-        result
-    });
-    result.unwrap_or_else(|failure| {
-        if !failure.text.is_empty() {
-            eprintln!("kv: {failure}");
-        }
-        failure.exit.into()
-    })
+    let node = match &cli.command {
+        Command::Serve(args) => Some(args.clone()),
+        _ => None,
+    };
+    let filter = cli.log.as_deref().unwrap_or(if node.is_some() { "info" } else { "warn" });
+    let runtime = || node.map_or_else(tokio::runtime::Runtime::new, |args| args.runtime());
+    cli_common::program::run("kv", filter, runtime, run(cli.command))
 }
 
-fn start_logging(cli: &Cli) -> Result<()> {
-    // A node says what happens to it, an election above all. Other commands have their output for that.
-    let by_default = if matches!(cli.command, Command::Serve(_)) { "info" } else { "warn" };
-    let filter = cli.log.as_deref().unwrap_or(by_default);
-    logging::start(logging::parse(filter).map_err(Failure::usage)?);
-    Ok(())
-}
-
-async fn run(command: Command) -> Result<ExitCode> {
-    let exit = match command {
+async fn run(command: Command) -> Result<Exit> {
+    match command {
         Command::Serve(args) => serve::run(*args).await,
         Command::Put(args) => commands::put(args).await,
         Command::Get(args) => commands::get(args).await,
@@ -216,8 +198,7 @@ async fn run(command: Command) -> Result<ExitCode> {
             clap_complete::generate(shell, &mut Cli::command(), "kv", &mut script);
             say!("{}", String::from_utf8_lossy(&script).trim_end()).map(|()| Exit::Done)
         }
-    };
-    exit.map(ExitCode::from)
+    }
 }
 
 #[cfg(test)]

@@ -22,13 +22,13 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use cli_common::signals::unless_interrupted;
 use tempfile::TempDir;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::parse_port;
 use crate::dashboard::Dashboard;
 use crate::http::{Port, Telling};
-use crate::outcome::{Exit, Failure, Result};
+use crate::outcome::{Exit, Failure, Result, unless_closed};
 use crate::process::claim_empty_folder;
 use cluster::Cluster;
 use input::Input;
@@ -93,7 +93,7 @@ pub async fn run(args: DemoArgs) -> Result<Exit> {
             } else {
                 report.text()
             };
-            io::stdout().write_all(text.as_bytes())?;
+            unless_closed(io::stdout().write_all(text.as_bytes()))?;
             Ok(if report.ok { Exit::Done } else { Exit::Negative })
         }
         Err(failure) => {
@@ -123,33 +123,6 @@ async fn show(args: &DemoArgs, cluster: &Cluster, ui: &Ui) -> Result<Option<Tell
     let page = port.serve(dashboard)?;
     ui.tell(&format!("dashboard at http://{}/", page.address()));
     Ok(Some(page))
-}
-
-async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        biased;
-        interrupted = interrupted() => Err(interrupted),
-        outcome = work => outcome,
-    }
-}
-
-/// Resolves when this process is asked to end; its children are then ended first.
-async fn interrupted() -> Failure {
-    let wait = async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut hang_up = signal(SignalKind::hangup())?;
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => Ok::<_, io::Error>("SIGINT"),
-            _ = terminate.recv() => Ok("SIGTERM"),
-            _ = hang_up.recv() => Ok("SIGHUP"),
-        }
-    };
-    match wait.await {
-        Ok(name) => Failure::negative(format!("interrupted by {name}")),
-        Err(error) => Failure::from(error),
-    }
 }
 
 /// Where data and logs are: a temporary folder, or one that the user has named.

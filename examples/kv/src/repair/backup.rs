@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use cli_common::atomic_file::AtomicFile;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::Backup;
 
@@ -11,7 +12,6 @@ use super::folder::NewFolder;
 use super::{Origin, found, say_next};
 use crate::address::{parse_address, parse_reachable};
 use crate::cli::ClientArgs;
-use crate::export::Beside;
 use crate::outcome::{Exit, Failure, Result, say};
 
 /// `kv backup`.
@@ -60,12 +60,12 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
     let node = args.node.as_deref().unwrap_or(args.client.first_endpoint());
     let client = args.client.client()?;
     let mut parts = if args.local { client.backup_local(node).await? } else { client.backup(node).await? };
-    let beside = Beside::create(file).map_err(wrong)?;
+    let mut output = AtomicFile::create(file).map_err(wrong)?;
     while let Some(part) = parts.next().await? {
-        (&beside.file).write_all(&part).map_err(wrong)?;
+        output.write_all(&part).map_err(wrong)?;
     }
-    let content = describe(beside.path())?;
-    beside.put_in_place(file).map_err(wrong)?;
+    let content = describe(output.path())?;
+    output.commit().map_err(wrong)?;
     say!("{}: {content}", file.display())?;
     Ok(Exit::Done)
 }

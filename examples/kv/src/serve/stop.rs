@@ -2,56 +2,12 @@
 
 use std::time::Duration;
 
+pub(super) use cli_common::signals::Signals;
 use openconsensus::Raft;
 use openconsensus_memstore::kv::Kv;
 
-use crate::outcome::Result;
-
 /// How long a leader tries to hand over before it leaves all the same.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// SIGTERM and SIGINT, or Ctrl-C where there are no signals.
-#[cfg(unix)]
-pub(super) struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-}
-
-#[cfg(unix)]
-impl Signals {
-    /// From now on these signals do not end the process by themselves.
-    pub(super) fn new() -> Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
-    }
-
-    /// The name of the next one.
-    pub(super) async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            biased;
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-}
-
-/// SIGTERM and SIGINT, or Ctrl-C where there are no signals.
-#[cfg(not(unix))]
-pub(super) struct Signals;
-
-#[cfg(not(unix))]
-impl Signals {
-    pub(super) fn new() -> Result<Self> {
-        Ok(Self)
-    }
-
-    /// The name of the next one.
-    pub(super) async fn next(&mut self) -> &'static str {
-        // Without a handler Ctrl-C ends the process, which is what is asked for too.
-        let _ = tokio::signal::ctrl_c().await;
-        "Ctrl-C"
-    }
-}
 
 /// Stops the node, a leader after it has handed over. When that takes too long, the node still has to be shut down.
 pub(super) async fn leave(raft: &Raft<Kv>) {

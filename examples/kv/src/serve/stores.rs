@@ -47,6 +47,7 @@ impl LogStore {
     /// It has two, is partly migrated, or cannot be read.
     pub(crate) fn of(data_dir: &Path) -> Result<Option<Self>> {
         migrate::check_not_interrupted(data_dir)?;
+        cli_common::new_directory::check_complete(data_dir)?;
         let unreadable = |path: &Path, error: io::Error| {
             Failure::refused(format!("cannot read {}: {error}", path.display()))
         };

@@ -148,6 +148,19 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
+/// Escapes the control characters of a message, which may quote input, so that a terminal does not interpret them.
+pub fn printable(message: &str) -> String {
+    let mut text = String::with_capacity(message.len());
+    for c in message.chars() {
+        if c.is_control() {
+            text.extend(c.escape_default());
+        } else {
+            text.push(c);
+        }
+    }
+    text
+}
+
 fn push_byte(text: &mut String, byte: u8) {
     // Writing to a string cannot fail.
     let _ = write!(text, r"\x{byte:02x}");

@@ -8,17 +8,19 @@ use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt};
 
+use crate::stderr::LogWriter;
+
 /// The filter of this process.
 static FILTER: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
 
-/// Begins to log what `filter` lets through.
+/// Starts logging. A thread writes the lines; while standard error is blocked, those beyond 1 MiB are dropped and counted.
 pub fn start(filter: Targets) {
     let (filter, handle) = reload::Layer::new(filter);
     // A process begins once.
     let _ = FILTER.set(handle);
     tracing_subscriber::registry()
         .with(filter)
-        .with(fmt::layer().with_writer(std::io::stderr).with_ansi(false))
+        .with(fmt::layer().with_writer(|| LogWriter).with_ansi(false))
         .init();
 }
 

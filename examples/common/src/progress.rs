@@ -12,7 +12,7 @@ const CLEAR: &str = "\r\x1b[K";
 /// A line on standard error that is drawn again and again, and goes away in the end. Clones share it. On anything but a terminal
 /// nothing is drawn.
 #[derive(Clone, Debug)]
-pub(crate) struct Progress(Option<Arc<Mutex<Line>>>);
+pub struct Progress(Option<Arc<Mutex<Line>>>);
 
 #[derive(Debug)]
 struct Line {
@@ -25,24 +25,25 @@ struct Line {
 
 impl Progress {
     /// Of so many bytes, lines or whatever `unit` names; `None` where nobody knows how many.
-    pub(crate) fn new(unit: &'static str, total: Option<u64>) -> Self {
+    pub fn new(unit: &'static str, total: Option<u64>) -> Self {
         let began = Instant::now();
-        let line = Line { unit, done: 0, total, began, drawn: began };
-        Self(io::stderr().is_terminal().then(|| Arc::new(Mutex::new(line))))
+        // Dropping a `Line` writes an escape sequence, so only a terminal gets one.
+        let line = || Arc::new(Mutex::new(Line { unit, done: 0, total, began, drawn: began }));
+        Self(io::stderr().is_terminal().then(line))
     }
 
     /// Nothing is drawn, wherever it is.
-    pub(crate) fn hidden() -> Self {
+    pub fn hidden() -> Self {
         Self(None)
     }
 
     /// From now on so many are known of.
-    pub(crate) fn expect(&self, total: u64) {
+    pub fn expect(&self, total: u64) {
         self.with(|line| (line.total, line.began) = (Some(total), Instant::now()));
     }
 
     /// So many more are done.
-    pub(crate) fn advance(&self, more: u64) {
+    pub fn advance(&self, more: u64) {
         self.with(|line| {
             line.done += more;
             if TICK <= line.drawn.elapsed() {
@@ -53,7 +54,7 @@ impl Progress {
     }
 
     /// Tells something that stays.
-    pub(crate) fn say(&self, text: &str) {
+    pub fn say(&self, text: &str) {
         if self.with(|_| write(format_args!("{CLEAR}{text}\n"))).is_none() {
             write(format_args!("{text}\n"));
         }

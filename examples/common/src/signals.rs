@@ -1,0 +1,114 @@
+//! SIGTERM and SIGINT. The kernel discards them for PID 1 unless it has handlers, so every command installs some.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[cfg(unix)]
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::outcome::{Failure, Result};
+
+static IS_GRACEFUL: AtomicBool = AtomicBool::new(false);
+static TEMPORARY_FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// The signals that ask for a graceful stop. On Windows, Ctrl-C.
+#[derive(Debug)]
+pub struct Signals {
+    #[cfg(unix)]
+    terminate: Signal,
+    #[cfg(unix)]
+    interrupt: Signal,
+    #[cfg(windows)]
+    interrupt: tokio::signal::windows::CtrlC,
+}
+
+impl Signals {
+    /// From now on these signals do not end the process: the caller must.
+    ///
+    /// # Errors
+    ///
+    /// The handlers cannot be installed.
+    pub fn new() -> io::Result<Self> {
+        #[cfg(unix)]
+        let signals =
+            Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? };
+        #[cfg(windows)]
+        let signals = Self { interrupt: tokio::signal::windows::ctrl_c()? };
+        IS_GRACEFUL.store(true, Ordering::SeqCst);
+        Ok(signals)
+    }
+
+    /// Waits for a signal, and returns its name.
+    pub async fn next(&mut self) -> &'static str {
+        #[cfg(unix)]
+        tokio::select! {
+            biased;
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+        #[cfg(windows)]
+        {
+            self.interrupt.recv().await;
+            "Ctrl-C"
+        }
+    }
+}
+
+/// Drops `work` at SIGTERM, SIGINT or SIGHUP, so that its destructors can stop child processes.
+///
+/// # Errors
+///
+/// That of `work`, or one that names the signal.
+pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    #[cfg(unix)]
+    let mut hangup = signal(SignalKind::hangup())?;
+    #[cfg(windows)]
+    let mut hangup = tokio::signal::windows::ctrl_close()?;
+    let was_graceful = is_graceful();
+    let mut signals = Signals::new()?;
+    let name = tokio::select! {
+        biased;
+        name = signals.next() => name,
+        _ = hangup.recv() => "SIGHUP",
+        result = work => {
+            IS_GRACEFUL.store(was_graceful, Ordering::SeqCst);
+            return result;
+        }
+    };
+    Err(Failure::negative(format!("interrupted by {name}")))
+}
+
+/// Whether the command has created [`Signals`].
+pub(crate) fn is_graceful() -> bool {
+    IS_GRACEFUL.load(Ordering::SeqCst)
+}
+
+/// The files to remove when a signal ends the process. The guard delays that end.
+pub(crate) fn temporary_files() -> MutexGuard<'static, Vec<PathBuf>> {
+    TEMPORARY_FILES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Ends the process at a signal, unless the command has created [`Signals`]. Uses a thread, because the command may be blocked on a pipe.
+#[cfg(unix)]
+pub(crate) fn exit_on_signal() -> io::Result<()> {
+    use signal_hook::consts::{SIGINT, SIGTERM};
+    use signal_hook::low_level::{emulate_default_handler, exit};
+
+    let mut signals = signal_hook::iterator::Signals::new([SIGTERM, SIGINT])?;
+    let wait = move || {
+        let Some(signal) = signals.forever().find(|_| !is_graceful()) else { return };
+        let files = temporary_files();
+        for file in files.iter() {
+            // The next run removes what is left.
+            let _ = std::fs::remove_file(file);
+        }
+        // A shell leaves its loop only if the child died of the signal, which PID 1 cannot.
+        if std::process::id() != 1 {
+            let _ = emulate_default_handler(signal);
+        }
+        exit(128 + signal);
+    };
+    std::thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
+}
