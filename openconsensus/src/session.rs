@@ -131,6 +131,12 @@ impl<C: TypeConfig> Commands<C> {
         self.commands.iter()
     }
 
+    /// The session and sequence number of each command, in order. `None` for a command without a session.
+    pub fn session_writes(&self) -> impl Iterator<Item = Option<SessionWrite>> {
+        let mut sessions = self.sessions.iter().peekable();
+        (0..self.len()).map(move |place| sessions.next_if(|(at, _)| *at == place).map(|(_, write)| *write))
+    }
+
     pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, C::Command> {
         self.commands.iter_mut()
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::entries::Entries;
 use crate::entry::{Index, LogTime, Payload, Stamp};
+use crate::error::WriteError;
 use crate::storage::ApplyBatch;
 use crate::type_config::TypeConfig;
 
@@ -134,6 +135,23 @@ impl<C: TypeConfig> Sessions<C> {
 
     pub(crate) fn schema_version(&self) -> u32 {
         self.schema_version
+    }
+
+    /// The response to `write`, or `None` if no applied batch has executed it. A driver checks this before it reports a failed
+    /// precondition, because the write's own first attempt makes the precondition of a retry fail.
+    ///
+    /// # Errors
+    ///
+    /// [`WriteError::SessionOver`] if the write may have been applied and its response is not available.
+    pub fn recall(&self, write: &SessionWrite) -> Result<Option<C::Response>, WriteError<C>> {
+        let session = self.sessions.get(&write.session);
+        let is_forgotten = session
+            .map_or(write.session.after < self.begun_from, |session| write.number < session.oldest_open);
+        match session.and_then(|session| session.answer(write.number)) {
+            Some(Answer::Known(response)) => Ok(Some(response.clone())),
+            None if !is_forgotten => Ok(None),
+            Some(Answer::Expected(_) | Answer::Unreadable(_)) | None => Err(WriteError::SessionOver),
+        }
     }
 
     /// Decides which commands of `entries` are carried out, and makes room for their answers.
