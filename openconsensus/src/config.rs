@@ -50,7 +50,7 @@ pub struct Config {
     /// Builds a snapshot after this many applied entries, unless `snapshot_after_bytes` or `snapshot_after_ms` triggers
     /// one first. `None` disables this trigger. At least 1; default 100,000.
     pub snapshot_after_entries: Option<u64>,
-    /// Builds a snapshot after about this many applied bytes. Entries from before the node's start do not count. `None`
+    /// Builds a snapshot after about this many applied bytes. The size of a recovered log is estimated. `None`
     /// disables this trigger. At least 1; default 256 MiB.
     pub snapshot_after_bytes: Option<u64>,
     /// How many entries that the snapshot covers are retained for lagging peers. Any number; default 10,000.
@@ -89,7 +89,7 @@ pub struct Tuning {
     /// A leader also asks another voter to take over when it has uncommitted entries and no quorum has made progress
     /// for this long. The wait doubles if that does not help.
     ///
-    /// Keep it well above the heartbeat interval, or a write can depose a healthy leader. It must also exceed a slow
+    /// It must exceed a round trip, a slow
     /// fsync and the time to write `uncommitted_bytes_max` bytes. 10 to 3,600,000; default 5000.
     pub write_stall_timeout_ms: u64,
     /// The maximum bytes of entries per append. A larger entry is sent alone. 1 KiB to 1 GiB; default 1 MiB.
@@ -98,8 +98,8 @@ pub struct Tuning {
     pub inflight_appends_max: u64,
     /// The maximum unacknowledged bytes per peer. At least `append_bytes_max`; default 16 MiB.
     pub inflight_bytes_max: u64,
-    /// The size of the cache of recent durable entries. Entries that are not yet durable are kept in addition. 0 to 1
-    /// TiB; default 32 MiB.
+    /// The size of the cache of recent durable entries. Entries that are not yet durable are kept in addition. A node on a
+    /// [`Host`](crate::Host) caches only what its state machine or a peer still needs. 0 to 1 TiB; default 32 MiB.
     pub tail_bytes_max: u64,
     /// [`Raft::receive`](crate::Raft::receive) applies backpressure while more bytes of messages than this are
     /// unprocessed. 1 KiB to 1 TiB; default 32 MiB.
@@ -114,7 +114,7 @@ pub struct Tuning {
     /// Lowers the three snapshot thresholds by a random percentage up to this, so that nodes do not all build at once.
     /// 0 to 50; default 10.
     pub snapshot_jitter_percent: u64,
-    /// Caps the size of the entries that `log_keep_entries` retains. Entries from before the node's start do not count.
+    /// Caps the size of the entries that `log_keep_entries` retains. The size of a recovered log is estimated.
     /// [`u64::MAX`] means no limit. Default 128 MiB.
     pub log_keep_bytes: u64,
     /// How many entries that the snapshot covers may be retained for a slow peer that still responds or is receiving a

@@ -139,7 +139,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let after = Some(self.writes.of_all(&self.log));
         let id = SnapshotId(self.number());
-        self.snapshots.installing = Some(Installing { id, request, snapshot, after });
+        self.snapshots.installing = Some(Box::new(Installing { id, request, snapshot, after }));
         self.begin_install();
     }
 
@@ -150,7 +150,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         installing.after = None;
-        let Installing { id, request, snapshot, .. } = installing.clone();
+        let Installing { id, request, snapshot, .. } = Installing::clone(installing);
         self.effects.snapshots.push(SnapshotEffect::Install { id, request, snapshot });
     }
 

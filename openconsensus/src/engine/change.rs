@@ -10,8 +10,9 @@ use crate::type_config::TypeConfig;
 
 use super::fingerprint::fingerprint;
 use super::leader::Asker;
+use super::progress::Progress;
 use super::timer::Timer;
-use super::{Engine, Reply, RequestId, millis};
+use super::{Engine, Reply, RequestId, Role, millis};
 
 /// A change that has begun, and that a client of this node waits for. The change itself lives in the log alone: whoever leads
 /// finishes it.
@@ -26,7 +27,57 @@ pub(super) struct PendingChange {
 
 fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
+/// A change that waits until the peers of a woken leader have responded or timed out.
+#[derive(Clone, Debug)]
+pub(super) struct DeferredChange<C: TypeConfig> {
+    asker: Asker<C>,
+    change: MembershipChange<C>,
+    expected: Option<LogId>,
+}
+
+// One request names one change.
+fingerprint!(DeferredChange<C> { part: asker; nothing: change, expected });
+
 impl<C: TypeConfig> Engine<C> {
+    /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change that counts on a failed
+    /// replica can lose the quorum for good.
+    pub(super) fn request_change(
+        &mut self,
+        now: Instant,
+        asker: Asker<C>,
+        change: MembershipChange<C>,
+        expected: Option<LogId>,
+    ) {
+        // The request of a non-member has not woken the leader.
+        self.wake(now, false);
+        let Role::Leader(leader) = &mut self.role else {
+            return self.take_change(now, asker, change, expected);
+        };
+        leader.deferred_changes.push(DeferredChange { asker, change, expected });
+        self.resume_changes(now);
+    }
+
+    #[inline]
+    pub(super) fn resume_changes(&mut self, now: Instant) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let is_unverified = |peer: &Progress| {
+            let timeout_ms = self.config.election_timeout_ms_max();
+            peer.has_heard_within(timeout_ms, now) && !peer.has_responded_within(timeout_ms, now)
+        };
+        if leader.deferred_changes.is_empty() || leader.peers.values().any(is_unverified) {
+            return;
+        }
+        for DeferredChange { asker, change, expected } in std::mem::take(&mut leader.deferred_changes) {
+            self.take_change(now, asker, change, expected);
+        }
+    }
+
+    pub(super) fn reject_changes(&mut self, changes: Vec<DeferredChange<C>>) {
+        for change in changes {
+            self.answer_change(change.asker, Err(ChangeMembershipError::NotLeader { leader: None }));
+        }
+    }
+
     pub(super) fn on_change_membership(
         &mut self,
         now: Instant,
@@ -35,7 +86,7 @@ impl<C: TypeConfig> Engine<C> {
         expected: Option<LogId>,
     ) {
         let Some(leader) = self.requests_go_to() else {
-            return self.take_change(now, Asker::Here(request), change, expected);
+            return self.request_change(now, Asker::Here(request), change, expected);
         };
         let number = self.forward(now, request, unknown(LogId::ZERO));
         let (process, change) = (self.process, Box::new(change));
@@ -67,6 +118,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Answers those whose change has come to its end. A leader waits for that as long as it leads.
     pub(super) fn conclude_changes(&mut self, now: Instant) {
+        if self.changes.is_empty() {
+            return;
+        }
         let patience = millis(self.config.tuning.read_timeout_ms);
         for mut change in std::mem::take(&mut self.changes) {
             if let Some(reply) = self.outcome_of(change.first) {
@@ -89,7 +143,9 @@ impl<C: TypeConfig> Engine<C> {
     fn outcome_of(&self, first: LogId) -> Option<Reply<C>> {
         let at = self.log.committed_membership();
         if self.log.committed() < first.index {
-            None
+            // Terms never decrease along a log, so it cannot follow a committed entry of a later term.
+            let is_dropped = self.log.contradicts_committed(first);
+            is_dropped.then_some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped))
         } else if self.log.contains(first) || at.log_id == first {
             (!at.membership.is_joint()).then_some(Reply::MembershipChanged { log_id: at.log_id })
         } else if self.log.lacks(first) {

@@ -14,11 +14,13 @@ pub(super) struct LogClock {
     time: LogTime,
     /// When the engine was last called.
     now: Instant,
+    /// The latest timestamp in the log, and when it arrived.
+    observed: (LogTime, Instant),
 }
 
 impl LogClock {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { set_at: now, time: LogTime::ZERO, now }
+    pub(super) fn new(now: Instant, log_time: LogTime) -> Self {
+        Self { set_at: now, time: LogTime::ZERO, now, observed: (log_time, now) }
     }
 
     /// The engine is called.
@@ -34,12 +36,22 @@ impl LogClock {
         (self.set_at, self.time) = (self.now, time);
     }
 
-    /// Goes on from `time` if it is not that far. The clock of a new leader may be behind that of the one before it.
+    /// Records the latest timestamp in the log.
+    pub(super) fn observe(&mut self, time: LogTime) {
+        if self.observed.0 < time {
+            self.observed = (time, self.now);
+        }
+    }
+
+    /// Advances to the log's latest timestamp `time`, plus the time since it arrived.
+    /// The clock of a new leader may be behind that of the one before it.
     ///
     /// Example: the last entry is of 12:00:05, and this clock says 12:00:00. The next entry is of 12:00:05, and one that
     /// comes a minute later is of 12:01:05. If the clock only waited until it had caught up, no time would pass for 5
     /// seconds; and if the clock before it had been a year ahead, no lease would run out for a year.
     pub(super) fn catch_up(&mut self, time: LogTime) {
+        self.observe(time);
+        let time = time + self.now.saturating_duration_since(self.observed.1);
         if self.time() < time {
             self.set(time);
         }

@@ -56,13 +56,15 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// [`collect_effects`](Self::collect_effects) does the same without allocating.
     pub fn take_effects(&mut self, now: Instant) -> Effects<C> {
+        // Time alone may have made something due.
+        self.dirty = Dirty::All;
         let mut effects = Effects::default();
         self.collect_effects(now, &mut effects);
         effects
     }
 
     /// Like [`take_effects`](Self::take_effects), but appends to the lists of `effects`, and sets its other fields. The engine keeps
-    /// no buffer, so one `Effects` can serve all engines of a thread.
+    /// no buffer, so one `Effects` can serve all engines of a thread. It derives nothing unless [`has_effects`](Self::has_effects).
     ///
     /// # Panics
     ///
@@ -81,7 +83,7 @@ impl<C: TypeConfig> Engine<C> {
             }
             self.dirty = Dirty::Nothing;
             self.address_messages();
-            self.check_step(&before);
+            self.check_step(now, &before);
             self.check_now();
             hand_over(&mut self.effects.reads, &mut effects.reads);
             hand_over(&mut self.effects.snapshots, &mut effects.snapshots);
@@ -105,7 +107,9 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     fn derive_effects(&mut self, now: Instant, effects: &mut Effects<C>) {
-        self.lead(now);
+        if self.as_leader().is_some() {
+            self.lead(now);
+        }
         self.forward_reads(now);
         self.forward_transfers(now);
         self.give_up_forwarded(now);
@@ -116,7 +120,9 @@ impl<C: TypeConfig> Engine<C> {
             self.tend_snapshots(now);
         }
         effects.write = self.writes.take(now, self.hard_state(), &mut self.log);
-        self.log.shrink_tail(self.tail_bytes_max());
+        self.trim_log();
+        self.clock.observe(self.log.time());
+        self.schedule_owed(now);
     }
 }
 

@@ -61,8 +61,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_election_timeout(&mut self, now: Instant) {
-        if self.has_rested_enough(now) {
-            return;
+        if self.is_resting() {
+            return self.wake(now, true);
         }
         let is_free = !self.elections_paused && !self.is_bound_against(self.id, now);
         if is_free && self.is_electable(now) {
@@ -386,6 +386,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Follows nobody yet, in `term`.
     pub(super) fn become_follower(&mut self, now: Instant, term: Term) {
         assert!(self.term <= term, "term {} cannot fall to {term}", self.term);
+        self.wake(now, false);
         let had_timer = matches!(self.role, Role::Follower(_));
         self.end_role();
         if self.term < term {

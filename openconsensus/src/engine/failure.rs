@@ -82,6 +82,8 @@ impl<C: TypeConfig> Engine<C> {
             | Input::TimeOfDay { .. }
             | Input::LeaderLives { .. }
             | Input::HostSilent { .. }
+            | Input::HostDown { .. }
+            | Input::HostUp { .. }
             | Input::Wake
             | Input::Receive { .. }
             | Input::Campaign

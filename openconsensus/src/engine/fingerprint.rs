@@ -1,7 +1,6 @@
 //! Fingerprints of engines, for programs that explore all states that a cluster can be in. They follow what is inside, so they
 //! are no part of the public interface.
 
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::mem::discriminant;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferAnswe
 use crate::type_config::TypeConfig;
 
 use super::effects::WriteId;
+use super::peers::Peers;
 use super::{Engine, Role};
 
 /// Feeds engines, and what they say to each other, to a hasher, so that a program that explores states recognises those
@@ -102,7 +102,10 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
     }
 
     /// Feeds what belongs to each node.
-    pub(super) fn by_node<P: Fingerprinted<C>>(&mut self, parts: &BTreeMap<C::NodeId, P>) {
+    pub(super) fn by_node<'p, P: Fingerprinted<C> + 'p>(
+        &mut self,
+        parts: impl IntoIterator<Item = (&'p C::NodeId, &'p P)>,
+    ) {
         for (name, part) in self.by_name(parts) {
             self.value(name);
             self.part(part);
@@ -178,6 +181,18 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Role<C> {
             Self::PreCandidate(campaign) | Self::Candidate(campaign) => to.part(campaign),
             Self::Leader(leader) => to.part(&**leader),
         }
+    }
+}
+
+impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Peers<C::NodeId> {
+    fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
+        to.by_node(self.iter());
+    }
+}
+
+impl<C: TypeConfig, P: Fingerprinted<C>> Fingerprinted<C> for Box<P> {
+    fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
+        to.part(&**self);
     }
 }
 

@@ -9,6 +9,7 @@ use crate::message::{AppendResult, Body, Message, Rest};
 use crate::type_config::TypeConfig;
 
 use super::leader::Asker;
+use super::membership_change::NO_CAMPAIGN;
 use super::{Engine, Role, fingerprint};
 
 /// The leader that a follower has heard.
@@ -50,6 +51,10 @@ impl<C: TypeConfig> Engine<C> {
         // Says nothing of terms: whoever was removed may have come far beyond everybody else.
         if let Body::Removed { campaign, membership } = message.body {
             return self.on_removed(now, from, campaign, membership);
+        }
+        // A learner never campaigns, so its wake-up is the only occasion to tell it.
+        if let Body::Rest(Rest::Over) = message.body {
+            self.tell_if_removed(from, NO_CAMPAIGN);
         }
         if message.term < self.term {
             return self.on_stale_message(from, &message);
@@ -162,7 +167,7 @@ impl<C: TypeConfig> Engine<C> {
                 if let Some((leader, cx)) = self.leading() {
                     leader.on_heartbeat_response(&cx, from, round, promise_ms, election_timeout_ms);
                 }
-                self.hear_of_awake(now, round);
+                self.note_awake(now, from, round);
                 self.schedule_tick(now);
             }
             Body::ReadRequest { read, by_lease } => self.on_read_request(now, from, read, by_lease),
@@ -177,7 +182,7 @@ impl<C: TypeConfig> Engine<C> {
             }
             Body::ChangeRequest { process, number, change, expected } => {
                 if self.is_new_request(from, process, number) {
-                    self.take_change(now, Asker::Peer { peer: from, id: number }, *change, expected);
+                    self.request_change(now, Asker::Peer { peer: from, id: number }, *change, expected);
                 }
             }
             Body::ChangeResponse { number, answer } => self.on_change_response(number, answer),
@@ -212,10 +217,12 @@ impl<C: TypeConfig> Engine<C> {
             // On receipt, not after our own disk: a slow disk must not look like a dead leader.
             self.restart_election_timer(now);
         }
-        self.has_heard_old_leader();
+        self.end_waking(now);
         self.role = Role::Follower(Some(Heard { leader, at: now }));
         self.removal.revoke();
-        self.conclude_transfers(leader);
+        if !self.open_transfers.is_empty() {
+            self.conclude_transfers(leader);
+        }
     }
 
     pub(super) fn on_append(

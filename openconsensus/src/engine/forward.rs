@@ -11,7 +11,7 @@ use crate::type_config::TypeConfig;
 
 use super::follower::Heard;
 use super::timer::Timer;
-use super::{Engine, Reply, RequestId, Role, fingerprint, millis};
+use super::{Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
 
 /// What the leader of `term` was asked for.
 #[derive(Clone, Debug)]
@@ -96,7 +96,14 @@ impl<C: TypeConfig> Engine<C> {
         // If there is another copy of the message on its way here, that one will do.
         let Some(commands) = commands.into_commands() else { return };
         if self.is_new_request(from, process, number) {
-            let answer = self.append_commands(commands.only_if(condition.map(|condition| *condition)));
+            let answer = if self.write_hold() == Some(WriteHold::Founding) {
+                WriteAnswer::NotLeader
+            } else {
+                self.append_commands(commands.only_if(condition.map(|condition| *condition)))
+            };
+            if let Some((leader, cx)) = self.leading() {
+                leader.expedite_commit(from, cx.log.last().index);
+            }
             self.send(from, Body::WriteResponse { number, answer });
         }
     }

@@ -129,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
         if joining.silent.is_empty() {
             return self.join(now, joining);
         }
-        self.joining = Some(joining);
+        self.joining = Some(Box::new(joining));
         self.on_join_timeout(now);
     }
 
@@ -160,7 +160,8 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Who this node is.
     pub(super) fn introduction(&self) -> Introduction {
-        let is_founding = matches!(&self.joining, Some(Joining { purpose: Purpose::Found { .. }, .. }));
+        let is_founding =
+            matches!(self.joining.as_deref(), Some(Joining { purpose: Purpose::Found { .. }, .. }));
         Introduction { store: self.store, cluster: self.log.membership().cluster(), is_founding }
     }
 
@@ -172,7 +173,7 @@ impl<C: TypeConfig> Engine<C> {
         who: Introduction,
     ) {
         let is_asked = |joining: &&mut Joining<C>| joining.question == question;
-        let Some(joining) = self.joining.as_mut().filter(is_asked) else {
+        let Some(joining) = self.joining.as_deref_mut().filter(is_asked) else {
             return self.look_at_store(from, who);
         };
         if joining.silent.remove(&from).is_none() {
@@ -187,7 +188,7 @@ impl<C: TypeConfig> Engine<C> {
             joining.stores.insert(from, who.store);
             if let Some(joining) = self.joining.take_if(|joining| joining.silent.is_empty()) {
                 self.timers.stop(Timer::Join);
-                self.join(now, joining);
+                self.join(now, *joining);
             }
         }
     }
@@ -204,7 +205,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     fn end_joining(&mut self, not_begun: InitializeError<C>, not_changed: ChangeMembershipError<C>) {
-        let Some(Joining { purpose, .. }) = self.joining.take() else { return };
+        let Some(purpose) = self.joining.take().map(|joining| joining.purpose) else { return };
         self.timers.stop(Timer::Join);
         match purpose {
             Purpose::Found { request, .. } => self.reply(request, Reply::InitializeFailed(not_begun)),
@@ -330,19 +331,23 @@ impl<C: TypeConfig> Engine<C> {
     /// itself as many names as it likes.
     fn must_name(&mut self, now: Instant, stranger: Stranger<C>) -> bool {
         self.counters.messages_refused += 1;
-        self.stranger = Some((stranger, now));
-        let is_due = self.named_stranger.is_none_or(|(named, at)| {
+        self.stranger = Some(Box::new((stranger, now)));
+        let is_due = self.named_stranger.as_deref().is_none_or(|&(named, at)| {
             named != Stranger { id: named.id, ..stranger } && at + STRANGER_EVENT_INTERVAL <= now
         });
         if is_due {
-            self.named_stranger = Some((stranger, now));
+            self.named_stranger = Some(Box::new((stranger, now)));
         }
         is_due
     }
 
     /// The last one whose messages were refused, if that was not long ago.
     pub(super) fn latest_stranger(&self, now: Instant) -> Option<Stranger<C>> {
-        self.stranger.filter(|(_, at)| now < *at + STRANGER_SHOWN).map(|(stranger, _)| stranger)
+        self.stranger
+            .as_deref()
+            .copied()
+            .filter(|(_, at)| now < *at + STRANGER_SHOWN)
+            .map(|(stranger, _)| stranger)
     }
 
     /// Somebody has answered under the id of a member.

@@ -26,9 +26,9 @@ pub enum Input<C: TypeConfig> {
     /// Fire the timers that are due. An early timeout is harmless.
     #[doc(alias = "tick")]
     Timeout,
-    /// The wall-clock time, used only for the timestamps of entries. Step with it at start-up and before each `Timeout`. A leader
-    /// ignores it, and advances the last value from before its election by the monotonic clock. Without this input, timestamps
-    /// continue from the last entry of the log.
+    /// The wall-clock time, used only for the timestamps of entries. Step with it at start-up, before `Initialize`, and when a
+    /// [`LogWrite`](super::LogWrite) has a hard state, which precedes every election. A leader ignores it, and advances the last value
+    /// by the monotonic clock. Without this input, timestamps continue from the last entry of the log.
     TimeOfDay {
         /// The time.
         time: LogTime,
@@ -40,14 +40,14 @@ pub enum Input<C: TypeConfig> {
         at: Instant,
     },
     /// A host on which this quiesced node [relies](super::Engine::relies_on) is unreachable or has restarted. Wakes a follower, and a
-    /// leader that has no quorum without that host. Ignored unless the node is quiesced.
+    /// leader that has no quorum without that host.
     HostSilent {
         /// The host.
         host: C::NodeId,
         /// When its last heartbeat arrived.
         heard_at: Instant,
     },
-    /// Wake the node if it is quiesced, ahead of a request that may need the leader.
+    /// Wake the node if it is quiesced: ahead of a request that may need the leader, or because a peer may no longer be quiesced.
     Wake,
     /// A message from a peer. It may be delayed, reordered or duplicated. Malformed and misaddressed messages are rejected.
     ///
@@ -226,5 +226,17 @@ pub enum Input<C: TypeConfig> {
         id: SnapshotId,
         /// Whether the state machine has the state of the snapshot now. If not, its state is as before.
         installed: bool,
+    },
+
+    /// Stop probing the [absent peers](super::Engine::absent_peers) on this host. The driver must step with `HostUp` when the host
+    /// returns. The node forgets this input when it wakes.
+    HostDown {
+        /// The host.
+        host: C::NodeId,
+    },
+    /// A host has returned. Wakes a leader that has absent peers there.
+    HostUp {
+        /// The host.
+        host: C::NodeId,
     },
 }

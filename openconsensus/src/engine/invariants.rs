@@ -1,5 +1,7 @@
 //! What must hold now, and between two steps.
 
+use std::time::Instant;
+
 use crate::entry::{Index, Term};
 use crate::type_config::TypeConfig;
 
@@ -28,7 +30,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// What no transition may do. Cheap, so it is looked at in release builds too.
-    pub(super) fn check_step(&self, before: &Before<C>) {
+    #[inline]
+    pub(super) fn check_step(&self, time: Instant, before: &Before<C>) {
         let now = self.before();
         let has_grown = before.term <= now.term
             && before.committed <= now.committed
@@ -46,6 +49,11 @@ impl<C: TypeConfig> Engine<C> {
         }
         if let Role::Leader(_) = self.role {
             assert!(self.voted_for == Some(self.id), "leader of term {} without its own vote", self.term);
+            assert!(
+                self.timers.is_set(Timer::Tick) || self.may_lack_tick(time),
+                "the leader of term {} has no timer for its pending work",
+                self.term
+            );
         }
     }
 
@@ -71,7 +79,7 @@ impl<C: TypeConfig> Engine<C> {
                 "the leader of term {} has an election timer",
                 self.term
             );
-            for (peer, progress) in &leader.peers {
+            for (peer, progress) in leader.peers.iter() {
                 assert!(
                     progress.matched() < progress.next(),
                     "peer {peer}: matched {} at or beyond next {}",

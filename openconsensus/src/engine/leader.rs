@@ -12,11 +12,14 @@ use crate::metrics::Counters;
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
+use super::change::DeferredChange;
 use super::clock::LogClock;
 use super::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use super::forward::Received;
 use super::log::Log;
+use super::peers::Peers;
 use super::progress::{Progress, ProgressState};
+use super::quiesce::Checkpoint;
 use super::read::LeaderRead;
 use super::snapshot::Snapshots;
 use super::tick::{Rounds, Standstill};
@@ -28,7 +31,7 @@ use super::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, Write
 #[derive(Clone, Debug)]
 pub(super) struct Leader<C: TypeConfig> {
     /// What it knows of every other member, and of those that have just been removed.
-    pub(super) peers: BTreeMap<C::NodeId, Progress>,
+    pub(super) peers: Peers<C::NodeId>,
     /// The first entry of its term. Nothing before it is committed by counting.
     pub(super) term_start: Index,
     /// The latest round of heartbeats.
@@ -50,14 +53,18 @@ pub(super) struct Leader<C: TypeConfig> {
     pub(super) received: BTreeMap<C::NodeId, Received>,
     /// The membership entry that `peers` follows.
     pub(super) peers_of: LogId,
+    /// Offers of quiescence up to this round are void.
+    pub(super) woken_in: u64,
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) deferred_changes: Vec<DeferredChange<C>>,
 }
 
 fingerprint! { Leader<C> {
-    value: term_start, round, lease_is_given_up, peers_of;
+    value: term_start, round, lease_is_given_up, peers_of, woken_in;
     past: since;
-    part: rounds, standstill;
-    parts: reads, transfer;
-    by_node: peers, refused_transfers, received
+    part: peers, rounds, standstill;
+    parts: reads, transfer, checkpoint, deferred_changes;
+    by_node: refused_transfers, received
 } }
 
 /// Who wants something of a leader.
@@ -143,7 +150,7 @@ impl<C: TypeConfig> Context<'_, C> {
 impl<C: TypeConfig> Leader<C> {
     fn new(term_start: Index, now: Instant) -> Self {
         Self {
-            peers: BTreeMap::new(),
+            peers: Peers::new(),
             term_start,
             round: 0,
             rounds: Rounds::default(),
@@ -155,6 +162,9 @@ impl<C: TypeConfig> Leader<C> {
             refused_transfers: BTreeMap::new(),
             received: BTreeMap::new(),
             peers_of: LogId::ZERO,
+            woken_in: 0,
+            checkpoint: None,
+            deferred_changes: Vec::new(),
         }
     }
 
@@ -242,7 +252,9 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.stop(Timer::Tick);
         // Peers no longer hold back a purge.
         self.dirty = Dirty::All;
+        self.timers.stop(Timer::Commit);
         self.give_up_joining();
+        self.reject_changes(leader.deferred_changes);
         if let Some(transfer) = leader.transfer {
             self.await_transfer(&transfer);
         }
@@ -259,7 +271,6 @@ impl<C: TypeConfig> Engine<C> {
             return self.forward_write(now, request, commands, leader);
         }
         let answer = self.append_commands(commands);
-        self.look_after_work(now, true);
         self.answer_write(request, answer);
     }
 
@@ -289,13 +300,17 @@ impl<C: TypeConfig> Engine<C> {
     /// Why writes should be kept back for the time being, if they should. A write that is stepped in nevertheless is
     /// answered with `NotLeader` during a transfer of leadership, and with `Busy` when there is no room.
     pub fn write_hold(&self) -> Option<WriteHold> {
-        if self.transfer_target().is_some() || self.awaits_next_leader() || self.awaits_old_leader() {
+        if self.transfer_target().is_some() || self.awaits_next_leader() || self.is_waking() {
             return Some(WriteHold::Transfer);
         }
-        let Role::Leader(_) = self.role else { return None };
         let first = self.log.membership_at();
         if first.log_id.index == 1 && !first.membership.goal().is_empty() {
-            return Some(WriteHold::Founding);
+            let takes_writes = self.as_leader().is_some() || self.requests_go_to().is_some();
+            return takes_writes.then_some(WriteHold::Founding);
+        }
+        self.as_leader()?;
+        if self.log.sizes().all() < self.config.uncommitted_bytes_max {
+            return None;
         }
         let bytes = self.log.uncommitted_bytes();
         (self.config.uncommitted_bytes_max <= bytes).then_some(WriteHold::Uncommitted { bytes })
@@ -304,6 +319,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Everything that follows from the state of a leader, level by level rather than from single events. What it does from
     /// time to time is in [`tick`](Self::tick).
     pub(super) fn lead(&mut self, now: Instant) {
+        self.resume_changes(now);
         let is_resting = self.is_resting();
         let Some((leader, mut cx)) = self.leading() else { return };
         let cx = &mut cx;
@@ -315,7 +331,10 @@ impl<C: TypeConfig> Engine<C> {
         leader.confirm_reads(cx);
         leader.drive_transfer(cx);
         leader.replicate(cx, now);
-        leader.tell_commit(cx);
+        leader.standstill.track(now, cx.log.committed() < cx.log.last().index);
+        self.announce_commit(now);
+        let Some((leader, mut cx)) = self.leading() else { return };
+        let cx = &mut cx;
         leader.drop_departed(cx, now);
         if leader.has_removed_itself(cx) && !leader.leave(cx, now) {
             self.step_down(now);

@@ -390,6 +390,9 @@ impl<C: TypeConfig> Log<C> {
             self.dispatched
         );
         self.applied = last;
+        if self.memberships.len() == 1 {
+            return;
+        }
         let older = self.memberships.partition_point(|at| at.log_id.index <= last.index);
         self.memberships.drain(..older.saturating_sub(1));
     }
@@ -402,6 +405,36 @@ impl<C: TypeConfig> Log<C> {
     /// The part of `range` that is in memory: its end, possibly nothing.
     pub(super) fn recent_range(&self, range: Range<Index>) -> Entries<C> {
         self.tail.range(range)
+    }
+
+    /// Evicts the stable entries up to `upto`, and eventually their individual sizes. The size since `snapshot` stays exact.
+    pub(super) fn release_to(&mut self, upto: Index, snapshot: Index) {
+        if self.tail.start() <= upto {
+            self.tail.shrink(0, upto.min(self.stable));
+            self.sizes.merge_if_many(upto.min(self.applied.index), snapshot);
+        }
+    }
+
+    pub(super) fn shrink_to_fit(&mut self, snapshot: Index) {
+        self.tail.shrink_to_fit();
+        self.sizes.merge(self.applied.index, snapshot);
+        self.sizes.shrink_to_fit();
+        self.terms.shrink_to_fit();
+        self.memberships.shrink_to_fit();
+    }
+
+    pub(super) fn restore_sizes(&mut self, runs: &[(Index, u64)]) {
+        if 0 < self.sizes.all() {
+            return;
+        }
+        let mut end = self.purged().index;
+        self.sizes = Sizes::new(end);
+        for &(last, bytes) in runs.iter().chain(&[(self.last.index, 0)]) {
+            if end < last && last <= self.last.index {
+                self.sizes.append(last, bytes);
+                end = last;
+            }
+        }
     }
 
     /// Lets go of the oldest entries in memory beyond `bytes_max`, but of none that the log storage could not return.

@@ -15,6 +15,9 @@ use crate::type_config::TypeConfig;
 use super::leader::{Context, Leader};
 use super::{Engine, millis};
 
+/// The campaign id in a `Removed` that responds to a wake-up. No campaign has it.
+pub(super) const NO_CAMPAIGN: u64 = 0;
+
 impl<C: TypeConfig> Leader<C> {
     /// The nodes that `change` makes members and that are none yet, with the way to reach them. Refuses a change that cannot be
     /// made, before anybody is asked.
@@ -191,11 +194,11 @@ impl<C: TypeConfig> Leader<C> {
         Ok(())
     }
 
-    /// Whether a node has not answered this leader for twice the longest election timeout. One at rest has had nothing to answer.
-    pub(super) fn is_silent(&self, config: &ValidConfig, now: Instant, id: C::NodeId) -> bool {
+    /// Whether a node has not answered this leader for twice the longest election timeout.
+    fn is_silent(&self, config: &ValidConfig, now: Instant, id: C::NodeId) -> bool {
         let Some(progress) = self.peers.get(&id) else { return false };
         let patience = millis(2 * config.election_timeout_ms_max());
-        !progress.rests && progress.contact.unwrap_or(self.since) + patience <= now
+        progress.contact.unwrap_or(self.since) + patience <= now
     }
 
     fn check_role(
@@ -233,7 +236,7 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Result<(), ChangeMembershipError<C>> {
         let Some(progress) = self.peers.get(&id) else { return Ok(()) };
         self.check_store(cx, id)?;
-        if !progress.has_heard_within(2 * cx.config.election_timeout_ms_max(), now) {
+        if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
             return Err(ChangeMembershipError::NotActive { id });
         }
         let behind = cx.log.last().index - progress.matched();
@@ -355,13 +358,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A member says that this node is none. It is believed only by a campaign under way, and not where a later
+    /// A member says that this node is none. It is believed only by a campaign or a leaderless learner, and not where a later
     /// membership is known here: then the node was added again, and whoever says so does not know it yet.
     ///
     /// Nothing is lost when a node believes it that has been added again since and does not know that. It lacks an entry
     /// that is committed, so it could not win an election; and the leader, who has the entry, speaks to it.
     pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
-        if !self.is_campaigning(campaign) || membership < self.log.membership_at().log_id {
+        let is_lost_learner =
+            campaign == NO_CAMPAIGN && self.standing() == Standing::Learner && self.leader().is_none();
+        if !(self.is_campaigning(campaign) || is_lost_learner) || membership < self.log.membership_at().log_id
+        {
             return;
         }
         tracing::warn!(

@@ -11,6 +11,7 @@ mod beats;
 mod change;
 mod clock;
 mod collect;
+mod commit;
 mod deprecated;
 pub mod driving;
 mod effects;
@@ -27,12 +28,14 @@ mod leader;
 mod lease;
 mod log;
 mod membership_change;
+mod memory;
+mod peers;
 mod progress;
+mod quiesce;
 mod read;
 mod reconfigure;
 mod recovered;
 mod replicate;
-mod rest;
 mod snapshot;
 mod status;
 mod tail;
@@ -51,7 +54,7 @@ pub use input::{Input, RequestId};
 pub use recovered::Recovered;
 
 use crate::config::ValidConfig;
-use crate::entry::{HardState, Term};
+use crate::entry::{HardState, Index, Term};
 use crate::error::LeaderHint;
 use crate::identity::StoreId;
 use crate::membership::Membership;
@@ -71,8 +74,8 @@ use leader::Leader;
 use lease::Promise;
 use log::Log;
 use membership_change::Removal;
+use quiesce::Activity;
 use read::PendingRead;
-use rest::Activity;
 use snapshot::Snapshots;
 use tick::GivenWay;
 pub(crate) use timer::Rng;
@@ -111,11 +114,11 @@ pub struct Engine<C: TypeConfig> {
     open_transfers: Vec<OpenTransfer<C>>,
     removal: Removal,
     /// Nodes that are asked who they are before they become members.
-    joining: Option<Joining<C>>,
+    joining: Option<Box<Joining<C>>>,
     /// The last one whose messages were refused because they are not for this store, and when.
-    stranger: Option<(Stranger<C>, Instant)>,
+    stranger: Option<Box<(Stranger<C>, Instant)>>,
     /// The last one of them that an event has named, and when.
-    named_stranger: Option<(Stranger<C>, Instant)>,
+    named_stranger: Option<Box<(Stranger<C>, Instant)>>,
     /// Replies that wait for a write.
     held_replies: Vec<HeldReply<C>>,
     timers: Timers,
@@ -129,6 +132,8 @@ pub struct Engine<C: TypeConfig> {
     /// The parts of the state that the steps since the last collection of effects may have changed.
     dirty: Dirty,
     activity: Activity,
+    /// See [`delay_commits`](Self::delay_commits).
+    commit_delay: Duration,
     /// An operator wants this node to start no elections on its own.
     elections_paused: bool,
     /// An operator wants this node to send no periodic heartbeats.
@@ -144,7 +149,7 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, open_transfers, joining, held_replies;
     // The chance decides when elections are due, and nothing else after the start. Only people look at strangers, and only state
     // machines at the time of day. Numbers are counted from that of the process.
-    nothing: config, clock, rng, counters, effects, dirty, stranger, named_stranger, process
+    nothing: config, commit_delay, clock, rng, counters, effects, dirty, stranger, named_stranger, process
 } }
 
 /// Why the driver should queue writes for now.
@@ -153,7 +158,7 @@ pub enum WriteHold {
     /// A leadership transfer is in progress, or this node has woken from quiescence and awaits its leader.
     Transfer,
     /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
-    /// The engine still accepts writes.
+    /// The leader still accepts local writes, and rejects forwarded ones.
     Founding,
     /// Entries that are uncommitted or not locally durable, including those of earlier leaders, have reached
     /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
@@ -197,7 +202,7 @@ impl<C: TypeConfig> Engine<C> {
             voted_for: recovered.hard_state.voted_for,
             role: Role::Follower(None),
             log,
-            clock: LogClock::new(now),
+            clock: LogClock::new(now, recovered.time),
             writes: Writes::new(),
             snapshots,
             reads: Vec::new(),
@@ -219,6 +224,7 @@ impl<C: TypeConfig> Engine<C> {
             effects: Outbox::new(),
             dirty: Dirty::All,
             activity: Activity::new(recovered.is_watched, now),
+            commit_delay: Duration::ZERO,
             elections_paused: false,
             heartbeats_paused: false,
             failed: false,
@@ -232,6 +238,15 @@ impl<C: TypeConfig> Engine<C> {
         Ok(engine)
     }
 
+    /// Supplies the sizes of the recovered entries, which otherwise count as zero towards the limits in bytes. `runs` divides the log
+    /// into consecutive runs, each with its last index and its bytes. Estimates suffice.
+    ///
+    /// Call it before the first step. It ignores runs that are out of order or outside the log, and does nothing once sizes are known.
+    pub fn restore_log_sizes(&mut self, runs: &[(Index, u64)]) {
+        self.log.restore_sizes(runs);
+        self.dirty = Dirty::All;
+    }
+
     /// One transition: `input` happened at `now`. Time must not go back between calls.
     pub fn step(&mut self, now: Instant, input: Input<C>) {
         let before = self.before();
@@ -241,10 +256,11 @@ impl<C: TypeConfig> Engine<C> {
         if self.failed {
             self.refuse(input);
         } else {
-            self.look_at_activity(now, &input);
+            self.note_activity(now, &input);
             self.dispatch(now, input);
+            self.schedule_owed(now);
         }
-        self.check_step(&before);
+        self.check_step(now, &before);
     }
 
     fn dispatch(&mut self, now: Instant, input: Input<C>) {
@@ -253,6 +269,8 @@ impl<C: TypeConfig> Engine<C> {
             Input::TimeOfDay { time } => self.on_time_of_day(time),
             Input::LeaderLives { at } => self.on_leader_lives(at),
             Input::HostSilent { host, heard_at } => self.on_host_silent(now, host, heard_at),
+            Input::HostDown { host } => self.on_host_down(host),
+            Input::HostUp { host } => self.on_host_up(now, host),
             // That was done before any input is looked at.
             Input::Wake => {}
             Input::Receive { from, message } => {
@@ -331,6 +349,8 @@ impl<C: TypeConfig> Engine<C> {
                 // What is due is built, or given up, when the effects are taken.
                 Timer::Snapshot | Timer::Write => {}
                 Timer::Transfer => self.on_transfer_timeout(now),
+                Timer::Commit => self.on_commit_timeout(),
+                Timer::Settle => self.on_settle_timeout(now),
                 Timer::Join => self.on_join_timeout(now),
             }
         }
@@ -346,9 +366,11 @@ impl<C: TypeConfig> Engine<C> {
             }
         });
         self.look_at_recovery(now, has_hung);
-        let writes = &self.writes;
-        let done = self.held_replies.extract_if(.., |held| writes.is_done(held.until));
-        self.effects.replies.extend(done.map(|held| (held.request, held.reply)));
+        if !self.held_replies.is_empty() {
+            let writes = &self.writes;
+            let done = self.held_replies.extract_if(.., |held| writes.is_done(held.until));
+            self.effects.replies.extend(done.map(|held| (held.request, held.reply)));
+        }
         self.count_own_vote(now);
         self.begin_install();
     }
@@ -389,6 +411,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 }
 
+#[inline]
 fn millis(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }

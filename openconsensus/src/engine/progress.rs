@@ -9,6 +9,7 @@ use crate::identity::ClusterId;
 use crate::metrics::ProgressName;
 
 use super::effects::{LogReadId, SnapshotId};
+use super::quiesce::Presence;
 use super::{fingerprint, millis};
 
 /// The longest wait before a snapshot, or entries that were lost, are sent again is this power of two of the shortest.
@@ -51,6 +52,10 @@ pub(super) struct Progress {
     pub(super) lease_until: Option<Instant>,
     /// The commit index that it was last sent.
     pub(super) commit_sent: Index,
+    /// The commit index that it has acknowledged by quiescing.
+    pub(super) commit_acked: Index,
+    /// Commits up to here are sent without delay.
+    pub(super) commit_awaited: Index,
     /// A read of old entries for it that has not come back.
     pub(super) log_read: Option<LogReadId>,
     /// Neither entries nor a snapshot are sent to it before this time, because the last ones did not arrive.
@@ -61,16 +66,18 @@ pub(super) struct Progress {
     pub(super) election_timeout_ms: Option<u64>,
     /// Another store than the one that is the member has answered under its id.
     pub(super) impostor: Option<Impostor>,
-    /// It has said that it rests.
-    pub(super) rests: bool,
+    pub(super) presence: Presence,
+    /// Until when its host vouched for it, when it was last quiesced.
+    pub(super) vouched_until: Option<Instant>,
     /// Set when it stopped being a member: until when it is still told so.
     pub(super) leaves_at: Option<Instant>,
 }
 
 fingerprint! { Progress {
     value: matched, next, sent, state, inflight, window, oldest, log_read, failures;
-    value: acked_round, commit_sent, is_unreachable, election_timeout_ms, impostor, rests;
-    past: contact;
+    value: acked_round, commit_sent, is_unreachable, election_timeout_ms, impostor;
+    value: presence, commit_acked, commit_awaited;
+    past: contact, vouched_until;
     deadline: lease_until, not_before, leaves_at
 } }
 
@@ -141,8 +148,22 @@ impl Progress {
         self.failures == 0 && matches!(self.state, ProgressState::Snapshot { .. })
     }
 
-    /// Whether it is known to have heard this leader within the last `ms`.
+    /// The time of the latest evidence that it is alive: its own response, or its host's heartbeat while it was quiesced.
+    pub(super) fn alive_at(&self, now: Instant) -> Option<Instant> {
+        if self.presence == Presence::Quiesced { Some(now) } else { self.contact.max(self.vouched_until) }
+    }
+
+    /// Whether there is evidence that it was alive within the last `ms`.
     pub(super) fn has_heard_within(&self, ms: u64, now: Instant) -> bool {
+        self.alive_at(now).is_some_and(|at| now < at + millis(ms))
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.inflight.appends.shrink_to_fit();
+    }
+
+    /// Whether it has responded to a message of the last `ms`.
+    pub(super) fn has_responded_within(&self, ms: u64, now: Instant) -> bool {
         self.contact.is_some_and(|contact| now < contact + millis(ms))
     }
 

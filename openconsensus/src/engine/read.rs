@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::config::ValidConfig;
 use crate::entry::Index;
 use crate::message::Body;
 use crate::type_config::TypeConfig;
@@ -63,15 +64,16 @@ impl<C: TypeConfig> Leader<C> {
     /// another if it is lost. Nobody wakes for it if the group rests.
     pub(super) fn start_read_round(&mut self, cx: &mut Context<'_, C>, now: Instant, is_resting: bool) {
         let is_wanted = self.reads.back().is_some_and(|read| self.round < read.round);
-        if is_wanted && self.round <= self.confirmed_round(cx) {
+        // A quiesced leader has no next tick to replace a lost round, so it waits only for rounds that confirm a read.
+        let is_first = || is_resting && self.reads.front().is_some_and(|read| self.round < read.round);
+        if is_wanted && (is_first() || self.round <= self.confirmed_round(cx)) {
             self.send_heartbeats(cx, now, is_resting);
         }
     }
 
-    /// When the round began that is to confirm the oldest read, if it has begun.
-    pub(super) fn oldest_read_round(&self) -> Option<Instant> {
-        let read = self.reads.front().filter(|read| read.round <= self.round)?;
-        self.rounds.begun_at(read.round)
+    /// When the oldest pending read arrived.
+    pub(super) fn oldest_read(&self, config: &ValidConfig) -> Option<Instant> {
+        self.reads.front()?.deadline.checked_sub(millis(config.tuning.read_timeout_ms))
     }
 
     /// The latest round that a quorum has answered in this term. This node answers itself.
@@ -108,7 +110,6 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_read(&mut self, now: Instant, request: RequestId, by_lease: bool) {
         let deadline = now + millis(self.config.tuning.read_timeout_ms);
         self.timers.set_earlier(Timer::Read, deadline);
-        self.look_after_work(now, false);
         match self.leading() {
             Some((leader, mut cx)) => leader.read(&mut cx, now, Asker::Here(request), deadline, by_lease),
             None => self.reads.push(PendingRead { request, deadline, by_lease, sent: None }),
@@ -119,11 +120,11 @@ impl<C: TypeConfig> Engine<C> {
         let deadline = now + millis(self.config.tuning.read_timeout_ms);
         let asker = Asker::Peer { peer: from, id: read };
         let Some((leader, mut cx)) = self.leading() else { return };
+        leader.expedite_commit(from, cx.log.committed());
         // Asked again: the first one began no later, and its answer will do.
         if leader.reads.iter().all(|read| read.asker != asker) {
             leader.read(&mut cx, now, asker, deadline, by_lease);
             self.timers.set_earlier(Timer::Read, deadline);
-            self.look_after_work(now, false);
         }
     }
 
@@ -167,7 +168,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_read_timeout(&mut self, now: Instant) {
-        self.miss_answer(now);
+        self.wake_for_late_read(now);
         let leader = self.leader_hint();
         for request in self.take_expired_reads(now) {
             self.reply(request, Reply::ReadFailed { leader: leader.clone() });

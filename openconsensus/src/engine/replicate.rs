@@ -25,16 +25,16 @@ impl<C: TypeConfig> Leader<C> {
             // had acknowledged says nothing of it.
             let is_back = self.peers.get(id).is_some_and(|progress| progress.leaves_at.is_some());
             if is_back {
-                discard_snapshot(cx.effects, self.peers.remove(id));
+                discard_snapshot(cx.effects, self.peers.take(|peer, _| peer == id));
             }
             // Answers to what was sent to the one before it, or by leaders before this one, may still come.
             let last = cx.log.last().index;
             let sent = if is_back { last } else { self.term_start - 1 };
-            self.peers.entry(*id).or_insert_with(|| Progress::new(last, sent));
+            self.peers.insert_if_new(*id, Progress::new(last, sent));
         }
         // A removed node is served a little longer, so that it learns that it was removed.
         let leaves_at = now + 4 * millis(cx.config.election_timeout_ms_max());
-        for (id, progress) in &mut self.peers {
+        for (id, progress) in self.peers.iter_mut() {
             if !at.membership.is_member(*id) {
                 progress.leaves_at.get_or_insert(leaves_at);
             }
@@ -51,14 +51,14 @@ impl<C: TypeConfig> Leader<C> {
             let knows = removed_at <= progress.commit_sent.min(progress.matched());
             progress.leaves_at.is_some_and(|leaves_at| knows || leaves_at <= now)
         };
-        for (_, progress) in self.peers.extract_if(.., |_, progress| is_over(progress)) {
+        while let Some(progress) = self.peers.take(|_, progress| is_over(progress)) {
             discard_snapshot(cx.effects, Some(progress));
         }
     }
 
     /// Sends every peer what it lacks, as far as its window allows.
     pub(super) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
-        for (peer, progress) in &mut self.peers {
+        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
             while cx.send_next(now, self.round, *peer, progress) {}
         }
     }
@@ -66,25 +66,13 @@ impl<C: TypeConfig> Leader<C> {
     /// Asks each peer that has owed an answer since the last heartbeat whether the append has arrived. The question is an append
     /// without entries. The entries are sent again when the peer has answered.
     pub(super) fn ask_about_appends(&mut self, cx: &mut Context<'_, C>) {
-        for (peer, progress) in &mut self.peers {
+        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
             if progress.is_overdue() {
                 match cx.log.log_id_at(progress.next() - 1) {
                     Some(prev) => cx.append_to(self.round, *peer, progress, prev, Entries::empty()),
                     // The entries were purged meanwhile, so they cannot be sent again.
                     None => progress.probe(),
                 }
-            }
-        }
-    }
-
-    /// Tells peers the commit index if no append has just told them. Otherwise they would have to wait for the next write.
-    pub(super) fn tell_commit(&mut self, cx: &mut Context<'_, C>) {
-        let committed = cx.log.committed();
-        for (peer, progress) in &mut self.peers {
-            if progress.commit_sent < committed && committed <= progress.matched() {
-                progress.commit_sent = committed;
-                let commit = cx.commit();
-                cx.send(*peer, Body::Commit { commit });
             }
         }
     }

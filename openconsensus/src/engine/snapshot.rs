@@ -42,7 +42,7 @@ pub(super) struct Snapshots<C: TypeConfig> {
     /// Makes snapshots early, by another part on each node.
     seed: u64,
     /// Nothing is applied while the state is being replaced.
-    pub(super) installing: Option<Installing<C>>,
+    pub(super) installing: Option<Box<Installing<C>>>,
 }
 
 fingerprint! { Snapshots<C> {

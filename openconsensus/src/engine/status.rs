@@ -11,7 +11,6 @@ use crate::metrics::{Counters, PeerMetrics, QueueMetrics, RaftMetrics, RoleName}
 use crate::type_config::TypeConfig;
 
 use super::leader::Leader;
-use super::timer::Timer;
 use super::{Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {
@@ -98,8 +97,7 @@ impl<C: TypeConfig> Engine<C> {
             store: self.store,
             stranger: self.latest_stranger(now),
             role: self.role(),
-            // A leader that has written at rest looks after it for a while.
-            is_resting: self.is_resting() && !self.timers.is_set(Timer::Tick),
+            is_resting: self.is_settled(now),
             term: self.term,
             voted_for: self.voted_for,
             leader: self.leader(),
@@ -141,7 +139,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    fn leader_contact(&self) -> Option<Instant> {
+    pub(super) fn leader_contact(&self) -> Option<Instant> {
         let Role::Follower(heard) = &self.role else { return None };
         heard.map(|heard| heard.at)
     }
@@ -160,8 +158,8 @@ impl<C: TypeConfig> Engine<C> {
                 unreachable: progress.is_unreachable,
                 replaced: progress.impostor.is_some_and(|impostor| impostor.cluster.is_none()),
                 other_cluster: progress.impostor.and_then(|impostor| impostor.cluster),
-                active: progress.rests
-                    || progress.has_heard_within(self.config.election_timeout_ms_max(), now),
+                active: !progress.presence.is_absent()
+                    && progress.has_heard_within(self.config.election_timeout_ms_max(), now),
             };
             (*id, metrics)
         });

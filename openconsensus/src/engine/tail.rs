@@ -15,6 +15,8 @@ const RECENT_ITEMS: usize = 8;
 const MARKS_MAX: usize = 512;
 /// Older marks are further apart: by an eighth of the bytes behind them. So `MARKS_MAX` is enough for any log.
 const PRECISION: u64 = 8;
+/// A node on a host merges its old marks when it has this many.
+const MERGED_MARKS: usize = 24;
 
 /// The end of the log in memory, in the batches in which it came.
 ///
@@ -131,6 +133,10 @@ impl<C: TypeConfig> Tail<C> {
         }
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.chunks.shrink_to_fit();
+    }
+
     /// Entries from `from` on, as many as fit into `bytes_max`, at least one. `None` when `from` is not in memory.
     pub(super) fn from(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         if from == self.end {
@@ -185,7 +191,7 @@ impl<C: TypeConfig> Tail<C> {
 /// a batch, or for older entries less than an eighth of the bytes behind them.
 ///
 /// The engine sees an entry's size only when the entry passes through it: entries that a node finds in its log when it
-/// is started count nothing.
+/// is started count as the driver reports them.
 ///
 /// Invariant: there is always a mark, and marks ascend, strictly in `index`. The last one is the end of the log.
 #[derive(Clone, Debug)]
@@ -238,6 +244,29 @@ impl Sizes {
             }
         }
         self.marks = kept;
+    }
+
+    /// Removes the marks before `upto` except the first and the last of them. The sum at `kept` does not change.
+    pub(super) fn merge(&mut self, upto: Index, kept: Index) {
+        let last = self.marks.partition_point(|mark| mark.index <= upto).saturating_sub(1);
+        if 2 < last {
+            let kept = Mark { index: kept, total: self.total_at(kept) };
+            self.marks.drain(1..last);
+            if self.marks[0].index < kept.index && kept.index < self.marks[1].index {
+                self.marks.insert(1, kept);
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn merge_if_many(&mut self, upto: Index, kept: Index) {
+        if self.marks.get(MERGED_MARKS).is_some_and(|mark| mark.index <= upto) {
+            self.merge(upto, kept);
+        }
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.marks.shrink_to_fit();
     }
 
     /// The entries behind `last` are gone.

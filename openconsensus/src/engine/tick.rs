@@ -18,6 +18,7 @@ use crate::type_config::TypeConfig;
 
 use super::leader::{Context, Leader};
 use super::progress::{Progress, ProgressState};
+use super::quiesce::Presence;
 use super::timer::Timer;
 use super::{Engine, Role, fingerprint, millis};
 
@@ -64,6 +65,11 @@ impl Rounds {
         Some(self.begun.get(behind.checked_sub(1)?)?.at)
     }
 
+    pub(super) fn keep_latest(&mut self) {
+        self.begun.drain(..self.begun.len().saturating_sub(1));
+        self.begun.shrink_to_fit();
+    }
+
     /// The times say nothing any more: the clock has jumped.
     pub(super) fn forget(&mut self) {
         self.begun.clear();
@@ -75,14 +81,21 @@ impl Rounds {
 pub(super) struct Standstill {
     /// The last entry that a quorum had then.
     matched: Index,
-    since: Instant,
+    /// `None` while the whole log is committed.
+    since: Option<Instant>,
 }
 
 fingerprint!(Standstill { value: matched; past: since });
 
 impl Standstill {
     pub(super) fn new(now: Instant) -> Self {
-        Self { matched: 0, since: now }
+        Self { matched: 0, since: Some(now) }
+    }
+
+    /// Starts the clock when there is something to commit, and stops it when there is not.
+    #[inline]
+    pub(super) fn track(&mut self, now: Instant, is_pending: bool) {
+        self.since = is_pending.then(|| self.since.unwrap_or(now));
     }
 }
 
@@ -98,14 +111,16 @@ pub(super) struct GivenWay {
 impl<C: TypeConfig> Engine<C> {
     /// Everything that a leader does each `heartbeat_interval_ms`. Nothing puts it off.
     pub(super) fn tick(&mut self, now: Instant) {
-        if self.works_at_rest(now) || self.steps_down(now) {
+        if self.steps_down(now) {
             return;
         }
-        let (heartbeats_paused, may_rest) = (self.heartbeats_paused, self.may_rest(now));
+        if self.is_resting() {
+            return self.tick_quiesced(now);
+        }
+        let (heartbeats_paused, may_rest) = (self.heartbeats_paused, self.prepare_offer(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // If the round that was sent for a read is lost, this one confirms the read.
         if !heartbeats_paused || !leader.reads.is_empty() {
-            leader.peers.values_mut().for_each(|progress| progress.rests = false);
             leader.send_heartbeats(&mut cx, now, may_rest);
             leader.ask_about_appends(&mut cx);
         }
@@ -115,7 +130,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         if may_rest {
             // There may be nobody to wait for.
-            self.rest_with_followers(now);
+            self.quiesce_if_accepted(now);
         }
         self.schedule_tick(now);
     }
@@ -161,7 +176,7 @@ impl<C: TypeConfig> Engine<C> {
         let leader = self.as_leader()?;
         let contact = |id| match leader.peers.get(&id) {
             _ if id == self.id => now,
-            Some(progress) => progress.contact.unwrap_or(leader.since).max(leader.since),
+            Some(progress) => progress.alive_at(now).unwrap_or(leader.since).max(leader.since),
             None => leader.since,
         };
         self.log.membership().quorum_value(|id| Some(contact(id)))
@@ -189,21 +204,24 @@ impl<C: TypeConfig> Engine<C> {
         let patience = millis(self.config.tuning.write_stall_timeout_ms)
             * (1 << self.given_way().times.min(DOUBLINGS_MAX));
         let Some((leader, cx)) = self.leading() else { return false };
+        if leader.standstill.since.is_none() {
+            leader.standstill.matched = cx.log.committed();
+            return false;
+        }
         let matched = leader.quorum_matched(&cx, Progress::matched);
         // A voter that is being sent its snapshot may complete the quorum.
         let hoped = leader
             .quorum_matched(&cx, |peer| if peer.awaits_snapshot() { Index::MAX } else { peer.matched() });
-        if matched != leader.standstill.matched
-            || matched < hoped
-            || cx.log.committed() == cx.log.last().index
-            || leader.transfer.is_some()
-        {
-            leader.standstill = Standstill { matched, since: now };
+        if matched != leader.standstill.matched || matched < hoped || leader.transfer.is_some() {
+            leader.standstill = Standstill { matched, since: Some(now) };
         }
         // Nothing is heard of a large entry until all of it has arrived.
         let next = cx.log.recent(matched + 1, cx.config.tuning.append_bytes_max);
         let bytes = next.map_or(cx.config.tuning.append_bytes_max, |entries| entries.size_bytes());
-        leader.standstill.since + patience + millis(bytes / SLOWEST_BYTES_PER_MS) <= now
+        leader
+            .standstill
+            .since
+            .is_some_and(|since| since + patience + millis(bytes / SLOWEST_BYTES_PER_MS) <= now)
     }
 
     /// How often this node has given up its leadership in vain: 0 again when another leader has done better. Each term
@@ -233,10 +251,14 @@ impl<C: TypeConfig> Leader<C> {
         self.round += 1;
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
         let (round, commit) = (self.round, cx.commit());
-        for (peer, progress) in &self.peers {
+        for (peer, progress) in self.peers.iter_mut() {
             let matched = cx.log.log_id_at(progress.matched()).unwrap_or_default();
             let body = if may_rest && commit.index <= matched.index {
+                progress.commit_sent = commit.index;
                 Body::Rest(Rest::Offered { round, last: commit })
+            } else if progress.presence == Presence::Quiesced {
+                // A heartbeat would wake the group whenever a read overlaps a write.
+                Body::Rest(Rest::Offered { round, last: matched })
             } else {
                 Body::Heartbeat { round, commit, matched }
             };

@@ -21,37 +21,56 @@ pub(super) enum Timer {
     Transfer,
     /// Ask nodes again who they are, or give up.
     Join,
+    /// Announce a commit index that no append has carried.
+    Commit,
+    /// On a quiesced leader: probe absent members, and confirm the commit index.
+    Settle,
 }
 
 /// In the order in which they are looked at when several are due.
-const TIMERS: [Timer; 7] =
-    [Timer::Election, Timer::Tick, Timer::Read, Timer::Write, Timer::Snapshot, Timer::Transfer, Timer::Join];
+const TIMERS: [Timer; 9] = [
+    Timer::Election,
+    Timer::Tick,
+    Timer::Read,
+    Timer::Write,
+    Timer::Snapshot,
+    Timer::Transfer,
+    Timer::Join,
+    Timer::Commit,
+    Timer::Settle,
+];
 
 /// One deadline for each timer, or none.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     deadlines: [Option<Instant>; TIMERS.len()],
+    /// One bit for each deadline that is set. Most are not.
+    set: u16,
 }
 
-fingerprint!(Timers { deadlines: deadlines });
+fingerprint!(Timers { deadlines: deadlines; nothing: set });
 
 impl Timers {
+    #[inline]
     pub(super) fn set(&mut self, timer: Timer, deadline: Instant) {
-        self.deadlines[timer as usize] = Some(deadline);
+        self.set_or_stop(timer, Some(deadline));
     }
 
     /// Sets a deadline unless an earlier one is set.
     pub(super) fn set_earlier(&mut self, timer: Timer, deadline: Instant) {
-        let slot = &mut self.deadlines[timer as usize];
-        *slot = Some(slot.map_or(deadline, |set| set.min(deadline)));
+        self.set(timer, self.deadlines[timer as usize].map_or(deadline, |set| set.min(deadline)));
     }
 
+    #[inline]
     pub(super) fn set_or_stop(&mut self, timer: Timer, deadline: Option<Instant>) {
         self.deadlines[timer as usize] = deadline;
+        let bit = 1 << timer as u16;
+        self.set = if deadline.is_some() { self.set | bit } else { self.set & !bit };
     }
 
+    #[inline]
     pub(super) fn stop(&mut self, timer: Timer) {
-        self.deadlines[timer as usize] = None;
+        self.set_or_stop(timer, None);
     }
 
     pub(super) fn stop_all(&mut self) {
@@ -62,15 +81,26 @@ impl Timers {
         self.deadlines[timer as usize].is_some()
     }
 
+    /// The timers that are set, in order.
+    #[inline]
+    fn running(&self) -> impl Iterator<Item = (Timer, Instant)> {
+        let mut left = self.set;
+        std::iter::from_fn(move || {
+            let place = left.trailing_zeros() as usize;
+            left &= left.checked_sub(1)?;
+            Some((TIMERS[place], self.deadlines[place]?))
+        })
+    }
+
     /// The earliest deadline.
+    #[inline]
     pub(super) fn next(&self) -> Option<Instant> {
-        self.deadlines.iter().flatten().min().copied()
+        self.running().map(|(_, at)| at).reduce(|next, at| if at < next { at } else { next })
     }
 
     /// Takes one timer whose deadline has come.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<Timer> {
-        let due =
-            TIMERS.into_iter().find(|timer| self.deadlines[*timer as usize].is_some_and(|at| at <= now))?;
+        let (due, _) = self.running().find(|(_, at)| *at <= now)?;
         self.stop(due);
         Some(due)
     }

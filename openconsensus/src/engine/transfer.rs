@@ -135,7 +135,7 @@ impl<C: TypeConfig> Leader<C> {
             return Err(TransferRefusal::NotAVoter { target });
         }
         let Some(progress) = self.peers.get(&target) else { return Ok(()) };
-        if progress.contact.unwrap_or(self.since) + millis(cx.config.election_timeout_ms_max()) <= now {
+        if progress.alive_at(now).unwrap_or(self.since) + millis(cx.config.election_timeout_ms_max()) <= now {
             return Err(TransferRefusal::NotActive { target });
         }
         // What is in flight will have arrived soon; what is not sent yet waits for that.
@@ -226,7 +226,8 @@ impl<C: TypeConfig> Leader<C> {
     pub(super) fn failed_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
         let Transfer { target, deadline, .. } = *self.transfer.as_ref()?;
         let timeout = millis(cx.config.election_timeout_ms);
-        let contact = self.peers.get(&target).and_then(|progress| progress.contact).unwrap_or(self.since);
+        let contact =
+            self.peers.get(&target).and_then(|progress| progress.alive_at(now)).unwrap_or(self.since);
         (deadline <= now || contact + timeout <= now).then_some(target)
     }
 

@@ -89,6 +89,11 @@ impl<C: TypeConfig> Writes<C> {
         Self { next: WriteId(1), ..Self::default() }
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.in_flight.shrink_to_fit();
+        self.held.shrink_to_fit();
+    }
+
     /// Term or vote have changed.
     pub(super) fn stage_hard_state(&mut self) {
         self.staged.hard_state = true;

@@ -199,3 +199,23 @@ fn the_end_of_a_change_is_waited_for_no_longer_than_configured() {
     cluster.run(3 * ELECTION_TIMEOUT_MS);
     assert_eq!(refusal(&cluster, begun), &ChangeMembershipError::Unknown { log_id });
 }
+
+#[test]
+fn a_truncated_change_is_dropped_when_its_node_leads_again_with_a_shorter_log() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.isolate(&[1]);
+    cluster.write_many(1, &[1, 2, 3, 4]);
+    let change = cluster.change(1, MembershipChange::Demote([3].into()));
+    cluster.elect(2);
+    cluster.heal();
+    cluster.run(100);
+    cluster.transfer(2, Some(1));
+    cluster.run(100);
+    assert!(cluster.is_leader(1));
+    let reply = cluster.reply(change);
+    assert!(
+        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped))),
+        "{reply:?}"
+    );
+}

@@ -2,7 +2,7 @@
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Commands, Condition, Config, Entry, LogId, Message, Payload};
-use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
+use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 fn is_request(letter: &Letter) -> bool {
     matches!(letter.body(), Some(Body::WriteRequest { .. }))
@@ -117,4 +117,21 @@ fn a_condition_is_looked_at_where_the_command_is_appended() {
     assert_eq!(write(Condition::NothingAfter(last)), Outcome::Outdated);
     assert_eq!(write(Condition::Term(term - 1)), Outcome::Outdated);
     assert_eq!(write(Condition::Term(term)), Outcome::Applied);
+}
+
+#[test]
+fn a_forwarded_write_waits_for_the_voters_of_a_new_cluster() {
+    let mut cluster = Cluster::empty(Config::default());
+    (1..=5).for_each(|id| cluster.add_fresh(id));
+    let (request, nodes) = (cluster.request(), nodes(1..=5));
+    cluster.step(1, Input::Initialize { request, cluster: openconsensus::ClusterId::new(7), nodes });
+    let is_lost = |letter: &Letter| 2 < letter.to && letter.is_append();
+    cluster.run_but(100, is_lost);
+    assert_eq!(cluster.metrics(2).leader, Some(1));
+    let write = cluster.write(2, 7);
+    cluster.run_but(100, is_lost);
+    assert_eq!(cluster.outcome(write), Outcome::NotLeader);
+    assert!(cluster.node(2).engine().holds_writes());
+    cluster.run(100);
+    assert!(!cluster.node(2).engine().holds_writes());
 }

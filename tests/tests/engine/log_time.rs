@@ -110,3 +110,13 @@ fn the_time_goes_on_where_a_leader_has_it_from_a_snapshot_only() {
     let time = write(&mut cluster, 3);
     assert!((before..before + 2 * ELECTION_MS).contains(&time), "{before}, {time}");
 }
+
+#[test]
+fn idle_time_counts_across_a_leader_change_while_the_log_is_ahead_of_the_clocks() {
+    let mut cluster = behind_noon(Config::default(), [0, 3_600_000, 3_600_000]);
+    let before = write(&mut cluster, 1);
+    cluster.run(10_000);
+    cluster.transfer(1, Some(2));
+    cluster.settle();
+    assert_eq!(write(&mut cluster, 2), before + 10_000);
+}

@@ -19,6 +19,7 @@ mod paper_replication;
 mod paper_safety;
 mod paper_snapshots;
 mod paper_transfers;
+mod quiescence;
 mod reconfigure;
 mod rest;
 mod scenarios;

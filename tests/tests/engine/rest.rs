@@ -233,6 +233,7 @@ fn a_group_rests_without_a_node_that_is_down_and_takes_it_up_again() {
     cluster.crash(other);
     time_of_write(&mut cluster, leader);
     fall_asleep(&mut cluster);
+    cluster.step(leader, Input::HostDown { host: other });
     let before = sent(&cluster);
     cluster.run(60_000);
     assert_eq!(sent(&cluster), before);

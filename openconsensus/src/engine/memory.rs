@@ -1,0 +1,36 @@
+//! What an engine keeps in memory. One of thousands on a host keeps only what it still needs.
+
+use crate::type_config::TypeConfig;
+
+use super::{Engine, Role};
+
+impl<C: TypeConfig> Engine<C> {
+    /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present peers have.
+    pub(super) fn trim_log(&mut self) {
+        if self.activity.is_watched {
+            let mut unneeded = self.log.dispatched();
+            if let Role::Leader(leader) = &self.role {
+                let present = leader.peers.values().filter(|peer| !peer.presence.is_absent());
+                unneeded = present.fold(unneeded, |unneeded, peer| unneeded.min(peer.matched()));
+            }
+            self.log.release_to(unneeded, self.snapshots.last.index);
+        }
+        self.log.shrink_tail(self.config.tuning.tail_bytes_max);
+    }
+
+    /// Frees the spare capacity of an idle engine.
+    pub(super) fn release_memory(&mut self) {
+        self.trim_log();
+        self.log.shrink_to_fit(self.snapshots.last.index);
+        self.writes.shrink_to_fit();
+        self.held_replies.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        self.forwarded.shrink_to_fit();
+        self.open_transfers.shrink_to_fit();
+        if let Role::Leader(leader) = &mut self.role {
+            leader.reads.shrink_to_fit();
+            leader.rounds.keep_latest();
+            leader.peers.values_mut().for_each(|peer| peer.shrink_to_fit());
+        }
+    }
+}

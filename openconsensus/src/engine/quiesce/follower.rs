@@ -1,0 +1,88 @@
+//! How a follower quiesces and wakes.
+
+use std::time::Instant;
+
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Role, millis};
+use crate::entry::LogId;
+use crate::message::{Body, Rest};
+use crate::type_config::TypeConfig;
+
+/// A quiesced follower wakes after one to two times this long. That is a backstop for drivers that monitor only whole hosts, and so miss
+/// a failed leader on a live host until the next request.
+const BACKSTOP_MS: u64 = 600_000;
+
+impl<C: TypeConfig> Engine<C> {
+    /// Whether this follower holds writes only until its leader responds to a wake-up. A write forwarded to a failed leader would have an
+    /// unknown outcome. The hold lasts one round trip, or at most an election timeout, so a driver should not reject writes for it.
+    pub fn is_waking(&self) -> bool {
+        self.activity.awaits_leader && matches!(self.role, Role::Follower(Some(_)))
+    }
+
+    pub(super) fn on_offer(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
+        self.hear_leader(now, from);
+        if self.log.lacks(last) {
+            // An offer names only an entry that this node has acknowledged.
+            self.wake(now, false);
+            return self.disown_store(from, last);
+        }
+        self.take_commit(from, last);
+        // The driver may still hold writes for which it woke this node.
+        let is_free = self.activity.asked + millis(self.config.heartbeat_interval_ms()) <= now;
+        let is_idle = !self.has_local_work() && self.log.last() == last;
+        let accepts = self.is_resting() || self.activity.is_watched && is_free && is_idle;
+        if !accepts || self.hangs_on_its_disk(now) {
+            self.wake(now, false);
+            return self.answer_heartbeat(now, from, round);
+        }
+        self.activity.set_quiesced(true);
+        if is_idle {
+            self.release_memory();
+        }
+        let backstop = millis(self.rng.between(BACKSTOP_MS, 2 * BACKSTOP_MS));
+        self.timers.set(Timer::Election, now + backstop);
+        self.send(from, Body::Rest(Rest::Begun { round, last }));
+    }
+
+    pub(super) fn wake_follower(&mut self, now: Instant, is_local: bool) {
+        let heard = self.leader_contact().unwrap_or(now);
+        self.restart_election_timer(self.unanswered_since().map_or(heard, |since| since.min(heard)));
+        self.activity.set_quiesced(false);
+        self.activity.awaits_leader = true;
+        if is_local {
+            self.wake_others();
+        }
+    }
+
+    /// Wakes all other members. The leader responds with a heartbeat.
+    pub(in crate::engine) fn wake_others(&mut self) {
+        let is_member = self.log.membership().is_member(self.id) && !self.removal.is_told();
+        if self.activity.is_watched && is_member {
+            let mut members: Vec<_> = self.log.membership().nodes().keys().copied().collect();
+            members.retain(|member| *member != self.id);
+            members.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::Over)));
+        }
+    }
+
+    /// The leader has responded, so the writes that were held for it are requested now.
+    pub(in crate::engine) fn end_waking(&mut self, now: Instant) {
+        if std::mem::take(&mut self.activity.awaits_leader) {
+            self.activity.asked = now;
+        }
+    }
+
+    pub(in crate::engine) fn on_leader_lives(&mut self, at: Instant) {
+        if let Role::Follower(Some(heard)) = &mut self.role
+            && self.activity.is_quiesced
+        {
+            heard.at = heard.at.max(at);
+        }
+    }
+
+    /// Wakes a follower whose leader has not responded to a read in time.
+    pub(in crate::engine) fn wake_for_late_read(&mut self, now: Instant) {
+        if self.unanswered_since().is_some_and(|since| since + self.retry_after() <= now) {
+            self.wake(now, true);
+        }
+    }
+}

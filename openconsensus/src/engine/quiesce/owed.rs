@@ -1,0 +1,157 @@
+//! What a leader owes. One predicate decides both whether it may quiesce and which timer it needs while quiesced.
+//!
+//! A quiesced leader handles no failure itself, beyond asking about lost appends. It wakes when its work is overdue.
+
+use std::time::Instant;
+
+use crate::config::ValidConfig;
+use crate::engine::leader::Leader;
+use crate::engine::progress::Progress;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Role, fingerprint, millis};
+use crate::entry::Index;
+use crate::message::Body;
+use crate::type_config::TypeConfig;
+
+use super::Presence;
+
+/// The most urgent duty of a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Owed {
+    Nothing,
+    /// A member is silent.
+    Probe,
+    /// A follower has not acknowledged the commit index.
+    Commit,
+    /// A write, read, snapshot, transfer or membership change is pending, or a response is.
+    Work,
+}
+
+/// What a quiesced leader had sent at one time. It must all be acknowledged within an election timeout.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct Checkpoint {
+    at: Instant,
+    last: Index,
+    round: u64,
+}
+
+fingerprint!(Checkpoint { value: last, round; past: at });
+
+impl<C: TypeConfig> Leader<C> {
+    /// Whether there has been no evidence of `peer` for so long that the group may quiesce without it.
+    pub(super) fn does_without(&self, config: &ValidConfig, now: Instant, peer: &Progress) -> bool {
+        peer.alive_at(now).unwrap_or(self.since) + millis(2 * config.election_timeout_ms_max()) <= now
+    }
+
+    fn owed_to(&self, peer: &Progress, config: &ValidConfig, now: Instant, last: Index) -> Owed {
+        match peer.presence {
+            _ if peer.leaves_at.is_some() => Owed::Work,
+            Presence::HostDown => Owed::Nothing,
+            Presence::Absent => Owed::Probe,
+            Presence::Awake | Presence::Accepted if self.does_without(config, now, peer) => Owed::Probe,
+            Presence::Quiesced if peer.acked_round < self.round => Owed::Work,
+            _ if peer.matched() < last || peer.impostor.is_some() => Owed::Work,
+            _ if peer.commit_acked < last => Owed::Commit,
+            _ => Owed::Nothing,
+        }
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    fn owed(&self, now: Instant) -> Owed {
+        if self.has_local_work() {
+            return Owed::Work;
+        }
+        let Some(leader) = self.as_leader() else { return Owed::Nothing };
+        let (membership, last) = (self.log.membership(), self.log.last().index);
+        let is_changing =
+            membership.is_joint() || !membership.goal().is_empty() || !leader.deferred_changes.is_empty();
+        if is_changing || !leader.reads.is_empty() || leader.transfer.is_some() {
+            return Owed::Work;
+        }
+        let owed = leader.peers.values().map(|peer| leader.owed_to(peer, &self.config, now, last));
+        owed.max().unwrap_or(Owed::Nothing)
+    }
+
+    /// Whether nothing is pending here, in the state machine or, on a leader, at a responsive peer.
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        self.log.applied() == self.log.last()
+            && self.snapshots.building.is_none()
+            && self.owed(now) < Owed::Work
+    }
+
+    /// Whether this node is quiesced and, if it leads, sends nothing more to responsive peers.
+    pub(in crate::engine) fn is_settled(&self, now: Instant) -> bool {
+        self.is_resting() && (self.as_leader().is_none() || self.owed(now) < Owed::Commit)
+    }
+
+    /// Whether a leader without a tick has a timer for all that it owes.
+    pub(in crate::engine) fn may_lack_tick(&self, now: Instant) -> bool {
+        let covered = if self.timers.is_set(Timer::Settle) { Owed::Commit } else { Owed::Nothing };
+        self.is_resting() && self.owed(now) <= covered
+    }
+
+    /// Sets the timer that a quiesced leader needs. Runs after every transition, so no handler can forget it.
+    #[inline]
+    pub(in crate::engine) fn schedule_owed(&mut self, now: Instant) {
+        if self.as_leader().is_some() && self.is_resting() && !self.timers.is_set(Timer::Tick) {
+            self.schedule(now, self.owed(now));
+        }
+    }
+
+    fn schedule(&mut self, now: Instant, owed: Owed) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let checkpoint = Checkpoint { at: now, last: self.log.last().index, round: leader.round };
+        leader.checkpoint = (owed == Owed::Work).then_some(checkpoint);
+        if owed == Owed::Work {
+            self.timers.set(Timer::Tick, now + self.tick_interval());
+        }
+        // Also with work pending, so that steady writes do not starve the probes.
+        if owed == Owed::Nothing {
+            self.timers.stop(Timer::Settle);
+        } else if !self.timers.is_set(Timer::Settle) {
+            self.timers.set(Timer::Settle, now + millis(self.config.election_timeout_ms_max()));
+        }
+        if owed < Owed::Commit {
+            self.release_memory();
+        }
+    }
+
+    /// The tick of a quiesced leader. Wakes it, with the full tick due at once, if its work is overdue.
+    pub(in crate::engine) fn tick_quiesced(&mut self, now: Instant) {
+        let interval = self.tick_interval();
+        let Some((leader, mut cx)) = self.leading() else { return };
+        let is_open = |checkpoint: &Checkpoint| {
+            let lags = |peer: &Progress| {
+                peer.matched() < checkpoint.last
+                    || peer.acked_round < checkpoint.round
+                    || peer.impostor.is_some()
+            };
+            leader.peers.values().any(|peer| peer.presence == Presence::Quiesced && lags(peer))
+        };
+        let open = leader.checkpoint.filter(is_open);
+        let is_overdue = open.is_some_and(|open| open.at + millis(cx.config.election_timeout_ms) <= now);
+        if is_overdue || leader.oldest_read(cx.config).is_some_and(|since| since + interval <= now) {
+            return self.wake_leader(now);
+        }
+        leader.ask_about_appends(&mut cx);
+        // Otherwise `schedule_owed` sets the next checkpoint.
+        if open.is_some() {
+            self.timers.set(Timer::Tick, now + interval);
+        }
+    }
+
+    /// Probes absent members and, after a pause in writes, has the followers acknowledge the commit index: the last `Commit` may be lost.
+    pub(in crate::engine) fn on_settle_timeout(&mut self, now: Instant) {
+        let period = millis(self.config.election_timeout_ms_max());
+        let confirms = self.activity.last + period <= now && self.owed(now) == Owed::Commit;
+        let Some((leader, mut cx)) = self.leading() else { return };
+        if confirms {
+            return leader.send_heartbeats(&mut cx, now, true);
+        }
+        for (id, peer) in leader.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
+            let (commit, matched) = (cx.commit(), cx.log.log_id_at(peer.matched()).unwrap_or_default());
+            cx.send(*id, Body::Heartbeat { round: leader.round, commit, matched });
+        }
+    }
+}
