@@ -15,8 +15,10 @@ use std::path::{Path, PathBuf};
 
 use tonic_prost_build::Builder;
 
-/// Where the code of each protocol belongs, and what it must be.
-fn generate() -> Result<[(PathBuf, String); 3], Box<dyn Error>> {
+/// Generated files and their contents.
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+fn generate() -> Result<Files, Box<dyn Error>> {
     let builder = tonic_prost_build::configure;
     // `Bytes` fields are views of the received frame: nothing is copied to take it apart.
     let raft = builder().bytes(".").codec_path("crate::codec::RequestCodec");
@@ -28,9 +30,10 @@ fn generate() -> Result<[(PathBuf, String); 3], Box<dyn Error>> {
     {
         kv = kv.message_attribute(format!(".kv.v1.{message}"), derive);
     }
-    Ok([
+    Ok(vec![
         compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
         compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
+        describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
     ])
 }
@@ -40,11 +43,19 @@ fn compile(
     schema: &str,
     code: &str,
     builder: Builder,
-) -> Result<(PathBuf, String), Box<dyn Error>> {
+) -> Result<(PathBuf, Vec<u8>), Box<dyn Error>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder);
     let out = tempfile::tempdir()?;
     builder.out_dir(out.path()).compile_fds(protox::compile([schema], [&folder])?)?;
-    Ok((folder.join(code), fs::read_to_string(out.path().join(code))?))
+    Ok((folder.join(code), fs::read(out.path().join(code))?))
+}
+
+/// The encoded `FileDescriptorSet` that server reflection serves.
+fn describe(directory: &str, schema: &str, output: &str) -> Result<(PathBuf, Vec<u8>), Box<dyn Error>> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(directory);
+    let mut compiler = protox::Compiler::new([&directory])?;
+    compiler.include_imports(true).open_file(schema)?;
+    Ok((directory.join(output), compiler.encode_file_descriptor_set()))
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -61,7 +72,7 @@ mod tests {
     #[test]
     fn the_generated_code_is_what_the_schemas_say() {
         for (path, code) in generate().unwrap() {
-            let is_equal = fs::read_to_string(&path).is_ok_and(|kept| kept == code);
+            let is_equal = fs::read(&path).is_ok_and(|kept| kept == code);
             assert!(is_equal, "{} is outdated: run `cargo run` in `tests/schemas`", path.display());
         }
     }
