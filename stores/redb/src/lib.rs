@@ -6,6 +6,7 @@
 //! - [`RedbLog`] is a slower log in a single file. [`open_in_redb`] opens it together with the state machine.
 //! - [`Survivor`] inspects a stopped node after quorum loss. [`Backup`] reads a snapshot file.
 //! - [`VerifiedDatabase`] gives a redb file that you manage yourself the same protection from corruption.
+//! - [`compact()`] shrinks the database files of a stopped node.
 //! - [`kv`] is a ready-made key-value application.
 //!
 //! The stores do their I/O on their own threads, so their futures run on any executor. Opening blocks. `FORMAT.md` in this crate
@@ -53,6 +54,7 @@
 mod application;
 mod backup;
 mod codec;
+mod compact;
 mod config;
 mod database;
 mod error;
@@ -69,6 +71,7 @@ mod verified;
 
 pub use application::{Application, StateTable, Transaction};
 pub use backup::Backup;
+pub use compact::{Compaction, compact};
 pub use config::{SendConfig, StoredConfig};
 pub use error::BoxError;
 pub use log::{RedbLog, RedbLogReader};

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod codecs;
+mod compact;
 mod conformance;
 mod corruption;
 mod disk;
