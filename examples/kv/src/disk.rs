@@ -20,11 +20,15 @@ impl SmallDisk {
     /// The way to the disk cannot be made at `dir`.
     pub fn mount(dir: &Path, mib: u32) -> io::Result<Option<Self>> {
         let Some(disk) = Self::keep(dir, mib) else { return Ok(None) };
+        #[cfg(unix)]
         std::os::unix::fs::symlink(format!("/proc/{}/cwd", disk.keeper.id()), dir)?;
         Ok(Some(disk))
     }
 
     fn keep(dir: &Path, mib: u32) -> Option<Self> {
+        if !cfg!(target_os = "linux") {
+            return None;
+        }
         let script =
             format!("mount -t tmpfs -o size={mib}m tmpfs . && cd \"$PWD\" && echo mounted && exec cat");
         let mut command = Command::new("unshare");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use cli_common::new_directory::LOST_AND_FOUND;
 use tokio::process::{Child, Command};
 
 /// Ports are looked for here: below the range from which systems take the local ports of outgoing connections, so that
@@ -46,13 +46,15 @@ impl Process {
         let mut log = OpenOptions::new().create(true).append(true).open(&self.log)?;
         let shown: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
         writeln!(log, "--- {} {}", self.program.display(), shown.join(" "))?;
-        let child = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        // A Ctrl-C at the terminal is for this process, which then ends its children.
+        #[cfg(unix)]
+        command.process_group(0);
+        let child = command
             .args(args)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // A Ctrl-C at the terminal is for this process, which then ends its children.
-            .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
         self.child = Some(child);
@@ -99,7 +101,7 @@ impl Process {
         let Some(mut child) = self.child.take() else {
             return Err(io::Error::other("it was not running"));
         };
-        signal(&child, Signal::TERM)?;
+        signal(&child, Signal::Terminate)?;
         match tokio::time::timeout(timeout, child.wait()).await {
             Ok(status) => status,
             Err(_) => {
@@ -116,7 +118,7 @@ impl Process {
     ///
     /// The signal cannot be sent.
     pub fn pause(&self) -> io::Result<()> {
-        self.child.as_ref().map_or(Ok(()), |child| signal(child, Signal::STOP))
+        self.child.as_ref().map_or(Ok(()), |child| signal(child, Signal::Stop))
     }
 
     /// Sends SIGCONT: it goes on where it was paused. Nothing happens if it does not run.
@@ -125,7 +127,7 @@ impl Process {
     ///
     /// The signal cannot be sent.
     pub fn resume(&self) -> io::Result<()> {
-        self.child.as_ref().map_or(Ok(()), |child| signal(child, Signal::CONT))
+        self.child.as_ref().map_or(Ok(()), |child| signal(child, Signal::Continue))
     }
 
     /// The number that the system knows it by, while it runs.
@@ -139,7 +141,26 @@ impl Process {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Signal {
+    Terminate,
+    Stop,
+    Continue,
+}
+
+#[cfg(not(unix))]
+fn signal(_: &Child, signal: Signal) -> io::Result<()> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, format!("the signal {signal:?} needs Unix")))
+}
+
+#[cfg(unix)]
 fn signal(child: &Child, signal: Signal) -> io::Result<()> {
+    use rustix::process::{self, Pid, kill_process};
+    let signal = match signal {
+        Signal::Terminate => process::Signal::TERM,
+        Signal::Stop => process::Signal::STOP,
+        Signal::Continue => process::Signal::CONT,
+    };
     // Without an id it has ended, and has been waited for.
     match child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
         Some(pid) => Ok(kill_process(pid, signal)?),
@@ -198,7 +219,7 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
 /// It is not empty, or cannot be made.
 pub fn claim_empty_folder(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    if fs::read_dir(folder)?.next().is_some() {
+    if fs::read_dir(folder)?.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)) {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
             format!("the directory {} is not empty: name a new or an empty one", folder.display()),
@@ -207,11 +228,11 @@ pub fn claim_empty_folder(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use std::os::unix::process::ExitStatusExt;
 
-    use rustix::process::test_kill_process;
+    use rustix::process::{Pid, test_kill_process};
 
     use super::*;
 
@@ -327,6 +348,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let inner = folder.path().join("new").join("folder");
         claim_empty_folder(&inner).unwrap();
+        fs::create_dir(inner.join(LOST_AND_FOUND)).unwrap();
         claim_empty_folder(&inner).unwrap();
         let error = claim_empty_folder(folder.path()).unwrap_err();
         assert!(error.to_string().ends_with("is not empty: name a new or an empty one"), "{error}");
