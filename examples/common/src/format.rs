@@ -1,16 +1,32 @@
 //! How keys and values are written in files and shown: tab-separated lines and JSON lines.
 //!
 //! **Tab-separated**: `key<TAB>value`, one pair a line. In both, a backslash begins an escape: `\t`, `\n`, `\r`, `\\`,
-//! and `\xNN` for any byte. Bytes that are not UTF-8, and control characters, are written as `\xNN`.
+//! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`.
 //!
 //! **JSON lines**: `{"key": "...", "value": "..."}`, one object a line. A value that is not UTF-8 is written in
-//! hexadecimal as `"value_hex": "00ff"` in place of `"value"`.
+//! hexadecimal as `"value_hex": "00ff"` in place of `"value"`, and such a key as `"key_hex"`.
 
 use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+pub(crate) const BARE_CARRIAGE_RETURN: &str =
+    r"a carriage return alone is not a line end: convert the input with tr '\r' '\n'";
+
+/// A key and its value.
+pub type Pair = (Vec<u8>, Vec<u8>);
+
+/// The keys that a store can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// Non-empty UTF-8.
+    Text,
+    /// Any bytes, or none.
+    Bytes,
+}
 
 /// How pairs are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -24,7 +40,7 @@ pub enum Format {
 impl Format {
     /// By the ending of a file's name; tab-separated when that says nothing.
     pub fn of_path(path: &Path) -> Self {
-        match path.extension().and_then(|ending| ending.to_str()) {
+        match path.extension().and_then(|ending| ending.to_str()).map(str::to_ascii_lowercase).as_deref() {
             Some("jsonl" | "ndjson" | "json") => Self::Jsonl,
             Some(_) | None => Self::Tsv,
         }
@@ -36,8 +52,12 @@ impl Format {
     ///
     /// Those of `out`.
     pub fn write_line(self, out: &mut impl io::Write, key: &str, value: &[u8]) -> io::Result<()> {
+        self.write_pair(out, key.as_bytes(), value)
+    }
+
+    pub(crate) fn write_pair(self, out: &mut impl io::Write, key: &[u8], value: &[u8]) -> io::Result<()> {
         match self {
-            Self::Tsv => writeln!(out, "{}\t{}", escape(key.as_bytes()), escape(value)),
+            Self::Tsv => writeln!(out, "{}\t{}", escape(key), escape(value)),
             Self::Jsonl => {
                 serde_json::to_writer(&mut *out, &JsonLine::of(key, value)).map_err(io::Error::from)?;
                 out.write_all(b"\n")
@@ -51,14 +71,27 @@ impl Format {
     ///
     /// Why it is malformed.
     pub fn parse_line(self, line: &[u8], backslashes: Backslashes) -> Result<(String, Vec<u8>), String> {
-        let (key, value) = match self {
-            Self::Tsv => parse_tsv(line, backslashes)?,
-            Self::Jsonl => parse_json(line)?,
+        let (key, value) = self.parse_pair(line, backslashes, Keys::Text)?;
+        Ok((String::from_utf8(key).map_err(|error| error.to_string())?, value))
+    }
+
+    pub(crate) fn parse_pair(
+        self,
+        line: &[u8],
+        backslashes: Backslashes,
+        keys: Keys,
+    ) -> Result<Pair, String> {
+        let parsed = match self {
+            Self::Tsv => parse_tsv(line, backslashes),
+            Self::Jsonl => parse_json(line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)),
         };
-        if key.is_empty() {
-            return Err("the key is empty".into());
+        // The reason may quote the line.
+        let (key, value) = parsed.map_err(|reason| printable(&format!("{reason:.300}")))?;
+        match keys {
+            Keys::Text if key.is_empty() => Err("the key is empty".into()),
+            Keys::Text if str::from_utf8(&key).is_err() => Err("the key is not UTF-8".into()),
+            Keys::Text | Keys::Bytes => Ok((key, value)),
         }
-        Ok((key, value))
     }
 }
 
@@ -71,26 +104,40 @@ pub enum Backslashes {
     Literal,
 }
 
-fn parse_tsv(line: &[u8], backslashes: Backslashes) -> Result<(String, Vec<u8>), String> {
-    let tab = line.iter().position(|byte| *byte == b'\t');
-    let tab = tab.ok_or("there is no tab between key and value")?;
-    let (key, value) = (&line[..tab], &line[tab + 1..]);
-    let (key, value) = match backslashes {
-        Backslashes::Literal => (key.to_vec(), value.to_vec()),
-        Backslashes::Escape if value.contains(&b'\t') => {
-            return Err(r"there is more than one tab: write a tab in a value as \t".into());
-        }
-        Backslashes::Escape => (unescape(key)?, unescape(value)?),
+fn parse_tsv(line: &[u8], backslashes: Backslashes) -> Result<Pair, String> {
+    let Some(tab) = line.iter().position(|byte| *byte == b'\t') else {
+        let hint = if line.starts_with(b"{") { "; for JSON lines, pass --format jsonl" } else { "" };
+        return Err(format!("there is no tab between key and value{hint}"));
     };
-    let key = String::from_utf8(key).map_err(|_| "the key is not UTF-8")?;
-    Ok((key, value))
+    let (key, value) = (&line[..tab], &line[tab + 1..]);
+    // Either files were concatenated, or the mark belongs to the key.
+    if key.starts_with(BYTE_ORDER_MARK) {
+        return Err(r"the key starts with a byte-order mark: remove it, or write it as \xef\xbb\xbf".into());
+    }
+    if str::from_utf8(key).is_err() {
+        return Err("the key is not UTF-8: convert the input to UTF-8".into());
+    }
+    let has_tab = value.contains(&b'\t');
+    if has_tab && value.split(|byte| *byte == b'\r').skip(1).any(|rest| rest.contains(&b'\t')) {
+        return Err(BARE_CARRIAGE_RETURN.into());
+    }
+    match backslashes {
+        Backslashes::Literal => Ok((key.to_vec(), value.to_vec())),
+        Backslashes::Escape if has_tab => {
+            Err(r"there is more than one tab: write a tab in a value as \t".into())
+        }
+        Backslashes::Escape => Ok((unescape(key)?, unescape(value)?)),
+    }
 }
 
 /// One JSON line.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonLine {
-    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_hex: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,23 +145,39 @@ struct JsonLine {
 }
 
 impl JsonLine {
-    fn of(key: &str, value: &[u8]) -> Self {
-        let key = key.to_owned();
-        match std::str::from_utf8(value) {
-            Ok(value) => Self { key, value: Some(value.to_owned()), value_hex: None },
-            Err(_) => Self { key, value: None, value_hex: Some(hex(value)) },
-        }
+    fn of(key: &[u8], value: &[u8]) -> Self {
+        let [(key, key_hex), (value, value_hex)] = [key, value].map(|bytes| match str::from_utf8(bytes) {
+            Ok(text) => (Some(text.to_owned()), None),
+            Err(_) => (None, Some(hex(bytes))),
+        });
+        Self { key, key_hex, value, value_hex }
     }
 }
 
-fn parse_json(line: &[u8]) -> Result<(String, Vec<u8>), String> {
-    let JsonLine { key, value, value_hex } = serde_json::from_slice(line)
-        .map_err(|error| format!("not a JSON object with key and value: {error}"))?;
-    match (value, value_hex) {
-        (Some(value), None) => Ok((key, value.into_bytes())),
-        (None, Some(value)) => Ok((key, unhex(&value)?)),
-        (None, None) => Err("there is neither \"value\" nor \"value_hex\"".into()),
-        (Some(_), Some(_)) => Err("there are both \"value\" and \"value_hex\": write one of them".into()),
+fn parse_json(line: &[u8]) -> Result<Pair, String> {
+    // serde would take the elements of an array for the fields.
+    if line.trim_ascii_start().starts_with(b"[") {
+        return Err("this is a JSON array: write one object per line, for example with jq -c '.[]'".into());
+    }
+    let JsonLine { key, key_hex, value, value_hex } = serde_json::from_slice(line).map_err(|error| {
+        if line.contains(&b'\r') {
+            BARE_CARRIAGE_RETURN.into()
+        } else if str::from_utf8(line).is_err() {
+            "the line is not UTF-8: convert the input to UTF-8".into()
+        } else {
+            format!("not a JSON object with key and value: {error}")
+                .replace(" at line 1 column ", " at column ")
+        }
+    })?;
+    Ok((json_field("key", key, key_hex)?, json_field("value", value, value_hex)?))
+}
+
+fn json_field(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, String> {
+    match (text, hex) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(hex)) => unhex(&hex),
+        (None, None) => Err(format!("there is neither \"{name}\" nor \"{name}_hex\"")),
+        (Some(_), Some(_)) => Err(format!("there are both \"{name}\" and \"{name}_hex\": write one of them")),
     }
 }
 
@@ -137,7 +200,9 @@ pub fn escape(bytes: &[u8]) -> String {
                 '\t' => text.push_str(r"\t"),
                 '\n' => text.push_str(r"\n"),
                 '\r' => text.push_str(r"\r"),
-                c if c.is_ascii_control() => push_byte(&mut text, c as u8),
+                c if c.is_control() || c == '\u{feff}' => {
+                    c.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| push_byte(&mut text, byte));
+                }
                 c => text.push(c),
             }
         }
@@ -172,6 +237,9 @@ fn push_byte(text: &mut String, byte: u8) {
 ///
 /// Which escape is not one.
 pub fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
+    if !text.contains(&b'\\') {
+        return Ok(text.to_vec());
+    }
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&first, tail)) = rest.split_first() {
@@ -196,7 +264,7 @@ pub fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
             }
             other => {
                 let other = char::from(other);
-                return Err(format!(r"\{other} is not an escape: write a backslash as \\"));
+                return Err(format!(r"\{other} is not an escape: write a backslash as \\, or pass --raw"));
             }
         });
     }
@@ -220,9 +288,10 @@ pub fn hex(bytes: &[u8]) -> String {
 pub fn unhex(text: &str) -> Result<Vec<u8>, String> {
     let digits: Option<Vec<u8>> =
         text.chars().map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok())).collect();
-    let digits = digits.ok_or_else(|| format!("{text:?} is not hexadecimal"))?;
+    let quoted = || format!("{:?}{}", format!("{text:.40}"), text.chars().nth(40).map_or("", |_| "..."));
+    let digits = digits.ok_or_else(|| format!("{} is not hexadecimal", quoted()))?;
     if digits.len() % 2 != 0 {
-        return Err(format!("{text:?} has an odd number of hexadecimal digits"));
+        return Err(format!("{} has an odd number of hexadecimal digits", quoted()));
     }
     Ok(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
@@ -284,7 +353,7 @@ mod tests {
         let wrong: [(&str, &str); 7] = [
             ("{", "not a JSON object"),
             (r#"{"key":"k"}"#, "neither"),
-            (r#"{"value":"v"}"#, "missing field `key`"),
+            (r#"{"value":"v"}"#, r#"neither "key""#),
             (r#"{"key":"k","value":1}"#, "invalid type"),
             (r#"{"key":"k","value":"v","more":1}"#, "unknown field `more`"),
             (r#"{"key":"k","value":"v","value_hex":"00"}"#, "both"),
@@ -298,7 +367,7 @@ mod tests {
 
     #[test]
     fn the_ending_tells_the_format() {
-        assert_eq!(Format::of_path(Path::new("a/b.jsonl")), Format::Jsonl);
+        assert_eq!(Format::of_path(Path::new("a/b.JSONL")), Format::Jsonl);
         assert_eq!(Format::of_path(Path::new("a.tsv")), Format::Tsv);
         assert_eq!(Format::of_path(Path::new("a")), Format::Tsv);
     }

@@ -5,7 +5,10 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod atomic_file;
+pub mod compact;
+pub mod export;
 pub mod format;
+pub mod import;
 pub mod logging;
 pub mod new_directory;
 pub mod outcome;

@@ -12,7 +12,7 @@ const CLEAR: &str = "\r\x1b[K";
 /// A line on standard error that is drawn again and again, and goes away in the end. Clones share it. On anything but a terminal
 /// nothing is drawn.
 #[derive(Clone, Debug)]
-pub struct Progress(Option<Arc<Mutex<Line>>>);
+pub struct Progress(Option<Arc<Mutex<Option<Line>>>>);
 
 #[derive(Debug)]
 struct Line {
@@ -28,7 +28,7 @@ impl Progress {
     pub fn new(unit: &'static str, total: Option<u64>) -> Self {
         let began = Instant::now();
         // Dropping a `Line` writes an escape sequence, so only a terminal gets one.
-        let line = || Arc::new(Mutex::new(Line { unit, done: 0, total, began, drawn: began }));
+        let line = || Arc::new(Mutex::new(Some(Line { unit, done: 0, total, began, drawn: began })));
         Self(io::stderr().is_terminal().then(line))
     }
 
@@ -60,9 +60,16 @@ impl Progress {
         }
     }
 
+    /// Clears the line for all clones.
+    pub fn finish(&self) {
+        if let Some(line) = &self.0 {
+            line.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+
     fn with<T>(&self, work: impl FnOnce(&mut Line) -> T) -> Option<T> {
         let line = self.0.as_ref()?;
-        Some(work(&mut line.lock().unwrap_or_else(PoisonError::into_inner)))
+        line.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(work)
     }
 }
 

@@ -176,7 +176,7 @@ fn inspect(place: &Place, frames: bool) -> Result<Exit> {
         if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if !unless_closed(written)? {
-        return Ok(Exit::Done);
+        return verdict.map(|_| Exit::Done).map_err(Failure::negative);
     }
     walked.map_err(|error| Failure::negative(format!("cannot read {}: {error}", folder.display())))?;
     let text = match place.json {

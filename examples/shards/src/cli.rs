@@ -1,12 +1,14 @@
 //! The command line.
 
-use std::io::{BufRead, BufReader, BufWriter, Write as _};
+mod transfer;
+
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
+use cli_common::compact::{self, CompactArgs};
 use comfy_table::Table;
 use kv::address::parse_port;
-use kv::format::{Backslashes, Format, escape};
+use kv::format::escape;
 use kv::outcome::{Exit, Failure, Result, write_line};
 use kv::tls::TlsArgs;
 use openconsensus::{GroupId, TokioRuntime};
@@ -18,9 +20,6 @@ use crate::load::{self, BenchArgs};
 use crate::protocol::{Reply, Request, Wish};
 use crate::serve::{self, ServeArgs};
 use crate::status::Status;
-
-/// How many pairs are written or read at a time.
-const PAIRS_AT_ONCE: usize = 500;
 
 /// A sharded key-value store with transactions: server, client and admin tool
 #[derive(Debug, Parser)]
@@ -75,16 +74,12 @@ enum Command {
         #[arg(required = true)]
         writes: Vec<String>,
     },
-    /// Import `key<TAB>value` lines from standard input. Not atomic: after a failure, run it again
-    Import {
-        #[command(flatten)]
-        store: StoreArgs,
-    },
-    /// Write all pairs to standard output, read at one timestamp
-    Export {
-        #[command(flatten)]
-        store: StoreArgs,
-    },
+    /// Import pairs from a file or standard input. Not atomic: after a failure, run it again
+    Import(transfer::ImportArgs),
+    /// Write all pairs to a file or standard output, read at one timestamp
+    Export(transfer::ExportArgs),
+    /// Shrink the database file of a stopped host
+    Compact(CompactArgs),
     /// List the hosts with their replica counts and data sizes
     Status(MapArgs),
     /// List the regions with their replicas and leaders
@@ -192,29 +187,15 @@ impl From<Error> for Failure {
 
 /// Runs the program to its end.
 pub fn main(cli: Cli) -> ExitCode {
-    let is_host = matches!(cli.command, Command::Serve(_));
-    let result = kv::logging::parse(if is_host { "info" } else { "warn" }).map_err(Failure::usage).and_then(
-        |filter| {
-            kv::logging::start(filter);
-            tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run(cli.command))
-        },
-    );
-    result.map_or_else(
-        |failure| {
-            if !failure.text.is_empty() {
-                eprintln!("shards: {failure}");
-            }
-            failure.exit.into()
-        },
-        ExitCode::from,
-    )
+    let filter = if matches!(cli.command, Command::Serve(_)) { "info" } else { "warn" };
+    cli_common::program::run("shards", filter, tokio::runtime::Runtime::new, run(cli.command))
 }
 
 async fn run(command: Command) -> Result<Exit> {
     match command {
         Command::Serve(args) => return serve::run(*args).await,
         Command::Bench(args) => return load::bench(args).await,
-        Command::Demo(args) => return demo::run(args).await,
+        Command::Demo(args) => return cli_common::signals::unless_interrupted(demo::run(args)).await,
         Command::Put { store, key, value } => store.client()?.put(key.as_bytes(), Some(value.into())).await?,
         Command::Delete { store, key } => store.client()?.put(key.as_bytes(), None).await?,
         Command::Get { store, key } => {
@@ -237,8 +218,9 @@ async fn run(command: Command) -> Result<Exit> {
             }
             transaction.commit().await?;
         }
-        Command::Import { store } => import(&store).await?,
-        Command::Export { store } => export(&store).await?,
+        Command::Import(args) => return transfer::import(args).await,
+        Command::Export(args) => return transfer::export(args).await,
+        Command::Compact(args) => return compact::run(&args, &[crate::data_dir::DATABASE]),
         Command::Status(args) => {
             let status = status(&args.store.client()?).await?;
             show(args.json, &status.hosts, || status.host_table())?;
@@ -266,44 +248,6 @@ async fn wish(store: &StoreArgs, wish: &Wish) -> Result<()> {
     match store.client()?.ask_directory(|| Request::Wish(wish.clone())).await? {
         Reply::Reason(reason) => Err(Failure::negative(reason)),
         _ => Ok(()),
-    }
-}
-
-async fn import(store: &StoreArgs) -> Result<()> {
-    let client = store.client()?;
-    let mut lines = BufReader::new(std::io::stdin()).split(b'\n');
-    let (mut writes, mut count) = (Vec::new(), 0_u64);
-    loop {
-        let line = lines.next().transpose()?;
-        let is_last = line.is_none();
-        if let Some(line) = line {
-            count += 1;
-            let pair = Format::Tsv.parse_line(&line, Backslashes::Escape);
-            let (key, value) = pair.map_err(|error| Failure::negative(format!("line {count}: {error}")))?;
-            writes.push((key.into_bytes(), Some(value)));
-        }
-        if is_last || writes.len() == PAIRS_AT_ONCE {
-            client.put_all(std::mem::take(&mut writes)).await?;
-        }
-        if is_last {
-            return write_line(format_args!("{count} pairs"));
-        }
-    }
-}
-
-async fn export(store: &StoreArgs) -> Result<()> {
-    let transaction = store.client()?.begin().await?;
-    let mut out = BufWriter::new(std::io::stdout().lock());
-    let mut from = Vec::new();
-    loop {
-        let pairs = transaction.scan(&from, b"", PAIRS_AT_ONCE).await?;
-        for (key, value) in &pairs {
-            writeln!(out, "{}\t{}", escape(key), escape(value))?;
-        }
-        let Some((last, _)) = pairs.last().filter(|_| pairs.len() == PAIRS_AT_ONCE) else {
-            return Ok(out.flush()?);
-        };
-        from = last.iter().copied().chain([0]).collect();
     }
 }
 

@@ -94,15 +94,11 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
         members.push(member(id, &addresses, &folder, &args)?);
     }
     let result = show(&args, &addresses, &mut members).await;
-    if let Err(failure) = &result {
+    if result.is_err() {
         for member in &members {
-            eprintln!(
-                "--- end of the log of host {}\n{}",
-                member.id,
-                tail(member.process.log(), 10).unwrap_or_default()
-            );
+            let log = tail(member.process.log(), 10).unwrap_or_default();
+            cli_common::stderr::line(format_args!("--- end of the log of host {}\n{log}", member.id));
         }
-        eprintln!("{failure}");
     }
     let exit = result?;
     join_all(members.iter_mut().map(|member| member.process.kill())).await;

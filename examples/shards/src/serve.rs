@@ -124,10 +124,11 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let page = page.map(|page| page.serve(dashboard)).transpose()?;
     let shown =
         page.as_ref().map_or_else(String::new, |page| format!(", dashboard at http://{}/", page.address()));
-    kv::outcome::write_line(format_args!("ready: host {} at {address}{shown}", args.id))?;
+    let mut signals = cli_common::signals::Signals::new()?;
+    cli_common::outcome::announce(format!("ready: host {} at {address}{shown}", args.id));
 
     let exit = tokio::select! {
-        signal = stopped() => signal.map(|()| Exit::Done),
+        _ = signals.next() => Ok(Exit::Done),
         error = store.failed() => {
             let file = args.data_dir.join(data_dir::DATABASE);
             Err(Failure::fatal(format!("{}: {}", file.display(), data_dir::with_remedy(&error, args.id))))
@@ -140,21 +141,4 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     host.shutdown().await;
     serving.shutdown().await;
     exit
-}
-
-/// Returns when the process is told to stop.
-async fn stopped() -> Result<()> {
-    #[cfg(unix)]
-    {
-        use tokio::signal::unix::{SignalKind, signal};
-        let (mut terminate, mut interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    }
-    #[cfg(not(unix))]
-    tokio::signal::ctrl_c().await?;
-    Ok(())
 }

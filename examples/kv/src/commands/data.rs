@@ -25,6 +25,9 @@ pub struct PutArgs {
     /// The value is given in hexadecimal
     #[arg(long)]
     hex: bool,
+    /// Maximum bytes to read from standard input
+    #[arg(long, default_value_t = 64 << 20, value_name = "BYTES")]
+    stdin_bytes: u64,
     /// Fail instead of waiting when the leader is at its limit of uncommitted bytes
     #[arg(long)]
     no_wait: bool,
@@ -141,7 +144,10 @@ fn parse_value(text: String, is_hex: bool) -> Result<Vec<u8>> {
 pub async fn put(args: PutArgs) -> Result<Exit> {
     let value = if args.value == "-" {
         let mut value = Vec::new();
-        io::stdin().read_to_end(&mut value)?;
+        let limit = args.stdin_bytes;
+        if limit < io::stdin().take(limit.saturating_add(1)).read_to_end(&mut value)? as u64 {
+            return Err(Failure::refused(format!("the value is too large: --stdin-bytes is {limit}")));
+        }
         if args.hex { unhex(String::from_utf8_lossy(&value).trim()).map_err(Failure::usage)? } else { value }
     } else {
         parse_value(args.value, args.hex)?

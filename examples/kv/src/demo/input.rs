@@ -4,15 +4,14 @@ use std::fs::File;
 use std::io::{BufReader, BufWriter, Write};
 use std::path::Path;
 
+use cli_common::import::batches::{Event, OnError, Reading, read_batches};
+use cli_common::import::lines::LINE_BYTES_MAX;
 use fastrand::Rng;
 use tokio::sync::mpsc;
 
 use super::imported::Line;
 use super::load::KEY_PREFIX;
-use crate::client::Command;
-use crate::format::{Backslashes, Format};
-use crate::import::OnError;
-use crate::import::batches::{Event, Reading, read_batches};
+use crate::format::{Backslashes, Format, Keys, Pair};
 use crate::outcome::{Failure, Result};
 
 /// Lines in one request.
@@ -59,6 +58,8 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
     let reading = Reading {
         format: Format::of_path(path),
         backslashes: Backslashes::Escape,
+        keys: Keys::Text,
+        line_bytes: LINE_BYTES_MAX,
         batch_lines: BATCH_LINES,
         on_error: OnError::Continue,
     };
@@ -68,7 +69,7 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
     while let Some(event) = events.recv().await {
         match event {
             Event::Batch(batch) => {
-                let lines = batch.puts.into_iter().filter_map(|(number, put)| line(number, put));
+                let lines = batch.pairs.into_iter().map(|(number, pair)| line(number, pair));
                 input.batches.push(lines.collect::<Result<_, _>>().map_err(fail)?);
             }
             Event::Malformed { line, reason } => {
@@ -76,7 +77,7 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
                 input.first_malformed.get_or_insert_with(|| format!("line {line}: {reason}"));
             }
             Event::Failed { line, reason } => {
-                return Err(fail(format!("cannot be read past line {line}: {reason}")));
+                return Err(fail(format!("line {line} cannot be read: {reason}")));
             }
         }
     }
@@ -87,15 +88,14 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
     Ok(input)
 }
 
-/// Key and value of a put. Nothing else is made of a line.
-fn line(number: u64, put: Command) -> Option<Result<Line, String>> {
-    match put {
-        Command::Put { key, .. } if key.starts_with(KEY_PREFIX) => Some(Err(format!(
+fn line(number: u64, (key, value): Pair) -> Result<Line, String> {
+    let key = String::from_utf8(key).map_err(|error| format!("line {number}: {error}"))?;
+    if key.starts_with(KEY_PREFIX) {
+        return Err(format!(
             "line {number} has the key {key:?}; keys that begin with {KEY_PREFIX:?} are for the clients"
-        ))),
-        Command::Put { key, value } => Some(Ok((key, value))),
-        Command::Delete { .. } | Command::CompareAndSet { .. } | Command::Batch(_) => None,
+        ));
     }
+    Ok((key, value))
 }
 
 #[cfg(test)]

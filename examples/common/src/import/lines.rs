@@ -1,9 +1,11 @@
 //! Splits a stream into lines, without ever holding more than one of limited length.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Read};
 
-/// The longest line that is read. A longer one is malformed.
-pub const LINE_BYTES_MAX: usize = 16 << 20;
+use crate::format::BARE_CARRIAGE_RETURN;
+
+/// The default limit of a line. It fits any pair of 5 MiB, because JSON writes a byte as at most six.
+pub const LINE_BYTES_MAX: usize = 32 << 20;
 
 /// One line of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -12,7 +14,7 @@ pub struct Line {
     pub number: u64,
     /// What it says without its line end, or why it could not be read.
     pub text: Result<Vec<u8>, String>,
-    /// How many bytes it took, with its line end.
+    /// The bytes read since the previous line was returned.
     pub bytes: u64,
 }
 
@@ -23,51 +25,40 @@ pub struct Lines<R> {
     reader: R,
     number: u64,
     bytes_max: usize,
+    /// Whether the rest of an overlong line is still to be skipped. It may be endless, so the error is returned first.
+    is_within_line: bool,
 }
 
 impl<R: BufRead> Lines<R> {
     /// The lines of `reader`, each of at most [`LINE_BYTES_MAX`].
     pub fn new(reader: R) -> Self {
-        Self { reader, number: 0, bytes_max: LINE_BYTES_MAX }
+        Self::with_limit(reader, LINE_BYTES_MAX)
+    }
+
+    /// The lines of `reader`, each of at most `bytes_max` without its line end.
+    pub fn with_limit(reader: R, bytes_max: usize) -> Self {
+        Self { reader, number: 0, bytes_max, is_within_line: false }
     }
 
     fn next_line(&mut self) -> io::Result<Option<Line>> {
+        let skipped = if self.is_within_line { self.reader.skip_until(b'\n')? } else { 0 };
+        let limit = self.bytes_max.saturating_add("\r\n".len());
         let mut text = Vec::new();
-        let mut bytes = 0_u64;
-        let mut is_too_long = false;
-        loop {
-            let available = match self.reader.fill_buf() {
-                Ok(available) => available,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error),
-            };
-            let end = available.iter().position(|byte| *byte == b'\n');
-            let part = &available[..end.unwrap_or(available.len())];
-            if !is_too_long && text.len() + part.len() <= self.bytes_max {
-                text.extend_from_slice(part);
-            } else {
-                is_too_long = true;
-            }
-            let used = end.map_or(available.len(), |end| end + 1);
-            self.reader.consume(used);
-            bytes += used as u64;
-            if end.is_some() || used == 0 {
-                break;
-            }
-        }
-        if bytes == 0 {
+        let read = self.reader.by_ref().take(limit as u64).read_until(b'\n', &mut text)?;
+        self.is_within_line = read == limit && !text.ends_with(b"\n");
+        if read == 0 {
             return Ok(None);
         }
         self.number += 1;
-        if text.last() == Some(&b'\r') {
-            text.pop();
-        }
-        let text = if is_too_long {
-            Err(format!("the line is longer than {} bytes", self.bytes_max))
+        while text.pop_if(|byte| matches!(byte, b'\n' | b'\r')).is_some() {}
+        let text = if self.is_within_line || self.bytes_max < text.len() {
+            let remedy =
+                if text.contains(&b'\r') { BARE_CARRIAGE_RETURN } else { "--line-bytes sets the limit" };
+            Err(format!("the line is longer than {} bytes; {remedy}", self.bytes_max))
         } else {
             Ok(text)
         };
-        Ok(Some(Line { number: self.number, text, bytes }))
+        Ok(Some(Line { number: self.number, text, bytes: (skipped + read) as u64 }))
     }
 }
 
@@ -105,7 +96,7 @@ mod tests {
     #[test]
     fn a_line_over_the_limit_is_malformed_and_the_next_is_read() {
         for buffer in 1..20 {
-            let read = lines("12345678\n123456789\nok\n", buffer);
+            let read = lines(&format!("12345678\r\n12345678{}\nok\n", "9".repeat(buffer)), buffer);
             assert_eq!(read[0], (1, Ok("12345678".into())));
             assert!(read[1].1.as_ref().unwrap_err().contains("longer than 8 bytes"));
             assert_eq!(read[2], (3, Ok("ok".into())));

@@ -1,0 +1,197 @@
+//! Imports into a store in memory.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use clap::{Args, FromArgMatches};
+use fastrand::Rng;
+
+use super::batches::{BATCH_BYTES_MAX, Event};
+use super::*;
+use crate::export::Export;
+
+const TSV: Reading = Reading {
+    format: Format::Tsv,
+    backslashes: Backslashes::Escape,
+    keys: Keys::Text,
+    line_bytes: LINE_BYTES_MAX,
+    batch_lines: 2,
+    on_error: OnError::Stop,
+};
+const RAW: Reading = Reading { backslashes: Backslashes::Literal, ..TSV };
+const JSON: Reading = Reading { format: Format::Jsonl, ..TSV };
+const CONTINUE: Reading = Reading { on_error: OnError::Continue, ..TSV };
+
+/// One text for each event. Shows the first bytes of values.
+fn read(input: impl Read, reading: Reading) -> Vec<String> {
+    let (sender, mut events) = mpsc::channel(100);
+    read_batches(BufReader::new(input), reading, &sender);
+    let show = |(_, (key, value)): &(u64, Pair)| {
+        format!("{}={:.8}", String::from_utf8_lossy(key), String::from_utf8_lossy(value))
+    };
+    let describe = |event| match event {
+        Event::Batch(batch) => batch.pairs.iter().map(show).collect::<Vec<_>>().join(" "),
+        Event::Malformed { line, reason } => format!("malformed {line}: {reason}"),
+        Event::Failed { line, reason } => format!("failed {line}: {reason}"),
+    };
+    std::iter::from_fn(|| events.try_recv().ok()).map(describe).collect()
+}
+
+fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(bytes).collect()
+}
+
+#[test]
+fn encodings_line_ends_and_blank_lines_are_not_data() {
+    let json = [r#"{"key":"a","value":"1"}"#, r#"{"key":"ö","value":"🦀"}"#];
+    for (reading, [first, second]) in [(TSV, ["a\t1", "ö\t🦀"]), (RAW, ["a\t1", "ö\t🦀"]), (JSON, json)]
+    {
+        for end in ["\n", "\r\n", "\r\r\n", "\n\n", "\n  \r\n", "\n\t\n"] {
+            let plain = format!("{first}{end}{second}");
+            let marked = format!("\u{feff}{plain}{end}");
+            let (little, big) = (utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes));
+            for input in [plain.as_bytes(), marked.as_bytes(), &little, &big] {
+                // A pipe can deliver a mark in pieces.
+                assert_eq!(read(input[..1].chain(&input[1..]), reading), ["a=1 ö=🦀"], "{input:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn input_that_would_be_misread_is_rejected_with_its_cause() {
+    let unmarked = utf16("a\t1\nb\t2\n", u16::to_le_bytes);
+    let cases: [(&[u8], Reading, &str); 10] = [
+        (b"a\t1\rb\t2\r", TSV, "carriage return"),
+        (b"a\t1\rb\t2\r", RAW, "carriage return"),
+        (b"a\t1\rb\t2\r", Reading { line_bytes: 5, ..TSV }, "carriage return"),
+        (b"{\"key\":\"a\",\"value\":\"\"}\r{}\r", JSON, "carriage return"),
+        (br#"{"key":"a","value":"1"}"#, TSV, "--format jsonl"),
+        (b"\n\xef\xbb\xbfa\t1", TSV, "byte-order mark"),
+        (b"\xf6\t1", Reading { keys: Keys::Bytes, ..TSV }, "not UTF-8"),
+        (&unmarked, CONTINUE, "UTF-16"),
+        (b"\xff\xfea\0\t\0\0\xdc", CONTINUE, "surrogate"),
+        (b"\x1f\x8b\x08\0\na\t1\n", CONTINUE, "compressed"),
+    ];
+    for (input, reading, cause) in cases {
+        let events = read(input, reading);
+        assert!(matches!(&events[..], [only] if only.contains(cause)), "{input:?}: {events:?}");
+    }
+}
+
+#[test]
+fn errors_quote_little_of_the_input_and_no_control_characters() {
+    let long = format!(r#"{{"key":"a","\u001b[31m\u009b{}":0}}"#, "x".repeat(10_000));
+    for (input, reading) in [(long.as_str(), JSON), ("a\t\\\x1b", TSV), ("a\t\\x\x1b[", TSV)] {
+        let error = &read(input.as_bytes(), reading)[0];
+        assert!(
+            error.contains(r"\u{1b}") && !error.contains(char::is_control) && error.len() < 400,
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn an_endless_line_is_rejected_at_the_limit() {
+    let mut input = io::repeat(b'x').take(1 << 20);
+    assert!(read(&mut input, Reading { line_bytes: 1000, ..TSV })[0].contains("--line-bytes"));
+    assert!(1_000_000 < input.limit());
+}
+
+#[test]
+fn batches_are_limited_in_lines_and_bytes() {
+    assert_eq!(read(&b"a\t1\nb\t2\n\nc\t3"[..], TSV), ["a=1 b=2", "c=3"]);
+    let value = "x".repeat(BATCH_BYTES_MAX / 2);
+    let input = format!("a\t{value}\nb\t{value}\nc\t1\n");
+    assert_eq!(read(input.as_bytes(), TSV), ["a=xxxxxxxx", "b=xxxxxxxx c=1"]);
+}
+
+#[test]
+fn the_lines_before_an_error_are_imported() {
+    let (input, error) = (&b"a\t1\nwrong\nb\t2"[..], "malformed 2: there is no tab between key and value");
+    assert_eq!(read(input, TSV), ["a=1", error]);
+    assert_eq!(read(input, CONTINUE), [error, "a=1 b=2"]);
+    let torn = &utf16("\u{feff}a\t1\nb\t2", u16::to_le_bytes)[..15];
+    assert_eq!(read(torn, CONTINUE), ["a=1", "failed 2: the input ends within a UTF-16 character"]);
+}
+
+/// Rejects more than three pairs at once, and is unavailable for the key `down`.
+#[derive(Clone, Default)]
+struct Memory(Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>);
+
+impl Sink for Memory {
+    const KEYS: Keys = Keys::Bytes;
+
+    async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
+        if pairs.iter().any(|(key, _)| key == b"down") {
+            return Err(Failure { exit: Exit::Unavailable, text: "no leader".into() });
+        }
+        if 3 < pairs.len() {
+            return Err(Failure::refused("too large"));
+        }
+        self.0.lock().unwrap().extend(pairs);
+        Ok(())
+    }
+}
+
+fn args<A: Args + FromArgMatches>(file: &std::path::Path) -> A {
+    let matches = A::augment_args(clap::Command::new("").no_binary_name(true)).get_matches_from([file]);
+    A::from_arg_matches(&matches).unwrap()
+}
+
+/// Random bytes, and whatever the formats and the encoding detection treat specially.
+fn arbitrary(random: &mut Rng) -> Vec<u8> {
+    let special =
+        b"\t|\n|\r| |\\|\\x|\"|{|\0|a\0|\xef\xbb\xbf|\xff\xfe|\x1f\x8b|PK\x03\x04|\xc2\x85|\xf0\x9f\xa6\x80";
+    let special: Vec<_> = special.split(|byte| *byte == b'|').collect();
+    let pieces = 0..random.usize(..4);
+    let piece =
+        |_| special.get(random.usize(..20)).map_or_else(|| vec![random.u8(..)], |piece| piece.to_vec());
+    pieces.flat_map(piece).collect()
+}
+
+#[tokio::test]
+async fn whatever_was_exported_imports() {
+    let dir = tempfile::tempdir().unwrap();
+    for seed in 0..40 {
+        let mut random = Rng::with_seed(seed);
+        let pairs: Vec<Pair> =
+            (0..seed * 20).map(|_| (arbitrary(&mut random), arbitrary(&mut random))).collect();
+        let file = dir.path().join(["pairs.tsv", "pairs.jsonl"][seed as usize % 2]);
+        let mut export = Export::create(&args(&file)).unwrap();
+        pairs.chunks(100).try_for_each(|page| export.write(page)).unwrap();
+        export.finish().unwrap();
+        let store = Memory::default();
+        let report = |summary: &Summary| {
+            assert_eq!(summary.imported, seed * 20, "seed {seed}");
+            Ok(())
+        };
+        assert_eq!(run(&args(&file), store.clone(), report).await, Ok(Exit::Done), "seed {seed}");
+        assert_eq!(*store.0.lock().unwrap(), BTreeMap::from_iter(pairs), "seed {seed}");
+    }
+}
+
+#[test]
+fn any_pair_can_be_the_first_of_an_export() {
+    let mut random = Rng::with_seed(1);
+    for _ in 0..5000 {
+        let (pair, mut line) = ((arbitrary(&mut random), arbitrary(&mut random)), Vec::new());
+        Format::Tsv.write_pair(&mut line, &pair.0, &pair.1).unwrap();
+        let (sender, mut events) = mpsc::channel(10);
+        read_batches(&line[..], Reading { keys: Keys::Bytes, ..TSV }, &sender);
+        assert!(
+            matches!(events.try_recv(), Ok(Event::Batch(batch)) if batch.pairs == [(1, pair)]),
+            "{line:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_failed_write_ends_an_import_whose_input_is_idle() {
+    let (sender, events) = mpsc::channel(1);
+    let batch = batches::Batch { pairs: vec![(7, (b"down".into(), Vec::new()))], bytes: 4 };
+    sender.try_send(Event::Batch(batch)).unwrap();
+    let import = Writer::new(Memory::default(), 8, OnError::Continue, Progress::hidden()).run(events);
+    let (_, result) = tokio::time::timeout(std::time::Duration::from_secs(30), import).await.unwrap();
+    assert_eq!(result, Err(Failure { exit: Exit::Unavailable, text: "stopped at line 7: no leader".into() }));
+}

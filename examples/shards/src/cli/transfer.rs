@@ -1,0 +1,66 @@
+//! `shards import` and `shards export`.
+
+use clap::Args;
+use cli_common::export::{Export, OutputArgs};
+use cli_common::format::{Keys, Pair};
+use cli_common::import::{InputArgs, Sink, Summary};
+use cli_common::outcome::{Exit, Result, write_line};
+
+use crate::cli::StoreArgs;
+use crate::load::GrpcClient;
+
+const PAGE_PAIRS: usize = 500;
+
+#[derive(Clone, Debug, Args)]
+// A batch is divided among regions, so it should be large.
+#[command(mut_arg("batch", |batch| batch.default_value("4000")))]
+pub(crate) struct ImportArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    input: InputArgs,
+    /// Print the summary as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) async fn import(args: ImportArgs) -> Result<Exit> {
+    let report = |summary: &Summary| match args.json {
+        true => write_line(format_args!("{}", serde_json::json!(summary))),
+        false => write_line(format_args!("{} pairs", summary.imported)),
+    };
+    cli_common::import::run(&args.input, Regions(args.store.client()?), report).await
+}
+
+pub(crate) async fn export(args: ExportArgs) -> Result<Exit> {
+    let client = args.store.client()?;
+    let mut export = Export::create(&args.output)?;
+    let transaction = client.begin().await?;
+    let mut from = Vec::new();
+    loop {
+        let page = transaction.scan(&from, b"", PAGE_PAIRS).await?;
+        export.write(&page)?;
+        let Some((last, _)) = page.get(PAGE_PAIRS - 1) else { return export.finish() };
+        from = [&last[..], &[0]].concat();
+    }
+}
+
+#[derive(Clone)]
+struct Regions(GrpcClient);
+
+impl Sink for Regions {
+    const KEYS: Keys = Keys::Bytes;
+
+    async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
+        let writes = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        Ok(self.0.put_all(writes).await?)
+    }
+}
