@@ -1,14 +1,17 @@
 //! Multi-Raft: many groups in one process.
 
 mod beating;
+mod groups;
+mod identity;
 mod opener;
+mod options;
 mod placement;
 mod receive;
+mod stall;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -20,18 +23,21 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 
 use crate::config::Config;
+use crate::driver::monitor::Monitor;
 use crate::driver::{Common, lock};
-use crate::engine::Beats;
 use crate::error::{OpenError, StartError};
+use crate::identity::HostIdentity;
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
-use crate::runtime::{AsyncRuntime, MaybeSend, MaybeSync};
-use crate::storage::{RaftLogStorage, RaftStateMachine};
+use crate::runtime::AsyncRuntime;
 use crate::type_config::{GroupId, TypeConfig};
 
+pub use crate::driver::monitor::PeerHost;
+pub use groups::Groups;
+pub use identity::DeploymentMismatch;
 use opener::{Nodes, Opener};
+pub use options::HostOptions;
 pub use placement::GroupChanges;
-pub(crate) use placement::Watchers;
 
 /// So many groups are opened at a time when a host starts: their stores may wait for a disk.
 const OPENED_AT_ONCE: usize = 64;
@@ -55,6 +61,7 @@ pub struct Host<C: TypeConfig> {
 struct Inner<C: TypeConfig> {
     id: C::NodeId,
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
+    stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
     /// Groups that are being opened or removed, and who waits for them.
     opening: Mutex<BTreeMap<GroupId, Vec<Waiter<C>>>>,
     /// The host was shut down: nothing is opened any more.
@@ -69,40 +76,12 @@ struct Inner<C: TypeConfig> {
 
 type Waiter<C> = oneshot::Sender<Result<Raft<C>, OpenError<C>>>;
 
-/// Lists, opens and deletes the log and state machine of each group on a host. `HostLog` in `openconsensus-wal`
-/// provides one shared log for all groups.
-#[doc(alias = "GroupStorage")]
-pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
-    /// The log of a node.
-    type Log: RaftLogStorage<C>;
-    /// The state machine of a node.
-    type StateMachine: RaftStateMachine<C>;
-
-    /// Lists the groups that have stores here, with their node ids. Called once, when the host starts.
-    fn load(&self) -> impl Future<Output = io::Result<Vec<(GroupId, C::NodeId)>>> + MaybeSend;
-
-    /// Opens a node's stores, creating them if needed. Once this returns, [`load`](Self::load) must list the node after
-    /// a restart.
-    fn open(
-        &self,
-        group: GroupId,
-        id: C::NodeId,
-    ) -> impl Future<Output = io::Result<(Self::Log, Self::StateMachine)>> + MaybeSend;
-
-    /// Deletes a group's stores, which are closed. It must be idempotent, because a failed removal may be retried.
-    ///
-    /// The host does not call it again after a crash: it opens every group that [`load`](Self::load) lists. Record the
-    /// removal durably before deleting anything, and finish it in `load`.
-    fn remove(&self, group: GroupId) -> impl Future<Output = io::Result<()>> + MaybeSend;
-
-    /// Whether to [open](Self::open) a new node that another host wants to add to a group. The default is `true`.
-    /// Reject ids that were used before, or a removed node would come back empty.
-    ///
-    /// Also called if the group has a node here that was invited under another id and never heard from a leader.
-    /// Accepting [removes](Self::remove) that node.
-    fn invited(&self, _group: GroupId, _id: C::NodeId) -> bool {
-        true
-    }
+/// What a group has on disk, whether or not its node runs.
+#[derive(Clone, Copy)]
+enum Stored<C: TypeConfig> {
+    Node(C::NodeId),
+    /// The removal must finish before the group opens again.
+    PartlyRemoved,
 }
 
 impl<C: TypeConfig> Host<C> {
@@ -127,20 +106,51 @@ impl<C: TypeConfig> Host<C> {
         N: RaftNetwork<C>,
         G: Groups<C>,
     {
+        Self::start_with(id, config, runtime, network, groups, HostOptions::default()).await
+    }
+
+    /// Like [`start`](Self::start), with options.
+    ///
+    /// # Errors
+    ///
+    /// As for `start`.
+    pub async fn start_with<R, N, G>(
+        id: C::NodeId,
+        config: Config,
+        runtime: R,
+        network: N,
+        groups: G,
+        options: HostOptions,
+    ) -> Result<Self, StartError>
+    where
+        R: AsyncRuntime,
+        N: RaftNetwork<C>,
+        G: Groups<C>,
+    {
         let config = config.validate()?;
         let failed =
             |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
         let listed = groups.load().await.map_err(failed)?;
+        let mut stored: BTreeMap<_, _> =
+            listed.into_iter().map(|(group, id)| (group, Stored::Node(id))).collect();
+        let unfinished = groups.unfinished_removals().await.map_err(failed)?;
+        stored.extend(unfinished.into_iter().map(|group| (group, Stored::PartlyRemoved)));
         let timeout = Duration::from_millis(config.election_timeout_ms);
         let longest = Duration::from_millis(config.election_timeout_ms_max());
         let interval = Duration::from_millis(config.heartbeat_interval_ms());
-        let common = Common::new(&config, Beats::new(timeout, runtime.now()));
+        let identity = HostIdentity {
+            deployment: options.deployment,
+            store: options.store,
+            incarnation: runtime.seed(),
+        };
+        let common = Common::new(&config, Monitor::new(id, identity, timeout, runtime.now()));
         let network = Arc::new(network);
         let opener =
             Nodes { config, runtime: runtime.clone(), network: network.clone(), groups: Arc::new(groups) };
         let inner = Arc::new(Inner {
             id,
             nodes: RwLock::default(),
+            stored: Mutex::new(stored.clone()),
             opening: Mutex::default(),
             is_closed: AtomicBool::new(false),
             interval,
@@ -148,19 +158,26 @@ impl<C: TypeConfig> Host<C> {
             common,
             opener: Arc::new(opener),
         });
-        let (clock, process) = (runtime.clone(), runtime.seed());
-        runtime.spawn(beating::beat(Arc::downgrade(&inner), clock, network, process));
+        runtime.spawn(beating::beat(Arc::downgrade(&inner), runtime.clone(), network));
         let host = Self { inner };
-        let open = |(group, id)| {
-            let host = host.clone();
-            async move {
-                if let Err(error) = host.open(group, id).await {
+        let recover = |(group, stored)| host.clone().recover(group, stored);
+        stream::iter(stored).for_each_concurrent(OPENED_AT_ONCE, recover).await;
+        Ok(host)
+    }
+
+    async fn recover(self, group: GroupId, stored: Stored<C>) {
+        match stored {
+            Stored::Node(id) => {
+                if let Err(error) = self.open(group, id).await {
                     tracing::error!(name: "raft.group.closed", group, node = %id, %error, "a group cannot be opened");
                 }
             }
-        };
-        stream::iter(listed).for_each_concurrent(OPENED_AT_ONCE, open).await;
-        Ok(host)
+            Stored::PartlyRemoved => {
+                if let Err(error) = self.remove_held(&self.inner.hold(group).await).await {
+                    tracing::error!(name: "raft.group.not_removed", group, %error, "an unfinished removal failed again");
+                }
+            }
+        }
     }
 
     /// The host's id.
@@ -199,6 +216,8 @@ impl<C: TypeConfig> Host<C> {
                 }
             };
             match answer.await {
+                // The error concerns a concurrent attempt to open another node.
+                Ok(Err(OpenError::OtherNode { present, .. })) if present == id => {}
                 Ok(opened) => break opened?,
                 Err(_) if self.inner.is_closed.load(Ordering::Relaxed) => return Err(OpenError::Stopped),
                 // The group was being removed, and now nothing of it is left.
@@ -210,8 +229,7 @@ impl<C: TypeConfig> Host<C> {
 
     /// Stops node `id` and deletes the local stores of `group`. Remove the node from the membership first.
     ///
-    /// Does nothing if another node of the group is running here. If none is running, it deletes the stores regardless
-    /// of `id`.
+    /// Does nothing if the stores belong to another node of the group, running or not.
     ///
     /// # Errors
     ///
@@ -219,7 +237,8 @@ impl<C: TypeConfig> Host<C> {
     pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
         // An invitation that was sent before must not open the node again as long as something of it is left.
         let removing = self.inner.hold(group).await;
-        let is_replaced = self.get(group).is_some_and(|raft| raft.id() != id);
+        let is_replaced =
+            matches!(lock(&self.inner.stored).get(&group), Some(Stored::Node(present)) if *present != id);
         if is_replaced { Ok(()) } else { self.remove_held(&removing).await }
     }
 
@@ -230,7 +249,10 @@ impl<C: TypeConfig> Host<C> {
             raft.shutdown().await;
         }
         self.inner.common.watchers.tell(group);
-        self.inner.opener.remove(group).await
+        lock(&self.inner.stored).insert(group, Stored::PartlyRemoved);
+        self.inner.opener.remove(group).await?;
+        lock(&self.inner.stored).remove(&group);
+        Ok(())
     }
 
     /// Whether [`shutdown`](Self::shutdown) was called. Tasks that use the host should then exit.

@@ -1,4 +1,4 @@
-//! Cluster and store ids.
+//! Cluster, store and deployment ids.
 
 use std::fmt;
 
@@ -24,6 +24,28 @@ pub struct ClusterId([u64; 2]);
     serde(from = "u128", into = "u128")
 )]
 pub struct StoreId([u64; 2]);
+
+/// A random 128-bit id that all [hosts](crate::Host) of one deployment share.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(from = "u128", into = "u128")
+)]
+pub struct DeploymentId([u64; 2]);
+
+/// What a [`Host`](crate::Host) says about itself in its heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct HostIdentity {
+    /// Its deployment, or [`DeploymentId::NONE`].
+    pub deployment: DeploymentId,
+    /// The id of its data directory, or [`StoreId::NONE`].
+    pub store: StoreId,
+    /// A random number that changes at every start.
+    pub incarnation: u64,
+}
 
 // The higher half comes first. As one number they would have to begin at a multiple of 16 bytes, and messages would be larger.
 macro_rules! random_bits {
@@ -78,7 +100,7 @@ macro_rules! random_bits {
 }
 
 /// Spreads what differs in some bits over all of them. No two numbers become the same.
-fn mixed(bits: u64) -> u64 {
+pub(crate) fn mixed(bits: u64) -> u64 {
     let bits = (bits ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 32)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 29)
@@ -86,6 +108,14 @@ fn mixed(bits: u64) -> u64 {
 
 random_bits!(ClusterId);
 random_bits!(StoreId);
+random_bits!(DeploymentId);
+
+impl DeploymentId {
+    /// Whether both ids are known and differ.
+    pub fn conflicts_with(self, other: Self) -> bool {
+        !self.is_none() && !other.is_none() && self != other
+    }
+}
 
 impl StoreId {
     /// The id of the store that gets a part of what this one has, with the entry `at`. Nobody will have drawn it, and everybody finds the same.

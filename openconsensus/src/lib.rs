@@ -75,8 +75,8 @@ pub use error::{
     OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError, WaitError,
     WriteError,
 };
-pub use host::{GroupChanges, Groups, Host};
-pub use identity::{ClusterId, Introduction, Recipient, StoreId};
+pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
+pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
 pub use leadership::LeadershipEvent;
 pub use membership::{Membership, MembershipAt, MembershipChange};
 pub use message::{

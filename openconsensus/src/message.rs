@@ -3,6 +3,7 @@
 //! Messages, including responses, are one-way and may be lost, duplicated or reordered. Each carries its sender's term.
 //! Responses carry their request's id, and stale ones are dropped.
 
+pub(crate) mod host;
 mod rest;
 mod snapshot;
 mod write;

@@ -27,7 +27,7 @@ use super::inbox::Inbox;
 use super::item::Item;
 use super::log_loop::LogQueue;
 use super::outbox::Outbox;
-use super::place::Hanging;
+use super::presence::Presence;
 use super::publish::{Publisher, Sources};
 use super::requests::{Appended, Asker, Readers, Requests};
 use super::shared::Shared;
@@ -80,8 +80,8 @@ pub(super) struct Core<C: TypeConfig, R, N> {
     deadline: Option<Instant>,
     /// Only where leases rest on the clock.
     clock_watch: Option<ClockWatch>,
-    /// The disk of this node hangs, and others of its host should know.
-    hanging: Option<Hanging<C>>,
+    /// Set while the node runs on a host.
+    presence: Option<Presence<C>>,
 }
 
 /// The ways to the other loops.
@@ -129,7 +129,7 @@ where
             // The first turn finds out when the next one is due.
             deadline: Some(turned_at),
             clock_watch,
-            hanging: None,
+            presence: shared.place.as_ref().map(Presence::new),
             shared,
         }
     }
@@ -197,8 +197,8 @@ where
         let is_worth_it = Duration::ZERO < pause && pause < SHORT_PAUSE && self.shared.place.is_none();
         self.looks_left = if is_worth_it { self.looks } else { 0 };
         self.turned_at = now;
-        if let Some(news) = self.shared.place.as_ref().and_then(|place| place.news(&self.engine)) {
-            self.engine.step(now, news);
+        if let Some(presence) = &mut self.presence {
+            presence.before_visit(now, &mut self.engine);
         }
         let is_due = self.deadline.is_some_and(|deadline| deadline <= now);
         if let Some(watch) = &mut self.clock_watch
@@ -361,16 +361,9 @@ where
             self.carry_out_snapshot(effect);
         }
         self.stages.look(now, &self.engine);
-        let is_resting = self.engine.is_resting();
-        if let Some(place) = &self.shared.place
-            && self.shared.is_resting.swap(is_resting, Ordering::Relaxed) != is_resting
-        {
-            place.watch(now, &self.engine);
-        }
-        if let Some(place) = &self.shared.place
-            && self.hanging.is_some() != self.engine.hangs_on_its_disk(now)
-        {
-            self.hanging = self.hanging.is_none().then(|| place.hang());
+        if let Some(presence) = &mut self.presence {
+            self.shared.is_resting.store(self.engine.is_resting(), Ordering::Relaxed);
+            presence.after_visit(now, &self.engine);
         }
         if !leadership.is_empty() {
             self.shared.leadership.tell(leadership);

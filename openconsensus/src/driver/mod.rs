@@ -32,9 +32,11 @@ mod inbox;
 mod incoming;
 mod item;
 mod log_loop;
+pub(crate) mod monitor;
 mod outbox;
 mod outgoing;
 mod place;
+mod presence;
 mod publish;
 mod recover;
 pub(crate) mod repair;
@@ -45,6 +47,7 @@ mod stages;
 mod streams;
 mod sync;
 mod turns;
+pub(crate) mod watchers;
 mod write_queue;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -60,7 +63,7 @@ pub(crate) use answers::{Answer, ManyResponses};
 pub(crate) use item::{Item, Reader, Request, SchemaQuery, Schemas};
 pub(crate) use outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
 pub(crate) use place::{Common, Place};
-pub(crate) use shared::{Clock, Shared, reached};
+pub(crate) use shared::{Clock, Shared, panic_text, reached};
 pub(crate) use sync::lock;
 pub(crate) use write_queue::{Asked, Refused, WRITE_OVERHEAD_BYTES, write_bytes};
 
@@ -79,7 +82,6 @@ use core_loop::{Core, Queues};
 use inbox::Inbox;
 use log_loop::{LogQueue, log_loop};
 use recover::{damaged, load, recover, state_machine_error};
-use shared::panic_text;
 use sync::TaskGuard;
 
 /// How often core loop and log loop are polled in turn before other tasks of the thread get their turn.

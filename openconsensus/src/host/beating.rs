@@ -1,25 +1,26 @@
-//! Tells other hosts that this one lives, and finds new leaders for groups whose leader was on a host that has died.
+//! Sends host heartbeats, and elects new leaders for the groups that a dead host led.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 
+use crate::driver::monitor::{Actions, Outgoing};
 use crate::driver::{lock, reached};
-use crate::engine::{Input, Silent, Tick};
-use crate::message::{Body, Message, Rest};
+use crate::engine::{Input, Silent};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::{Host, Inner};
+use super::{Inner, stall};
 
 /// So many groups elect a leader at a time when a host has died, or its disk hangs.
-const ELECTED_AT_ONCE: usize = 128;
+pub(super) const ELECTED_AT_ONCE: usize = 128;
 
-/// Goes on until nobody has the host any more. All beats of a process carry the same number.
-pub(super) async fn beat<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>, process: u64)
+/// Runs until the host is shut down or dropped.
+pub(super) async fn beat<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>)
 where
     C: TypeConfig,
     R: AsyncRuntime,
@@ -27,30 +28,39 @@ where
 {
     let Some(interval) = host.upgrade().map(|host| host.interval) else { return };
     let mut next = clock.now() + interval;
-    // If the disk hangs, a leader finds out when it has written, and then no leader of this host can commit anything.
-    let handing_over = Arc::new(());
+    // Shared with the task that watches stalled logs, while there is one.
+    let watching = Arc::new(());
     loop {
         reached(&clock, next).await;
         let now = clock.now();
         next = now + interval;
-        let Some(host) = host.upgrade() else { return };
-        let Tick { beats, silent } = lock(&host.common.beats).tick(now);
-        for (other, node) in beats {
-            let beat = Message::new(0, Body::Rest(Rest::Beat { process }));
-            network.send(other, Some(&node), vec![beat]);
+        let Some(host) = host.upgrade().filter(|host| !host.is_closed.load(Ordering::Relaxed)) else {
+            return;
+        };
+        let Actions { send, silent, wake, up, .. } = lock(&host.common.monitor).tick(now);
+        for Outgoing { host, address, messages } in send {
+            network.send(host, address.as_ref(), messages);
         }
         host.miss(silent);
-        if host.common.hangs() && Arc::strong_count(&handing_over) == 1 {
-            let (this, until_done) = (Host { inner: host.clone() }, handing_over.clone());
-            host.opener.spawn(Box::pin(async move {
-                this.hand_over(ELECTED_AT_ONCE).await;
-                drop(until_done);
-            }));
+        wake.into_iter().for_each(|group| host.tell(group, Input::Wake));
+        up.into_iter().for_each(|(group, _)| host.tell(group, Input::Wake));
+        if Arc::strong_count(&watching) == 1 && !lock(&host.common.stalled).is_empty() {
+            let (watch, watching) = (stall::watch(Arc::downgrade(&host), clock.clone()), watching.clone());
+            clock.spawn(async move {
+                watch.await;
+                drop(watching);
+            });
         }
     }
 }
 
 impl<C: TypeConfig> Inner<C> {
+    fn tell(&self, group: GroupId, input: Input<C>) {
+        if let Some(raft) = self.nodes().get(&group) {
+            raft.tell(input);
+        }
+    }
+
     /// Other hosts are silent on which nodes rely.
     pub(super) fn miss(self: &Arc<Self>, silent: Vec<Silent<C>>) {
         let mut orphans = Vec::new();

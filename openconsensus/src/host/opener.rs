@@ -1,20 +1,22 @@
 //! Starts and removes the nodes of a host. Its handle has no type parameters for what they are made of.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyerror::AnyError;
+use futures::FutureExt;
 
 use crate::config::ValidConfig;
-use crate::driver::Place;
+use crate::driver::{Place, lock, panic_text};
 use crate::error::OpenError;
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::{Groups, Inner};
+use super::{Groups, Inner, Stored};
 
 pub(super) trait Opener<C: TypeConfig>: MaybeSend + MaybeSync {
     /// Opens a node beside the caller, and tells the host.
@@ -29,6 +31,19 @@ pub(super) trait Opener<C: TypeConfig>: MaybeSend + MaybeSync {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 
     fn spawn(&self, task: BoxFuture<'static, ()>);
+}
+
+/// Reports the result of opening a group when dropped, so that callers do not wait for a task that the runtime has dropped.
+struct Opening<C: TypeConfig> {
+    host: Arc<Inner<C>>,
+    group: GroupId,
+    result: Result<Raft<C>, OpenError<C>>,
+}
+
+impl<C: TypeConfig> Drop for Opening<C> {
+    fn drop(&mut self) {
+        self.host.opened(self.group, &self.result);
+    }
 }
 
 /// What nodes are made of.
@@ -50,21 +65,38 @@ where
         let Self { config, runtime, network, groups } = self;
         let (config, network, groups) = (config.clone(), network.clone(), groups.clone());
         let start = runtime.clone();
-        runtime.spawn(async move {
-            // One that has failed holds its stores until its last task has ended.
-            let failed = host.nodes_mut().remove(&group);
-            if let Some(failed) = failed {
-                failed.shutdown().await;
+        let mut opening = Opening { host: host.clone(), group, result: Err(OpenError::Stopped) };
+        let started = async move {
+            let failed = |error| OpenError::Stores(AnyError::new(&error));
+            let stored = lock(&host.stored).get(&group).copied();
+            match stored {
+                Some(Stored::Node(present)) if present != id => {
+                    return Err(OpenError::OtherNode { id, present });
+                }
+                Some(Stored::PartlyRemoved) => {
+                    groups.remove(group).await.map_err(failed)?;
+                    lock(&host.stored).remove(&group);
+                }
+                _ => {}
             }
+            // A stopped node holds its stores until its last task has ended.
+            let stopped = host.nodes_mut().remove(&group);
+            if let Some(stopped) = stopped {
+                stopped.shutdown().await;
+            }
+            let (log, state_machine) = groups.open(group, id).await.map_err(failed)?;
+            lock(&host.stored).insert(group, Stored::Node(id));
             let place = Place { id, group, common: host.common.clone() };
-            let started = async {
-                let (log, state_machine) =
-                    groups.open(group, id).await.map_err(|error| OpenError::Stores(AnyError::new(&error)))?;
-                let raft = Raft::start_on_host(place, config, start, network, log, state_machine).await;
-                raft.map_err(OpenError::Start)
-            };
-            host.opened(group, &started.await);
-        });
+            Raft::start_on_host(place, config, start, network, log, state_machine)
+                .await
+                .map_err(OpenError::Start)
+        };
+        runtime.spawn(AssertUnwindSafe(started).catch_unwind().map(move |result| {
+            opening.result = result.unwrap_or_else(|panic| {
+                Err(OpenError::Stores(AnyError::error(format!("panicked: {}", panic_text(&*panic)))))
+            });
+            drop(opening);
+        }));
     }
 
     fn remove(&self, group: GroupId) -> BoxFuture<'static, io::Result<()>> {

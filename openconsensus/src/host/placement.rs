@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use anyerror::AnyError;
-use futures::task::AtomicWaker;
 use futures::{StreamExt, stream};
 
 use crate::driver::lock;
+use crate::driver::watchers::Unread;
 use crate::error::TransferError;
 use crate::membership::{Membership, MembershipChange};
 use crate::metrics::Standing;
@@ -22,29 +22,7 @@ use super::Host;
 /// Reports which groups of a host have changed. Created by [`Host::changes`].
 #[derive(Debug)]
 pub struct GroupChanges {
-    seen: Arc<Seen>,
-}
-
-/// What somebody has not been told yet. A group that changes often is in it once.
-#[derive(Debug, Default)]
-struct Seen {
-    groups: Mutex<BTreeSet<GroupId>>,
-    waker: AtomicWaker,
-}
-
-/// All who watch the groups of a host.
-#[derive(Debug, Default)]
-pub(crate) struct Watchers(Mutex<Vec<Weak<Seen>>>);
-
-impl Watchers {
-    pub(crate) fn tell(&self, group: GroupId) {
-        lock(&self.0).retain(|watcher| {
-            let Some(seen) = watcher.upgrade() else { return false };
-            lock(&seen.groups).insert(group);
-            seen.waker.wake();
-            true
-        });
-    }
+    seen: Arc<Unread>,
 }
 
 impl GroupChanges {
@@ -66,8 +44,7 @@ impl GroupChanges {
 impl<C: TypeConfig> Host<C> {
     /// Watches all groups of this host. Memory use grows with the number of changed groups, not of changes.
     pub fn changes(&self) -> GroupChanges {
-        let seen = Arc::new(Seen::default());
-        lock(&self.inner.common.watchers.0).push(Arc::downgrade(&seen));
+        let seen = self.inner.common.watchers.subscribe();
         // Behind that: a group that comes meanwhile is told twice, and none is forgotten.
         lock(&seen.groups).extend(self.inner.nodes().keys());
         GroupChanges { seen }

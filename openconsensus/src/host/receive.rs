@@ -4,7 +4,7 @@ use std::future::poll_fn;
 
 use crate::driver::lock;
 use crate::error::Fatal;
-use crate::message::{Between, Body, InstallSnapshot, InstallSnapshotResponse, Message, Rest};
+use crate::message::{Between, Body, InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::metrics::Standing;
 use crate::raft::Raft;
 use crate::runtime::SnapshotStream;
@@ -14,17 +14,16 @@ use super::{Found, Host};
 
 impl<C: TypeConfig> Host<C> {
     /// Delivers messages from another host, in order. The network must have checked the sender and the target host.
+    /// Messages of another [deployment](crate::HostOptions::deployment) are dropped.
     ///
     /// Applies backpressure like [`Raft::receive`]. A stalled node may queue half of
     /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max); further messages to it are dropped.
-    pub async fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) {
+    pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
+        self.screen(from, &mut messages);
         let mut messages = messages.into_iter().peekable();
         while let Some(first) = messages.next() {
             let (group, between) = (first.recipient.group, first.between);
-            let Some(nodes) = between else {
-                self.receive_beat(from, &first);
-                continue;
-            };
+            let Some(nodes) = between else { continue };
             if C::host(nodes.from) != from {
                 tracing::warn!(
                     name: "raft.host.impostor", host = %self.id(), %from, node = %nodes.from,
@@ -45,13 +44,6 @@ impl<C: TypeConfig> Host<C> {
             }
         }
         poll_fn(|cx| self.inner.common.received.poll_room(cx)).await;
-    }
-
-    fn receive_beat(&self, from: C::NodeId, message: &Message<C>) {
-        if let Body::Rest(Rest::Beat { process }) = message.body {
-            let silent = lock(&self.inner.common.beats).receive(self.inner.opener.now(), from, process);
-            self.inner.miss(silent);
-        }
     }
 
     /// A node is asked who it is before it becomes a member, and asked again until it answers. Anything else that is for a node that is not
@@ -89,7 +81,7 @@ impl<C: TypeConfig> Host<C> {
         }
     }
 
-    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`].
+    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`]. One of another deployment is not installed.
     ///
     /// # Errors
     ///
@@ -99,6 +91,9 @@ impl<C: TypeConfig> Host<C> {
         request: InstallSnapshot<C>,
         data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, Fatal> {
+        if !lock(&self.inner.common.monitor).admits(C::host(request.leader)) {
+            return Ok(InstallSnapshotResponse { term: request.term, installed: None, received: None });
+        }
         let raft = self.get(request.recipient.group).ok_or(Fatal::Stopped)?;
         raft.receive_snapshot(request, data).await
     }

@@ -28,7 +28,8 @@ pub enum Rest {
     /// The sender has woken, and the receiver should too.
     #[doc(alias = "Wake")]
     Over,
-    /// A host heartbeat, sent at the heartbeat interval on behalf of all groups.
+    /// A host heartbeat, sent at the heartbeat interval on behalf of all groups. The [`Message`](crate::Message)'s
+    /// `term` and `recipient` carry the host's identity and digests, so a network must preserve them.
     #[doc(alias = "HostHeartbeat")]
     Beat {
         /// A random id for this run of the host. A new one means that none of its nodes still leads or is quiesced.

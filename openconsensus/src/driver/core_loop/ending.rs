@@ -25,6 +25,7 @@ where
     ///
     /// `has_panicked` tells that the core was interrupted in the middle of a turn.
     pub(in crate::driver) fn finish(&mut self, has_panicked: bool) {
+        self.presence = None;
         self.queues.apply.close();
         self.queues.catch_up.close();
         self.cancels.clear();

@@ -1,0 +1,263 @@
+//! The host heartbeat protocol, without I/O: failure detection, identity, and agreement on quiesced replicas.
+
+mod digests;
+mod peer;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::engine::Silent;
+use crate::identity::{HostIdentity, StoreId};
+use crate::message::Message;
+use crate::message::host::HostMessage;
+use crate::type_config::{GroupId, TypeConfig};
+
+pub(super) use peer::HeardAt;
+pub use peer::PeerHost;
+use peer::{Foreign, Peer};
+
+/// The most groups that one tick wakes because of one host. More could delay messages and cause further mismatches.
+const GROUPS_PER_TICK: usize = 512;
+/// A rejected sender that ignores this many requests for a heartbeat is another process, of version 0, and is admitted.
+const UNANSWERED_REQUESTS_MAX: u32 = 20;
+
+/// Why a local replica is interested in another host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Link {
+    /// Its group has a member there.
+    Member,
+    /// It relies on the host's heartbeats. Holds the follower's hash.
+    Quiesced(u64),
+    /// It leads, and has quiesced without the member there.
+    Absent,
+}
+
+/// Messages for a host: to its address or, without one, along its inbound route.
+pub(crate) struct Outgoing<C: TypeConfig> {
+    pub(crate) host: C::NodeId,
+    pub(crate) address: Option<C::Node>,
+    pub(crate) messages: Vec<Message<C>>,
+}
+
+/// The work that results from a tick.
+pub(crate) struct Actions<C: TypeConfig> {
+    pub(crate) send: Vec<Outgoing<C>>,
+    pub(crate) silent: Vec<Silent<C>>,
+    /// The groups in buckets with a lasting mismatch.
+    pub(crate) wake: Vec<GroupId>,
+    /// Leaders whose absent member is on a dead host.
+    pub(crate) down: Vec<(GroupId, C::NodeId)>,
+    /// Leaders whose absent member's host has returned.
+    pub(crate) up: Vec<(GroupId, C::NodeId)>,
+}
+
+/// One host's side of the protocol.
+pub(crate) struct Monitor<C: TypeConfig> {
+    id: C::NodeId,
+    pub(crate) identity: HostIdentity,
+    /// The minimum election timeout.
+    timeout: Duration,
+    ticked_at: Instant,
+    peers: BTreeMap<C::NodeId, Peer<C>>,
+}
+
+impl<C: TypeConfig> Monitor<C> {
+    pub(crate) fn new(id: C::NodeId, identity: HostIdentity, timeout: Duration, now: Instant) -> Self {
+        Self { id, identity, timeout, ticked_at: now, peers: BTreeMap::new() }
+    }
+
+    fn peer(&mut self, host: C::NodeId) -> &mut Peer<C> {
+        self.peers.entry(host).or_insert_with(|| Peer::new(self.ticked_at))
+    }
+
+    /// Adds a link. For a quiesced one, returns the time up to which the host vouches for the peer.
+    pub(super) fn link(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        host: C::NodeId,
+        address: Option<&C::Node>,
+        link: Link,
+    ) -> Option<Arc<HeardAt>> {
+        let timeout = self.timeout;
+        let peer = self.peer(host);
+        peer.links += 1;
+        // A membership may be outdated, so it does not override an address at which replicas have quiesced.
+        let is_current = matches!(link, Link::Quiesced(_)) || peer.quiesced.is_empty();
+        if address.is_some() && is_current && peer.address.as_ref() != address {
+            peer.address = address.cloned();
+        }
+        match link {
+            Link::Member => {}
+            Link::Absent => _ = peer.probing.insert(group),
+            Link::Quiesced(hash) => {
+                // The replica has just heard from its peer, whose host may not have sent a heartbeat yet.
+                if peer.is_suspected || peer.quiesced.is_empty() {
+                    peer.hear(now, timeout);
+                }
+                peer.quiesced.insert(group, hash);
+                return Some(peer.heard_at.clone());
+            }
+        }
+        None
+    }
+
+    pub(super) fn unlink(&mut self, group: GroupId, host: C::NodeId, link: Link) {
+        let peer = self.peer(host);
+        peer.links -= 1;
+        match link {
+            Link::Member => {}
+            Link::Absent => _ = peer.probing.remove(&group),
+            Link::Quiesced(hash) => peer.quiesced.remove(group, hash),
+        }
+    }
+
+    /// Handles a message of host `from`. If that host has restarted, returns the replicas that relied on it.
+    pub(crate) fn receive(&mut self, now: Instant, from: C::NodeId, message: HostMessage) -> Vec<Silent<C>> {
+        let local = self.identity.deployment;
+        let peer = self.peer(from);
+        match message {
+            HostMessage::Buckets { incarnation, first, digests } => {
+                if peer.identity().is_some_and(|identity| identity.incarnation == incarnation) {
+                    peer.quiesced.compare_buckets(now, first, &digests);
+                }
+            }
+            HostMessage::Heartbeat { identity, digest, wants_response } => {
+                let is_foreign = local.conflicts_with(identity.deployment);
+                peer.owes_response |= wants_response && (is_foreign || peer.links == 0);
+                if !is_foreign {
+                    return self.accept(now, from, identity, digest);
+                }
+                self.reject(now, from, identity);
+            }
+        }
+        Vec::new()
+    }
+
+    fn accept(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        identity: HostIdentity,
+        digest: Option<u64>,
+    ) -> Vec<Silent<C>> {
+        let (host, timeout) = (self.id, self.timeout);
+        let peer = self.peer(from);
+        let previous = peer.identity();
+        let has_restarted = previous.is_some_and(|previous| previous.incarnation != identity.incarnation);
+        let silent = if has_restarted { peer.suspect(now, timeout, from) } else { Vec::new() };
+        peer.always_beats = digest.is_some();
+        peer.heartbeat = Some((identity, now));
+        peer.hear(now, timeout);
+        peer.foreign.take_if(|foreign| foreign.heard_at + timeout <= now);
+        if peer.expected_store.is_none() {
+            peer.expected_store = identity.store;
+        }
+        if previous.is_none_or(|previous| previous.store != identity.store) {
+            report_wipe(host, from, peer);
+        }
+        if let Some(digest) = digest {
+            peer.quiesced.compare_total(now, digest);
+        }
+        silent
+    }
+
+    fn reject(&mut self, now: Instant, from: C::NodeId, identity: HostIdentity) {
+        let (host, local, deployment) = (self.id, self.identity.deployment, identity.deployment);
+        let peer = self.peer(from);
+        // The same process was accepted while one of the hosts had no deployment id.
+        peer.heartbeat.take_if(|(accepted, _)| accepted.incarnation == identity.incarnation);
+        if peer.foreign.replace(Foreign { deployment, heard_at: now, requests: 0 }).is_none() {
+            tracing::error!(
+                name: "raft.host.rejected", %host, %from, %local, other = %deployment,
+                "rejected a host of another deployment: check its addresses and data directory"
+            );
+        }
+    }
+
+    /// Whether to deliver the group traffic of host `from`. A foreign host cannot lock out a live peer with the same id; cluster ids
+    /// and deployment tags then separate their messages.
+    pub(crate) fn admits(&mut self, from: C::NodeId) -> bool {
+        let Some(peer) = self.peers.get_mut(&from) else { return true };
+        if peer.is_alive(self.ticked_at, self.timeout) {
+            return true;
+        }
+        let is_admitted = peer.foreign.is_none();
+        // It is up although its heartbeats are missing.
+        peer.always_beats &= !is_admitted;
+        peer.has_rejected |= !is_admitted;
+        is_admitted
+    }
+
+    /// Starts an exchange of heartbeats with the sender of a rejected invitation, so that both hosts report the conflict.
+    pub(crate) fn request_heartbeat(&mut self, from: C::NodeId) {
+        self.peer(from).has_rejected = true;
+    }
+
+    /// Call once per heartbeat interval.
+    pub(crate) fn tick(&mut self, now: Instant) -> Actions<C> {
+        let (identity, timeout) = (self.identity, self.timeout);
+        // After a pause of this process, heartbeats that waited in its sockets look fresh, but its groups have moved on.
+        let was_paused = std::mem::replace(&mut self.ticked_at, now) + timeout <= now;
+        let mut actions = Actions { send: vec![], silent: vec![], wake: vec![], down: vec![], up: vec![] };
+        for (&host, peer) in &mut self.peers {
+            if was_paused || peer.deadline <= now {
+                actions.silent.extend(peer.suspect(now, timeout, host));
+            }
+            actions.wake.extend(peer.quiesced.take_mismatched(timeout, GROUPS_PER_TICK));
+            if peer.always_beats && !peer.is_alive(now, timeout) {
+                actions.down.extend(peer.park().into_iter().map(|group| (group, host)));
+            } else {
+                actions.up.extend(peer.unpark(GROUPS_PER_TICK).map(|group| (group, host)));
+            }
+
+            let digest = Some(peer.quiesced.total());
+            let heartbeat =
+                |wants_response| HostMessage::Heartbeat { identity, digest, wants_response }.encode();
+            if 0 < peer.links {
+                let mut messages = vec![heartbeat(true)];
+                messages.extend(peer.quiesced.messages(identity.incarnation).map(HostMessage::encode));
+                actions.send.push(Outgoing { host, address: peer.address.clone(), messages });
+            }
+            let has_rejected = std::mem::take(&mut peer.has_rejected);
+            if std::mem::take(&mut peer.owes_response) || has_rejected {
+                actions.send.push(Outgoing { host, address: None, messages: vec![heartbeat(has_rejected)] });
+            }
+            peer.foreign.take_if(|foreign| {
+                foreign.requests += u32::from(has_rejected);
+                UNANSWERED_REQUESTS_MAX < foreign.requests
+            });
+        }
+        actions
+    }
+
+    pub(crate) fn expect_store(&mut self, host: C::NodeId, store: StoreId) {
+        let local = self.id;
+        let peer = self.peer(host);
+        if std::mem::replace(&mut peer.expected_store, store) != store {
+            report_wipe(local, host, peer);
+        }
+    }
+
+    pub(crate) fn peers(&self, now: Instant) -> BTreeMap<C::NodeId, PeerHost> {
+        let view = |peer: &Peer<C>| PeerHost {
+            identity: peer.identity(),
+            is_alive: peer.is_alive(now, self.timeout),
+            lost_store: peer.lost_store(),
+            rejected: peer.foreign.as_ref().map(|foreign| foreign.deployment),
+        };
+        self.peers.iter().map(|(host, peer)| (*host, view(peer))).collect()
+    }
+}
+
+fn report_wipe<C: TypeConfig>(host: C::NodeId, from: C::NodeId, peer: &Peer<C>) {
+    if let (Some(expected), Some(identity)) = (peer.lost_store(), peer.identity()) {
+        tracing::error!(
+            name: "raft.host.wiped", %host, %from, %expected, found = %identity.store,
+            "a host has lost its data: replace its replicas under new node ids"
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! What a host knows about one other host.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::engine::Silent;
+use crate::identity::{DeploymentId, HostIdentity, StoreId};
+use crate::type_config::{GroupId, TypeConfig};
+
+use super::digests::Digests;
+
+/// Replicas that still rely on a dead host after this many timeouts are notified again.
+const RENOTIFY_TIMEOUTS: u32 = 4;
+
+/// A host's view of another host, from [`Host::peers`](crate::Host::peers).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct PeerHost {
+    /// The identity in its latest accepted heartbeat.
+    pub identity: Option<HostIdentity>,
+    /// Whether that heartbeat arrived within the election timeout. Hosts that share no group exchange none.
+    pub is_alive: bool,
+    /// Set if it was wiped: the store id that it should have. Replace its replicas, then call
+    /// [`Host::expect_store`](crate::Host::expect_store).
+    pub lost_store: Option<StoreId>,
+    /// Set if a host of this other deployment uses its id.
+    pub rejected: Option<DeploymentId>,
+}
+
+/// The time of a host's latest heartbeat, which replicas read without a lock.
+pub(in crate::driver) struct HeardAt {
+    origin: Instant,
+    nanos: AtomicU64,
+}
+
+impl HeardAt {
+    fn new(origin: Instant) -> Arc<Self> {
+        Arc::new(Self { origin, nanos: AtomicU64::new(0) })
+    }
+
+    /// The time, if it has changed since the call that set `seen`.
+    pub(in crate::driver) fn changed(&self, seen: &mut u64) -> Option<Instant> {
+        let nanos = self.nanos.load(Ordering::Relaxed);
+        (std::mem::replace(seen, nanos) != nanos).then(|| self.get())
+    }
+
+    pub(super) fn get(&self) -> Instant {
+        self.origin + Duration::from_nanos(self.nanos.load(Ordering::Relaxed))
+    }
+}
+
+/// A process of another deployment that uses the peer's id.
+pub(super) struct Foreign {
+    pub(super) deployment: DeploymentId,
+    pub(super) heard_at: Instant,
+    /// Requests for a heartbeat since `heard_at`.
+    pub(super) requests: u32,
+}
+
+pub(super) struct Peer<C: TypeConfig> {
+    pub(super) address: Option<C::Node>,
+    /// How many links local replicas have to it.
+    pub(super) links: usize,
+    /// Its latest accepted heartbeat.
+    pub(super) heartbeat: Option<(HostIdentity, Instant)>,
+    pub(super) expected_store: StoreId,
+    pub(super) foreign: Option<Foreign>,
+    /// The next tick sends a heartbeat along the inbound route.
+    pub(super) owes_response: bool,
+    /// Group traffic was rejected since the last tick, so that heartbeat requests one in return.
+    pub(super) has_rejected: bool,
+    pub(super) quiesced: Digests,
+    pub(super) heard_at: Arc<HeardAt>,
+    /// When the replicas in `quiesced` are told that it is dead.
+    pub(super) deadline: Instant,
+    pub(super) is_suspected: bool,
+    /// Whether its heartbeats show if it is up. Version 0 sends them only for quiesced replicas.
+    pub(super) always_beats: bool,
+    /// The groups whose quiesced local leader probes an absent member there.
+    pub(super) probing: BTreeSet<GroupId>,
+    /// The groups that were told to stop probing. Each is woken when the host returns, even if its links have changed.
+    parked: BTreeSet<GroupId>,
+}
+
+impl<C: TypeConfig> Peer<C> {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            address: None,
+            links: 0,
+            heartbeat: None,
+            expected_store: StoreId::NONE,
+            foreign: None,
+            owes_response: false,
+            has_rejected: false,
+            quiesced: Digests::new(),
+            heard_at: HeardAt::new(now),
+            deadline: now,
+            is_suspected: false,
+            always_beats: false,
+            probing: BTreeSet::new(),
+            parked: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn identity(&self) -> Option<HostIdentity> {
+        self.heartbeat.map(|(identity, _)| identity)
+    }
+
+    pub(super) fn is_alive(&self, now: Instant, timeout: Duration) -> bool {
+        self.heartbeat.is_some_and(|(_, at)| now < at + timeout)
+    }
+
+    pub(super) fn lost_store(&self) -> Option<StoreId> {
+        let (found, expected) = (self.identity()?.store, self.expected_store);
+        (!found.is_none() && !expected.is_none() && found != expected).then_some(expected)
+    }
+
+    /// Records evidence that it is alive.
+    pub(super) fn hear(&mut self, now: Instant, timeout: Duration) {
+        let nanos = now.saturating_duration_since(self.heard_at.origin).as_nanos();
+        self.heard_at.nanos.fetch_max(nanos as u64, Ordering::Relaxed);
+        (self.deadline, self.is_suspected) = (now + timeout, false);
+    }
+
+    /// Returns the replicas that rely on it. Later heartbeats no longer vouch for their peers.
+    pub(super) fn suspect(&mut self, now: Instant, timeout: Duration, host: C::NodeId) -> Vec<Silent<C>> {
+        let heard_at = self.heard_at.get();
+        self.heard_at = HeardAt::new(heard_at);
+        (self.deadline, self.is_suspected) = (now + timeout * RENOTIFY_TIMEOUTS, true);
+        self.quiesced.forget_mismatches();
+        self.quiesced.groups().map(|group| Silent { group, host, heard_at }).collect()
+    }
+
+    /// Takes the groups that should stop probing. One continues, in case the host returns with version 0.
+    pub(super) fn park(&mut self) -> Vec<GroupId> {
+        let groups: Vec<_> = (1..self.probing.len()).filter_map(|_| self.probing.pop_last()).collect();
+        self.parked.extend(&groups);
+        groups
+    }
+
+    /// Takes up to `limit` groups that wait for its return.
+    pub(super) fn unpark(&mut self, limit: usize) -> impl Iterator<Item = GroupId> {
+        std::iter::from_fn(|| self.parked.pop_first()).take(limit)
+    }
+}

@@ -1,0 +1,50 @@
+//! The storage trait of a host.
+
+use std::future::Future;
+use std::io;
+
+use crate::runtime::{MaybeSend, MaybeSync};
+use crate::storage::{RaftLogStorage, RaftStateMachine};
+use crate::type_config::{GroupId, TypeConfig};
+
+/// Lists, opens and deletes the log and state machine of each group on a host. `HostLog` in `openconsensus-wal`
+/// provides one shared log for all groups.
+#[doc(alias = "GroupStorage")]
+pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
+    /// The log of a node.
+    type Log: RaftLogStorage<C>;
+    /// The state machine of a node.
+    type StateMachine: RaftStateMachine<C>;
+
+    /// Lists the groups that have stores here, with their node ids. Called once, when the host starts.
+    fn load(&self) -> impl Future<Output = io::Result<Vec<(GroupId, C::NodeId)>>> + MaybeSend;
+
+    /// Opens a node's stores, creating them if needed. Once this returns, [`load`](Self::load) must list the node after
+    /// a restart.
+    fn open(
+        &self,
+        group: GroupId,
+        id: C::NodeId,
+    ) -> impl Future<Output = io::Result<(Self::Log, Self::StateMachine)>> + MaybeSend;
+
+    /// Deletes a group's stores, which are closed. It must be idempotent, because a failed removal may be retried.
+    ///
+    /// If it takes several steps, first record the removal durably for [`unfinished_removals`](Self::unfinished_removals). The host
+    /// then calls it again after a crash.
+    fn remove(&self, group: GroupId) -> impl Future<Output = io::Result<()>> + MaybeSend;
+
+    /// Lists the groups whose [removal](Self::remove) began but did not finish. Called once, when the host starts. The host removes
+    /// them again instead of opening them, even if [`load`](Self::load) lists them. The default lists none.
+    fn unfinished_removals(&self) -> impl Future<Output = io::Result<Vec<GroupId>>> + MaybeSend {
+        std::future::ready(Ok(Vec::new()))
+    }
+
+    /// Whether to [open](Self::open) a new node that another host wants to add to a group. The default is `true`.
+    /// Reject ids that were used before, or a removed node would come back empty.
+    ///
+    /// Also called if the group has a node here that was invited under another id and never heard from a leader.
+    /// Accepting [removes](Self::remove) that node.
+    fn invited(&self, _group: GroupId, _id: C::NodeId) -> bool {
+        true
+    }
+}

@@ -1,0 +1,81 @@
+//! The identity of a host and its peers, and the checks on incoming traffic.
+
+use std::collections::BTreeMap;
+
+use crate::driver::lock;
+use crate::identity::{DeploymentId, HostIdentity, StoreId};
+use crate::message::Message;
+use crate::message::host::HostMessage;
+use crate::type_config::TypeConfig;
+
+use super::{Host, PeerHost};
+
+/// An error from [`Host::set_deployment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this host belongs to deployment {local}, not {other}")]
+#[non_exhaustive]
+pub struct DeploymentMismatch {
+    /// The host's deployment.
+    pub local: DeploymentId,
+    /// The requested deployment.
+    pub other: DeploymentId,
+}
+
+impl<C: TypeConfig> Host<C> {
+    /// The identity that this host sends in its heartbeats.
+    pub fn identity(&self) -> HostIdentity {
+        lock(&self.inner.common.monitor).identity
+    }
+
+    /// Sets the deployment id of a host that started without one. Store it first, and pass it at later starts.
+    ///
+    /// # Errors
+    ///
+    /// The host has another deployment id, which it keeps.
+    pub fn set_deployment(&self, deployment: DeploymentId) -> Result<(), DeploymentMismatch> {
+        let local = &mut lock(&self.inner.common.monitor).identity.deployment;
+        if !local.is_none() && *local != deployment {
+            return Err(DeploymentMismatch { local: *local, other: deployment });
+        }
+        *local = deployment;
+        Ok(())
+    }
+
+    /// The hosts that have shared a group with this one or sent it a heartbeat since it started.
+    pub fn peers(&self) -> BTreeMap<C::NodeId, PeerHost> {
+        let now = self.inner.opener.now();
+        lock(&self.inner.common.monitor).peers(now)
+    }
+
+    /// Sets the store id that `peer` should have, by default the first that it sends. Call it at start to detect a wipe that happened
+    /// while this host was down, and after a repair to accept the new store.
+    pub fn expect_store(&self, peer: C::NodeId, store: StoreId) {
+        lock(&self.inner.common.monitor).expect_store(peer, store);
+    }
+
+    /// Handles the host heartbeats among `messages`, and leaves only the group traffic of this deployment.
+    pub(super) fn screen(&self, from: C::NodeId, messages: &mut Vec<Message<C>>) {
+        let needs_check = messages.iter().any(|message| message.between.is_none() || message.is_handshake());
+        let mut monitor = lock(&self.inner.common.monitor);
+        let mut silent = Vec::new();
+        if needs_check {
+            let now = self.inner.opener.now();
+            messages.retain(|message| {
+                if message.is_of_other_deployment(monitor.identity.deployment) {
+                    monitor.request_heartbeat(from);
+                    return false;
+                }
+                if let (None, Some(message)) = (message.between, HostMessage::decode(message)) {
+                    silent.extend(monitor.receive(now, from, message));
+                }
+                message.between.is_some()
+            });
+        }
+        let is_rejected = !messages.is_empty() && !monitor.admits(from);
+        drop(monitor);
+        if is_rejected {
+            messages.clear();
+        }
+        self.inner.miss(silent);
+    }
+}
