@@ -4,9 +4,20 @@ use std::io;
 use std::time::{Duration, Instant};
 
 /// The processor time that all threads of this process have used, in user mode and in the kernel.
+#[cfg(unix)]
 pub fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
+}
+
+/// CPU time is only measured on Unix.
+///
+/// # Panics
+///
+/// Always.
+#[cfg(not(unix))]
+pub fn processor_time() -> Duration {
+    panic!("the benchmarks need Linux")
 }
 
 /// The processor time of another process, of all its threads, also of those that have ended. Not of its children. Known
@@ -17,8 +28,10 @@ pub fn processor_time() -> Duration {
 /// When there is no such process.
 pub fn processor_time_of(process: u32) -> io::Result<Duration> {
     let ticks = parse(&std::fs::read_to_string(format!("/proc/{process}/stat"))?)?;
-    let for_each_second = rustix::param::clock_ticks_per_second();
-    Ok(Duration::from_nanos(ticks * (1_000_000_000 / for_each_second)))
+    #[cfg(unix)]
+    return Ok(Duration::from_nanos(ticks * (1_000_000_000 / rustix::param::clock_ticks_per_second())));
+    #[cfg(not(unix))]
+    Err(io::Error::other(format!("the length of {ticks} clock ticks is unknown on this system")))
 }
 
 /// The ticks in user mode and in the kernel, which are the fields 14 and 15.

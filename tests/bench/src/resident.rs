@@ -25,10 +25,13 @@ fn parse(statm: &str) -> io::Result<u64> {
     let pages = statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
     let pages =
         pages.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("not a statm: {statm:?}")))?;
-    Ok(pages * rustix::param::page_size() as u64)
+    #[cfg(unix)]
+    return Ok(pages * rustix::param::page_size() as u64);
+    #[cfg(not(unix))]
+    Err(io::Error::other(format!("the size of {pages} pages is unknown on this system")))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 

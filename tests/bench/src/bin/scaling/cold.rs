@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+#[cfg(target_os = "linux")]
 use rustix::fs::{Advice, fadvise};
 
 /// How much is read at once.
@@ -28,9 +29,13 @@ pub(crate) fn files(folder: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
 /// Writes out what is dirty of all files, and drops their pages (`posix_fadvise` with `DONTNEED`): nobody else's are
 /// touched. How much was read from the device afterwards shows whether it has worked: [`device_bytes`].
 pub(crate) fn evict(folder: &Path) -> io::Result<()> {
+    if !cfg!(target_os = "linux") {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "evicting the page cache needs Linux"));
+    }
     for (path, _) in files(folder)? {
         let file = File::open(path)?;
         file.sync_all()?;
+        #[cfg(target_os = "linux")]
         fadvise(&file, 0, None, Advice::DontNeed)?;
     }
     Ok(())
@@ -42,6 +47,7 @@ pub(crate) fn read_all(folder: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for (path, _) in files(folder)? {
         let mut file = File::open(path)?;
+        #[cfg(target_os = "linux")]
         fadvise(&file, 0, None, Advice::Sequential)?;
         loop {
             let count = file.read(&mut buffer)?;
