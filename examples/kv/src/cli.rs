@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use cli_common::compact::{self, CompactArgs};
 
 use crate::address::parse_address;
 use crate::client::{Client, ClientOptions};
@@ -64,6 +65,8 @@ enum Command {
     Recover(repair::RecoverArgs),
     /// Convert the data directory of a stopped node from storage format 1
     Migrate(migrate::MigrateArgs),
+    /// Shrink the database files of a stopped node
+    Compact(CompactArgs),
     /// Show the nodes, their roles, terms and log positions
     Status(status::StatusArgs),
     /// Add, promote, demote, replace, move, remove or list members
@@ -189,6 +192,8 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Restore(args) => repair::restore(args).await,
         Command::Recover(args) => repair::recover(args).await,
         Command::Migrate(args) => migrate::run(&args),
+        Command::Compact(args) => migrate::check_not_interrupted(&args.data_dir)
+            .and_then(|()| compact::run(&args, &["state.redb", "log.redb"])),
         Command::Certs(args) => certs::run(&args),
         Command::Log(args) => log::log(args),
         Command::Bench(args) => bench::run(args).await,
