@@ -23,8 +23,8 @@ pub struct Hello {
     /// The sender, encoded by the codec.
     #[prost(bytes = "bytes", tag = "6")]
     pub sender: ::prost::bytes::Bytes,
-    /// Drawn at random when the sender started. Another cluster may have a node with the same id, and even an address that
-    /// reads the same.
+    /// A random number. A call replaces an open one with the same sender, lane and number. Nodes of two clusters may share an id,
+    /// and one node may call over several addresses.
     #[prost(fixed64, tag = "8")]
     pub sender_process: u64,
 }

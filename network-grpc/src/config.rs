@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use openconsensus::ConfigError;
+use openconsensus::{ConfigError, Tuning};
 
 /// The cluster name, limits and timeouts of the gRPC transport.
 ///
@@ -31,17 +31,17 @@ pub struct GrpcConfig {
     /// fails with `TooLarge`, so keep it well above the core's `command_bytes_max`. 1 KiB to 1 GiB; default 16 MiB.
     pub message_bytes_max: u64,
     /// The HTTP/2 flow control window per call, which also caps the bytes in flight from a peer. 64 KiB to 1 GiB;
-    /// default 4 MiB.
+    /// default 16 MiB, like the core's `inflight_bytes_max`. See [`for_tuning`](Self::for_tuning).
     pub stream_window_bytes: u64,
     /// The maximum client connections to the application's services; peers do not count. Calls on further ones fail
-    /// with `RESOURCE_EXHAUSTED`. Each takes a file descriptor and up to twice `stream_window_bytes` of memory. 1 to
+    /// with `RESOURCE_EXHAUSTED`. Each takes a file descriptor and up to `stream_window_bytes` plus 4 MiB of memory. 1 to
     /// 1,000,000; default 1000.
     pub client_connections_max: u64,
     /// The maximum snapshot bytes per request. 512 to half of `message_bytes_max`; default 256 KiB.
     pub snapshot_chunk_bytes: u64,
 
-    /// The timeout for connecting to a peer, including DNS and the handshake. It doubles after each timeout, up to
-    /// `keepalive_timeout_ms`. It also bounds inbound handshakes. 10 to 600,000; default 1000.
+    /// The timeout for connecting to a peer, including the handshake. It doubles after each timeout, up to `keepalive_timeout_ms`.
+    /// A DNS lookup that takes longer serves the next attempt. It also bounds inbound handshakes. 10 to 600,000; default 1000.
     pub connect_timeout_ms: u64,
     /// The upper bound of the first random reconnect delay, which doubles with each failure. 1 to 60,000; default 20.
     pub backoff_ms_min: u64,
@@ -50,8 +50,8 @@ pub struct GrpcConfig {
     pub backoff_ms_max: u64,
     /// The interval for pinging idle connections and probing unreachable peers. 10 to 3,600,000; default 2000.
     pub keepalive_interval_ms: u64,
-    /// Closes a connection whose ping is unacknowledged for this long, or that makes no first call within it. 10 to
-    /// 3,600,000; default 5000.
+    /// Closes a connection that receives no byte for `keepalive_interval_ms` plus this, or that makes no first call within it. A
+    /// client gets up to a minute more to receive large responses. 10 to 3,600,000; default 5000.
     pub keepalive_timeout_ms: u64,
     /// How long [`Serving::shutdown`](crate::Serving::shutdown) waits for calls in flight. 0 to 3,600,000;
     /// default 2000.
@@ -74,7 +74,7 @@ impl GrpcConfig {
             queue_messages_max: 65_536,
             queue_bytes_max: 32 * MIB,
             message_bytes_max: 16 * MIB,
-            stream_window_bytes: 4 * MIB,
+            stream_window_bytes: 16 * MIB,
             client_connections_max: 1000,
             snapshot_chunk_bytes: 256 * KIB,
             connect_timeout_ms: 1000,
@@ -84,6 +84,14 @@ impl GrpcConfig {
             keepalive_timeout_ms: 5000,
             shutdown_grace_ms: 2000,
         }
+    }
+
+    /// Raises the window and the queue limit, so that they admit `tuning.inflight_bytes_max`. The defaults already fit each other.
+    #[must_use]
+    pub fn for_tuning(mut self, tuning: &Tuning) -> Self {
+        self.stream_window_bytes = self.stream_window_bytes.max(tuning.inflight_bytes_max.min(GIB));
+        self.queue_bytes_max = self.queue_bytes_max.max(tuning.inflight_bytes_max.saturating_mul(2).min(TIB));
+        self
     }
 
     /// Checks every value. [`GrpcNetwork::new`](crate::GrpcNetwork::new) does it too.
@@ -208,6 +216,15 @@ mod tests {
     #[test]
     fn the_default_is_valid() {
         assert_eq!(GrpcConfig::new("c").validate(), Ok(()));
+    }
+
+    #[test]
+    fn the_window_admits_the_bytes_in_flight() {
+        assert_eq!(GrpcConfig::new("c").for_tuning(&Tuning::default()), GrpcConfig::new("c"));
+        for (inflight_bytes_max, window) in [(64 * MIB, 64 * MIB), (u64::MAX, GIB)] {
+            let config = GrpcConfig::new("c").for_tuning(&Tuning { inflight_bytes_max, ..Tuning::default() });
+            assert_eq!((config.stream_window_bytes, config.validate()), (window, Ok(())));
+        }
     }
 
     #[test]

@@ -3,19 +3,17 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Extensions, Status};
 
 use crate::config::GrpcConfig;
+use crate::guarded::Guarded;
+use crate::keepalive::Keepalive;
 use crate::refused::Refused;
 use crate::tls::{self, Proof, Tls, Transport};
 
@@ -29,6 +27,7 @@ pub(crate) struct Connections {
     clients: Arc<Semaphore>,
     clients_max: u64,
     silence_max: Duration,
+    keepalive: Keepalive,
     tls: Option<Tls>,
     refused: Arc<Refused>,
     /// The oldest first. Some of them may be known or gone by now.
@@ -43,6 +42,7 @@ impl Connections {
             clients: Arc::new(Semaphore::new(clients)),
             clients_max: config.client_connections_max,
             silence_max: config.keepalive_timeout(),
+            keepalive: Keepalive::new(config.keepalive_interval(), config.keepalive_timeout()),
             tls,
             refused,
             newcomers: VecDeque::new(),
@@ -68,11 +68,27 @@ impl Connections {
             clients_max: self.clients_max,
             role: OnceLock::new(),
             dismissed: Notify::new(),
-            snapshot: Arc::default(),
         });
         self.newcomers.push_back(Arc::downgrade(&caller));
-        let over = caller.clone().over(self.silence_max, self.tls.as_ref().map(Tls::age_max));
-        Ok(Connection { transport, caller, over: Box::pin(over), _place: place })
+        let (silence_max, keepalive, refused) = (self.silence_max, self.keepalive, self.refused.clone());
+        Ok(Guarded::new(transport, (caller.clone(), place), |traffic| async move {
+            let silent = async {
+                // Until its first call, a connection can be dismissed.
+                drop(tokio::time::timeout(silence_max, caller.dismissed.notified()).await);
+                match caller.role.get() {
+                    Some(_) => keepalive.dead(traffic).await,
+                    None => "no call was made in time".into(),
+                }
+            };
+            tokio::select! {
+                biased;
+                reason = caller.proof.invalidated() => {
+                    refused.add(caller.address.remote_addr(), &reason);
+                    reason
+                }
+                reason = silent => reason,
+            }
+        }))
     }
 }
 
@@ -85,8 +101,6 @@ pub(crate) struct Caller {
     /// Not known before the first call.
     role: OnceLock<Role>,
     dismissed: Notify,
-    /// Held while a snapshot travels.
-    snapshot: Arc<Mutex<()>>,
 }
 
 enum Role {
@@ -95,28 +109,6 @@ enum Role {
 }
 
 impl Caller {
-    /// Resolves when the connection must end, with the reason: it has carried no call in time, had to give way before its
-    /// first one, or is too old.
-    async fn over(self: Arc<Self>, silence_max: Duration, age_max: Option<Duration>) -> &'static str {
-        let since = Instant::now();
-        let silence_max = age_max.map_or(silence_max, |age_max| silence_max.min(age_max));
-        // Whether it was told to go or its time is over: it goes.
-        drop(tokio::time::timeout(silence_max, self.dismissed.notified()).await);
-        if self.role.get().is_none() {
-            return "no call was made in time";
-        }
-        let Some(age_max) = age_max.filter(|_| self.proof.has_certificate()) else {
-            return std::future::pending().await;
-        };
-        tokio::time::sleep_until(since + age_max).await;
-        if self.snapshot.try_lock().is_err() {
-            // It may take longer, and its answer has to leave. Another one waits behind this, and is never begun.
-            let _last = self.snapshot.lock().await;
-            tokio::time::sleep(silence_max).await;
-        }
-        "it has reached its connection_age_ms_max"
-    }
-
     /// Where a request comes from, if whoever accepted its connection says so.
     pub(crate) fn address(request: &Extensions) -> Option<SocketAddr> {
         let accepted_here = request.get::<Arc<Self>>().map(|caller| &caller.address);
@@ -141,14 +133,6 @@ impl Caller {
         }
     }
 
-    /// Keeps the connection that carries a snapshot until this is dropped, however old it becomes.
-    pub(crate) async fn keep(request: &Extensions) -> Option<OwnedMutexGuard<()>> {
-        match request.get::<Arc<Self>>() {
-            Some(caller) => Some(caller.snapshot.clone().lock_owned().await),
-            None => None,
-        }
-    }
-
     /// The connection that carries a request is that of a client, if there may be one more.
     pub(crate) fn admit_client(request: &mut Extensions) -> Result<(), Status> {
         let Some(caller) = request.get::<Arc<Self>>().cloned() else { return Ok(()) };
@@ -170,70 +154,12 @@ impl Caller {
 }
 
 /// A connection that has a place.
-pub(crate) struct Connection {
-    transport: Transport,
-    caller: Arc<Caller>,
-    /// Resolves when it must end, with the reason.
-    over: Pin<Box<dyn Future<Output = &'static str> + Send>>,
-    _place: OwnedSemaphorePermit,
-}
-
-impl Connection {
-    /// What carries the bytes, unless the connection is over.
-    fn transport(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut Transport>> {
-        if let Poll::Ready(reason) = self.over.as_mut().poll(context) {
-            // Polled no more.
-            self.over = Box::pin(std::future::ready(reason));
-            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
-        }
-        Ok(Pin::new(&mut self.transport))
-    }
-}
+pub(crate) type Connection = Guarded<Transport, (Arc<Caller>, OwnedSemaphorePermit)>;
 
 impl Connected for Connection {
     type ConnectInfo = Arc<Caller>;
 
     fn connect_info(&self) -> Arc<Caller> {
-        self.caller.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.transport(context)?.poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.transport(context)?.poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.transport(context)?.poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.transport.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.transport(context)?.poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.transport).poll_shutdown(context)
+        self.attachment.0.clone()
     }
 }

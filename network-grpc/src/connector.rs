@@ -29,6 +29,12 @@ pub trait Connector: Send + Sync + 'static {
     fn connection_age_max(&self) -> Option<Duration> {
         None
     }
+
+    /// Whether its streams close themselves when the peer's credentials become invalid. A working connection then outlives
+    /// [`connection_age_max`](Self::connection_age_max) until it can be replaced. The default is `false`.
+    fn revalidates(&self) -> bool {
+        false
+    }
 }
 
 /// A bidirectional byte stream. Implemented for every type with these bounds.

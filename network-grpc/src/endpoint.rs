@@ -9,7 +9,8 @@ use std::sync::Arc;
 use tonic::transport::{Channel, Uri};
 
 use crate::config::GrpcConfig;
-use crate::connector::{Connector, Dial};
+use crate::connector::Connector;
+use crate::keepalive::Keepalive;
 use crate::peer::PeerErrorKind;
 
 /// A [`TypeConfig::Node`](openconsensus::TypeConfig::Node) that contains a gRPC address. For `String`, anything after a
@@ -55,10 +56,10 @@ pub(crate) fn parse(address: &str) -> Result<Uri, AddressError> {
     }
 }
 
-/// Connects to node `id` at `address`. Names are resolved anew every time. Who cannot wait for long gives up before.
+/// Connects to node `id` at `address`.
 pub(crate) async fn connect(
     config: &GrpcConfig,
-    connector: Option<&Arc<dyn Connector>>,
+    connector: Arc<dyn Connector>,
     id: String,
     address: &str,
 ) -> Result<Channel, ConnectError> {
@@ -66,19 +67,14 @@ pub(crate) async fn connect(
     let window = config.stream_window_u32();
     let endpoint = tonic::transport::Endpoint::from(uri)
         .connect_timeout(config.connect_timeout_max())
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(config.keepalive_interval())
-        .keep_alive_timeout(config.keepalive_timeout())
-        .keep_alive_while_idle(true)
         .initial_stream_window_size(window)
         .initial_connection_window_size(window);
-    let Some(connector) = connector.cloned() else { return Ok(endpoint.connect().await?) };
     let address = address.to_owned();
     let dial = move || {
         let (connector, id, address) = (connector.clone(), id.clone(), address.clone());
         async move { connector.connect(&id, &address).await }
     };
-    Ok(endpoint.connect_with_connector(Dial(Arc::new(dial))).await?)
+    Ok(Keepalive::to_peer(config).connect(endpoint, dial).await?)
 }
 
 /// Why there is no connection.

@@ -1,7 +1,7 @@
 //! The first words of every call: who speaks, to whom, in which cluster, version and encoding.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use openconsensus::{CodecError, EntryCodec, TypeConfig};
@@ -14,18 +14,19 @@ use crate::connections::Caller;
 use crate::connector::Connector;
 use crate::endpoint::{self, ConnectError};
 use crate::proto;
+use crate::tcp::Tcp;
 use crate::versions::{self, WIRE_VERSION};
+
+type Resolver<C> = Arc<dyn Fn(<C as TypeConfig>::NodeId, &str) -> Option<String> + Send + Sync>;
 
 /// This node, as it presents itself to its peers.
 pub(crate) struct Local<C: TypeConfig> {
     pub(crate) config: GrpcConfig,
-    /// `None`: plain TCP.
-    pub(crate) connector: Option<Arc<dyn Connector>>,
+    pub(crate) connector: Arc<dyn Connector>,
+    resolver: Mutex<Option<Resolver<C>>>,
     pub(crate) id: C::NodeId,
     id_bytes: Bytes,
     codec: &'static str,
-    /// Tells this process from others that have the same id, in another cluster.
-    process: u64,
 }
 
 impl<C: TypeConfig> Local<C> {
@@ -36,16 +37,33 @@ impl<C: TypeConfig> Local<C> {
     ) -> Result<Self, CodecError> {
         let mut id_bytes = Vec::new();
         K::encode_node_id(&id, &mut id_bytes)?;
-        let (id_bytes, codec, process) = (id_bytes.into(), K::NAME, fastrand::u64(..));
-        Ok(Self { config, connector, id, id_bytes, codec, process })
+        let connector = connector.unwrap_or_else(|| Arc::new(Tcp::default()));
+        Ok(Self {
+            config,
+            connector,
+            resolver: Mutex::new(None),
+            id,
+            id_bytes: id_bytes.into(),
+            codec: K::NAME,
+        })
+    }
+
+    pub(crate) fn resolver(&self) -> MutexGuard<'_, Option<Resolver<C>>> {
+        self.resolver.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The address to dial for a peer that the membership lists at `address`.
+    pub(crate) fn resolve(&self, peer: C::NodeId, address: &str) -> String {
+        let resolver = self.resolver().clone();
+        resolver.and_then(|resolver| resolver(peer, address)).unwrap_or_else(|| address.to_owned())
     }
 
     /// Connects to a peer.
     pub(crate) async fn connect(&self, peer: C::NodeId, address: &str) -> Result<Channel, ConnectError> {
-        endpoint::connect(&self.config, self.connector.as_ref(), peer.to_string(), address).await
+        endpoint::connect(&self.config, self.connector.clone(), peer.to_string(), address).await
     }
 
-    /// What this node says first to `recipient`.
+    /// What this node says first to `recipient`. Each has a new `sender_process`: a call replaces only those with the same one.
     pub(crate) fn hello(&self, recipient: C::NodeId) -> proto::Hello {
         proto::Hello {
             wire_version: WIRE_VERSION,
@@ -54,7 +72,7 @@ impl<C: TypeConfig> Local<C> {
             sender_id: self.id.to_string(),
             recipient_id: recipient.to_string(),
             sender: self.id_bytes.clone(),
-            sender_process: self.process,
+            sender_process: fastrand::u64(..),
         }
     }
 
@@ -123,7 +141,7 @@ impl<C: TypeConfig> Local<C> {
 
 impl<C: TypeConfig> fmt::Debug for Local<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { config, id, codec, connector: _, id_bytes: _, process: _ } = self;
+        let Self { config, id, codec, connector: _, id_bytes: _, resolver: _ } = self;
         f.debug_struct("Local")
             .field("config", config)
             .field("id", id)

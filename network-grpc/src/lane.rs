@@ -4,27 +4,31 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{Stream, StreamExt, stream};
 use openconsensus::{EntryCodec, TypeConfig};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout};
-use tonic::transport::Channel;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::backoff::Backoff;
-use crate::endpoint::{Chain, ConnectError};
+use crate::endpoint::Chain;
 use crate::frames::Frames;
 use crate::hello::Local;
 use crate::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::proto::raft_client::RaftClient;
-use crate::proto::{MessagesResponse, Welcome};
+use crate::proto::{Hello, MessagesRequest, MessagesResponse, MessagesStart, Welcome, messages_request};
 use crate::report::Reporter;
-use crate::undecodable;
-use crate::versions::{self, WIRE_VERSION};
+use crate::routes::Routes;
+use crate::versions::{self, Negotiated, WIRE_VERSION};
+use crate::{keepalive, undecodable};
 
-/// Carries the messages of one lane to one peer, until the network is gone.
+/// Carries the messages of one lane to one address of a peer, until the route or the network is gone.
 pub(crate) struct LaneTask<C: TypeConfig, K> {
     pub(crate) local: Arc<Local<C>>,
+    pub(crate) routes: Arc<Routes<C>>,
     pub(crate) peer: Arc<Peer<C>>,
+    /// As the membership has it.
+    pub(crate) address: String,
     pub(crate) lane: Lane,
     pub(crate) reporter: Arc<Reporter<C>>,
     /// Its sender is dropped together with the network.
@@ -32,224 +36,208 @@ pub(crate) struct LaneTask<C: TypeConfig, K> {
     pub(crate) codec: PhantomData<fn() -> K>,
 }
 
-/// Why an attempt to carry messages is over.
-enum End {
-    /// The peer is at another address now.
-    Moved,
-    /// The connection would soon be too old. The next call has this one.
-    Replaced(Fresh),
-    Failed(PeerErrorKind, String),
-}
+type Failure = (PeerErrorKind, String);
 
-/// A connection on which no call has been made.
-struct Fresh {
-    address: Arc<str>,
-    channel: Channel,
+/// A call that the peer has welcomed. It carries messages once it is given their frames.
+struct Call<C: TypeConfig, K> {
+    /// The address that was dialled.
+    target: String,
+    hello: Hello,
+    negotiated: Negotiated,
+    /// Why the peer drops this node's entries.
+    undecodable: Option<String>,
+    request_bytes_max: u64,
+    frames: oneshot::Sender<Frames<C, K>>,
+    responses: Streaming<MessagesResponse>,
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     pub(crate) async fn run(self) {
-        let mut network = self.network.clone();
+        let (mut network, mut retired) = (self.network.clone(), self.peer.retired.subscribe());
         tokio::select! {
             biased;
             // It never changes: this resolves when the network is gone.
             _ = network.changed() => {}
-            () = self.carry() => {}
+            _ = retired.wait_for(|retired| *retired) => {}
+            () = self.reconnect() => {}
         }
         self.link().closed();
+        // Releases callers of `peer_schema`.
+        self.link().failed_again(PeerErrorKind::Broken, self.describe(&self.address, "the route is closed"));
     }
 
     fn link(&self) -> &Link<C> {
         self.peer.link(self.lane)
     }
 
-    /// Never returns. Dropping it closes what is open.
-    async fn carry(&self) {
+    /// Never returns. Dropping it closes the connection.
+    async fn reconnect(&self) {
         let config = &self.local.config;
         let mut backoff = Backoff::new(config.backoff_ms_min, config.backoff_ms_max);
         let mut limit = config.connect_timeout();
-        let mut address = self.peer.address();
-        let mut fresh = None;
+        // Reused after a failure, so that the peer ends the broken call before it reads the next.
+        let mut hello = self.local.hello(self.peer.id);
         loop {
-            // Nobody is called before there is something to say, or a failure to be confirmed or forgotten.
             let has_messages = tokio::select! {
                 biased;
                 () = self.link().queue.filled() => true,
                 () = self.link().wanted.notified() => false,
-                () = self.time_to_test(), if fresh.is_none() => false,
-                // The peer would close it if it were not used.
-                () = std::future::ready(()), if fresh.is_some() => false,
+                () = self.time_to_probe() => false,
             };
-            let mut opened = None;
-            let end = self.call(&mut address, fresh.take(), &mut limit, &mut opened).await;
-            self.link().closed();
-            // A call that soon broke again proves nothing: the next attempt waits longer.
-            if opened.is_some_and(|at| config.backoff_ms_max <= millis(at.elapsed())) {
-                backoff.reset();
-            }
-            match end {
-                End::Moved => backoff.reset(),
-                End::Replaced(connection) => fresh = Some(connection),
-                End::Failed(kind, text) => {
-                    if has_messages || opened.is_some() {
+            match self.open_within(hello.clone(), &mut limit).await {
+                Ok(mut call) => {
+                    let opened = Instant::now();
+                    let text = loop {
+                        hello = call.hello.clone();
+                        match self.carry(call).await {
+                            Ok(replacement) => call = replacement,
+                            Err(text) => break text,
+                        }
+                    };
+                    self.link().closed();
+                    self.link().failed(PeerErrorKind::Broken, text);
+                    self.reporter.report_unreachable(self.peer.id);
+                    // A call that soon broke again proves nothing: the next attempt waits longer.
+                    if Duration::from_millis(config.backoff_ms_max) <= opened.elapsed() {
+                        backoff.reset();
+                    }
+                }
+                Err((kind, text)) => {
+                    if has_messages {
                         self.link().failed(kind, text);
                     } else {
                         self.link().failed_again(kind, text);
                     }
-                    self.reporter.report_unreachable(self.peer.id);
-                    if opened.is_none() {
-                        // By the time the peer is back, what waits now is stale.
-                        self.link().queue.clear();
+                    // A report would also slow down the groups that use the working address.
+                    if !self.routes.is_connected_elsewhere(&self.peer) {
+                        self.reporter.report_unreachable(self.peer.id);
                     }
-                    self.wait(&mut backoff, &mut address).await;
+                    // The queued messages will be stale when the peer is back.
+                    self.link().queue.clear();
                 }
             }
+            self.link().back_off(backoff.wait(), backoff.min()).await;
         }
     }
 
-    /// Resolves after a while if the last attempt failed. A peer that this node has nothing to say to may be back, and
-    /// those who look at [`last_error`](crate::GrpcNetwork::last_error) should not be told otherwise for ever.
-    async fn time_to_test(&self) {
+    /// Resolves after a while if the last attempt failed, so that the error clears even if no message is sent.
+    async fn time_to_probe(&self) {
         if !self.link().has_failed() {
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(self.local.config.keepalive_interval()).await;
+        sleep(self.local.config.keepalive_interval()).await;
     }
 
-    /// Waits for the next attempt. A new address is tried at once.
-    async fn wait(&self, backoff: &mut Backoff, address: &mut watch::Receiver<Option<Arc<str>>>) {
-        let wait = backoff.wait();
-        tokio::select! {
-            biased;
-            _ = address.changed() => backoff.reset(),
-            () = self.link().back_off(wait, backoff.min()) => {}
-        }
-    }
-
-    /// Opens a call within `limit`, and keeps it open for as long as possible. The next one may take longer if this was too
-    /// short: a busy machine would otherwise begin one handshake after the other, and finish none.
-    async fn call(
-        &self,
-        address: &mut watch::Receiver<Option<Arc<str>>>,
-        fresh: Option<Fresh>,
-        limit: &mut Duration,
-        opened: &mut Option<Instant>,
-    ) -> End {
-        // Before the address is read: if it changes afterwards, this call is over and takes nothing.
-        let call = OpenCall { link: self.link(), number: self.link().queue.begin_call() };
-        let target =
-            address.borrow_and_update().clone().expect("whoever sends to a peer has an address of it");
-        let config = &self.local.config;
-        let fresh = fresh.filter(|fresh| fresh.address == target).map(|fresh| fresh.channel);
-        let mut responses = tokio::select! {
-            biased;
-            _ = address.changed() => return End::Moved,
-            result = timeout(*limit, self.open(&target, fresh, call.number)) => match result {
-                Ok(Ok(responses)) => responses,
-                Ok(Err((kind, reason))) => return End::Failed(kind, self.describe(&target, &reason)),
-                Err(_) => {
-                    let reason = format!(
-                        "no response within {} ms (connect_timeout_ms is {})",
-                        limit.as_millis(),
-                        config.connect_timeout_ms
-                    );
-                    *limit = (*limit * 2).min(config.connect_timeout_max());
-                    return End::Failed(PeerErrorKind::Unreachable, self.describe(&target, &reason));
-                }
-            },
-        };
-        let since = Instant::now();
-        *opened = Some(since);
-        *limit = config.connect_timeout();
+    /// Carries messages until the call has been replaced, or breaks.
+    async fn carry(&self, call: Call<C, K>) -> Result<Call<C, K>, String> {
+        let Call { target, hello, negotiated, undecodable, request_bytes_max, frames, mut responses } = call;
         tracing::debug!(peer = %self.peer.id, lane = ?self.lane, address = %target, "connected");
-        tokio::select! {
-            biased;
-            _ = address.changed() => End::Moved,
-            reason = self.answered(&mut responses) => {
-                End::Failed(PeerErrorKind::Broken, self.describe(&target, &reason))
+        self.link().opened(negotiated);
+        if let Some(reason) = undecodable {
+            self.link().failed(PeerErrorKind::Refused, reason);
+        }
+        let open = OpenCall { link: self.link(), number: self.link().queue.begin_call() };
+        let (limit, limit_receiver) = oneshot::channel();
+        let _sent = limit.send(usize::try_from(request_bytes_max).unwrap_or(usize::MAX));
+        // This fails only if the connection has broken, which the responses show.
+        drop(frames.send(Frames::new(self.peer.clone(), self.lane, open.number, hello, limit_receiver)));
+        let mut ended = std::pin::pin!(async {
+            tokio::select! {
+                reason = self.receive(&mut responses) => reason,
+                () = self.too_old() => "the connection reached its maximum age without a replacement".into(),
             }
-            replacement = self.replacement(&target, since) => match replacement {
-                Ok(channel) => {
-                    // The peer ends the call when it has taken all that was sent: nothing is lost.
-                    self.link().queue.end_call();
-                    let _ended = timeout(*limit, self.answered(&mut responses)).await;
-                    End::Replaced(Fresh { address: target, channel })
-                }
-                Err(error) => End::Failed(error.kind(), self.describe(&target, &error.to_string())),
-            },
+        });
+        let replacement = tokio::select! {
+            biased;
+            reason = &mut ended => return Err(self.describe(&target, &reason)),
+            replacement = self.replacement() => replacement,
+        };
+        // The peer ends the call when it has read everything, so no message is lost or reordered. Keepalive bounds the wait.
+        drop(open);
+        ended.await;
+        Ok(replacement)
+    }
+
+    /// Resolves when only a new handshake could show that the peer's credentials are still valid.
+    async fn too_old(&self) {
+        match self.local.connector.connection_age_max() {
+            Some(age_max) if !self.local.connector.revalidates() => sleep(age_max).await,
+            _ => std::future::pending().await,
         }
     }
 
-    /// Resolves when the connection that has been open `since` has reached half of its greatest age, with another one; or with
-    /// an error when there was none before its end.
-    async fn replacement(&self, address: &str, since: Instant) -> Result<Channel, ConnectError> {
-        let connector = self.local.connector.as_ref();
-        let Some(age_max) = connector.and_then(|connector| connector.connection_age_max()) else {
+    /// Opens another call, from half the maximum connection age on.
+    async fn replacement(&self) -> Call<C, K> {
+        let Some(age_max) = self.local.connector.connection_age_max() else {
             return std::future::pending().await;
         };
-        tokio::time::sleep_until(since + age_max / 2).await;
+        sleep(age_max / 2).await;
         loop {
-            match self.local.connect(self.peer.id, address).await {
-                Ok(channel) => return Ok(channel),
-                Err(error) if since + age_max <= Instant::now() => return Err(error),
-                Err(_) => tokio::time::sleep(age_max / 20).await,
+            let mut limit = self.local.config.connect_timeout_max();
+            match self.open_within(self.local.hello(self.peer.id), &mut limit).await {
+                Ok(call) => return call,
+                Err((_, text)) => {
+                    tracing::warn!("keeping a connection, because its replacement failed: {text}")
+                }
             }
+            sleep(age_max / 20).await;
         }
     }
 
-    /// Connects and introduces this node. Returns when the peer has welcomed it: then messages flow, for as long as
-    /// the call is open.
-    async fn open(
-        &self,
-        address: &str,
-        fresh: Option<Channel>,
-        call: u64,
-    ) -> Result<Streaming<MessagesResponse>, (PeerErrorKind, String)> {
-        let channel = match fresh {
-            Some(channel) => channel,
-            None => {
-                let connected = self.local.connect(self.peer.id, address).await;
-                connected.map_err(|error| (error.kind(), error.to_string()))?
-            }
-        };
-        let (welcomed, awaited) = oneshot::channel();
-        let hello = self.local.hello(self.peer.id);
-        let frames = Frames::<C, K>::new(self.peer.clone(), self.lane, call, hello, awaited);
-        let refused = |status: Status| (kind(&status), describe(&status));
-        let mut client =
-            RaftClient::new(channel).max_decoding_message_size(self.local.config.message_bytes_max_usize());
-        let mut request = Request::new(frames);
-        versions::announce(&C::SCHEMA, request.metadata_mut());
-        let (metadata, mut responses, _) = client.messages(request).await.map_err(refused)?.into_parts();
-        let response = responses.message().await.map_err(refused)?;
+    /// Opens a call within `limit`, and adapts that to the link: a slow one would otherwise complete no handshake.
+    async fn open_within(&self, hello: Hello, limit: &mut Duration) -> Result<Call<C, K>, Failure> {
+        let (config, began) = (&self.local.config, Instant::now());
+        let target = self.local.resolve(self.peer.id, &self.address);
+        let opened = timeout(*limit, self.open(&target, hello)).await.unwrap_or_else(|_| {
+            let (limit, configured) = (limit.as_millis(), config.connect_timeout_ms);
+            let reason = format!("no response within {limit} ms (connect_timeout_ms is {configured})");
+            Err((PeerErrorKind::Unreachable, reason))
+        });
+        let shortest = if opened.is_ok() { config.connect_timeout() } else { *limit };
+        *limit = (began.elapsed().min(*limit) * 2).clamp(shortest, config.connect_timeout_max());
+        opened.map_err(|(kind, reason)| (kind, self.describe(&target, &reason)))
+    }
+
+    async fn open(&self, target: &str, hello: Hello) -> Result<Call<C, K>, Failure> {
+        let config = &self.local.config;
+        let connected = self.local.connect(self.peer.id, target).await;
+        let channel = connected.map_err(|error| (error.kind(), error.to_string()))?;
+        let (frames, given) = oneshot::channel::<Frames<C, K>>();
+        // The first frame repeats the introduction.
+        let batches = stream::once(given).flat_map(stream::iter).flatten().skip(1);
+        let request = request(&self.local, hello.clone(), self.lane, batches);
+        let rejected = |status: Status| (kind(&status), describe(&status));
+        let mut client = RaftClient::new(channel).max_decoding_message_size(config.message_bytes_max_usize());
+        let (metadata, mut responses, _) = client.messages(request).await.map_err(rejected)?.into_parts();
+        let response = responses.message().await.map_err(rejected)?;
         let Some(MessagesResponse { welcome: Some(Welcome { message_bytes_max }), .. }) = response else {
             return Err((PeerErrorKind::Broken, "it ended the call without a welcome".into()));
         };
         // A peer of wire version 6 does not check the schema, so this side must.
         let negotiated = versions::negotiate(&C::SCHEMA, &metadata, WIRE_VERSION);
-        self.link().opened(negotiated.map_err(|reason| (PeerErrorKind::Refused, reason))?);
-        if let Some(reason) =
-            metadata.get_bin(undecodable::REASON_KEY).and_then(|value| value.to_bytes().ok())
-        {
-            self.link().failed(PeerErrorKind::Refused, String::from_utf8_lossy(&reason).into_owned());
-        }
-        let limit = message_bytes_max.min(self.local.config.message_bytes_max);
-        // The receiver of this is gone only if the connection broke already, which the responses tell.
-        let _sent = welcomed.send(usize::try_from(limit).unwrap_or(usize::MAX));
-        Ok(responses)
+        let undecodable = metadata.get_bin(undecodable::REASON_KEY).and_then(|value| value.to_bytes().ok());
+        Ok(Call {
+            target: target.to_owned(),
+            hello,
+            negotiated: negotiated.map_err(|reason| (PeerErrorKind::Refused, reason))?,
+            undecodable: undecodable.map(|reason| String::from_utf8_lossy(&reason).into_owned()),
+            request_bytes_max: message_bytes_max.min(config.message_bytes_max),
+            frames,
+            responses,
+        })
     }
 
-    /// Hands on what the peer answers, until it no longer listens. Returns the reason.
-    async fn answered(&self, responses: &mut Streaming<MessagesResponse>) -> String {
+    /// Delivers the peer's responses until the call ends, and returns why it did.
+    async fn receive(&self, responses: &mut Streaming<MessagesResponse>) -> String {
         loop {
             let message = match responses.message().await {
                 Ok(Some(MessagesResponse { message: Some(message), .. })) => message,
-                // One that comes from a later release does no harm.
+                // A keepalive, or a response of a later release.
                 Ok(Some(_)) => continue,
                 Ok(None) => return "it ended the call".into(),
                 Err(status) => return describe(&status),
             };
-            match self.peer.undecodable.decode::<C, K>(message) {
+            match self.routes.undecodable.decode::<C, K>(message) {
                 Ok(None) => {}
                 Ok(Some(message)) => self.reporter.receive(self.peer.id, message).await,
                 Err(error) => return format!("its response is invalid: {error}"),
@@ -264,6 +252,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         };
         format!("cannot send {what} to node {} at {address}: {reason}", self.peer.id)
     }
+}
+
+/// A `Messages` call that introduces this node and then sends `batches`.
+pub(crate) fn request<C: TypeConfig, S: Stream<Item = MessagesRequest> + Send + 'static>(
+    local: &Local<C>,
+    hello: Hello,
+    lane: Lane,
+    batches: S,
+) -> Request<impl Stream<Item = MessagesRequest> + Send + use<C, S>> {
+    let start = MessagesStart { hello: Some(hello), lane: lane.to_proto().into() };
+    let start = MessagesRequest { kind: Some(messages_request::Kind::Start(start)) };
+    let mut request = Request::new(stream::iter([start]).chain(batches));
+    versions::announce(&C::SCHEMA, request.metadata_mut());
+    keepalive::request(&local.config, request.metadata_mut());
+    request
 }
 
 /// The call that is open. Its stream of requests ends when this is dropped.
@@ -292,11 +295,8 @@ fn kind(status: &Status) -> PeerErrorKind {
 pub(crate) fn describe(status: &Status) -> String {
     let text = if status.message().is_empty() { status.code().description() } else { status.message() };
     match std::error::Error::source(status) {
+        Some(cause) if text == cause.to_string() => Chain(cause).to_string(),
         Some(cause) if !text.contains(&cause.to_string()) => format!("{text}: {}", Chain(cause)),
         _ => text.to_owned(),
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

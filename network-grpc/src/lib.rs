@@ -37,6 +37,9 @@
 //! Each node is a client of each peer, with one connection for appends and one for all other messages. Each keeps its order. A lost
 //! packet or a slow follower therefore never delays votes and heartbeats. A snapshot transfer has its own connection.
 //!
+//! A connection stays open while it makes progress, however slowly. While DNS is slow or fails, the previous result is used.
+//! [`Dialer`] does the same for the application's clients. [`GrpcNetwork::with_resolver`] overrides the addresses in the membership.
+//!
 //! # Handshake
 //!
 //! Every call starts with a [`Hello`](proto::Hello), and both sides send this gRPC metadata:
@@ -45,6 +48,7 @@
 //! | --- | --- | --- |
 //! | `openconsensus-wire` | `6-7`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
 //! | `openconsensus-schema` | `orders/1-2`: see [`Schema`](openconsensus::Schema) | undeclared, version 1 |
+//! | `openconsensus-keepalive-ms` | `2000`: the caller asks for empty responses at this interval | none are sent |
 //!
 //! A node rejects a peer that has another cluster name or codec, means another node, or has no wire or schema version in common. The
 //! error names both values. Both sides log it, and keep it for [`GrpcNetwork::last_error`] and [`GrpcNetwork::refused_calls`].
@@ -87,8 +91,8 @@
 //! | `node.counters.openconsensus` | every node of that cluster; clients verify this name |
 //! | `client.counters.openconsensus` | a client of the application's own services |
 //!
-//! The wrong node at an address fails the TLS handshake. Changed files are reloaded without a restart, and connections have a maximum
-//! age. See `Tls` and `TlsConfig`.
+//! The wrong node at an address fails the TLS handshake. Changed files are reloaded without a restart, and open connections are
+//! verified again periodically. See `Tls`, `TlsConfig` and `TlsStatus`.
 //!
 //! For another transport, such as a tunnel, implement [`Connector`]. [`GrpcService::into_server`] adds the service to any tonic
 //! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there.
@@ -106,9 +110,12 @@ mod codec;
 mod config;
 mod connections;
 mod connector;
+mod dialer;
 mod endpoint;
 mod frames;
+mod guarded;
 mod hello;
+mod keepalive;
 mod lane;
 mod message;
 mod network;
@@ -117,11 +124,13 @@ pub mod proto;
 mod queue;
 mod refused;
 mod report;
+mod routes;
 mod server;
 mod service;
 mod services;
 mod snapshot_receive;
 mod snapshot_send;
+mod tcp;
 #[cfg(test)]
 mod testing;
 #[cfg(feature = "tls")]
@@ -134,6 +143,7 @@ mod versions;
 
 pub use config::GrpcConfig;
 pub use connector::{ByteStream, Connector};
+pub use dialer::Dialer;
 pub use endpoint::{AddressError, Endpoint};
 pub use network::{GrpcNetwork, NewNetworkError};
 pub use peer::{PeerError, PeerErrorKind, PeerStatus};
@@ -142,7 +152,7 @@ pub use server::{BindError, GrpcServer, Serving};
 pub use service::GrpcService;
 pub use services::Services;
 #[cfg(feature = "tls")]
-pub use tls::{Subject, Tls, TlsConfig, TlsError};
+pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus};
 pub use versions::{WIRE_VERSION, WIRE_VERSIONS};
 
 pub use openconsensus::{CodecError, EntryCodec, PostcardCodec, Receiver};

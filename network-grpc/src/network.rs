@@ -13,6 +13,7 @@ use openconsensus::{
 };
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::calls::Calls;
 use crate::config::GrpcConfig;
@@ -23,6 +24,7 @@ use crate::lane::LaneTask;
 use crate::peer::{Lane, Peer, PeerError, PeerStatus};
 use crate::refused::{Refused, RefusedCalls};
 use crate::report::Reporter;
+use crate::routes::Routes;
 use crate::service::GrpcService;
 use crate::snapshot_send::SnapshotTransfer;
 
@@ -39,7 +41,7 @@ pub struct GrpcNetwork<C: TypeConfig, K = PostcardCodec> {
 /// What the network and its service have in common.
 pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) local: Arc<Local<C>>,
-    peers: Mutex<BTreeMap<C::NodeId, Arc<Peer<C>>>>,
+    peers: Mutex<BTreeMap<C::NodeId, Arc<Routes<C>>>>,
     /// Of those who speak to this node.
     pub(crate) calls: Arc<Calls<C>>,
     pub(crate) refused: Arc<Refused>,
@@ -97,6 +99,31 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         Self::start(config, Some(Arc::new(connector)), id)
     }
 
+    /// Overrides the addresses in the membership, for all clones of this network. A membership change needs a quorum, so this is how
+    /// a cluster recovers when most of its addresses have changed. It also suits service discovery and tunnels.
+    ///
+    /// `resolver` gets the peer's id (on a [`Host`](openconsensus::Host), the host id) and its `host:port` in the membership. It returns
+    /// the `host:port` to dial instead, or `None`. It is called before every connection attempt and must not block. A changed result
+    /// closes no working connection.
+    ///
+    /// ```
+    /// # use std::collections::BTreeMap;
+    /// # use openconsensus::{EntryCodec, TypeConfig};
+    /// # use openconsensus_network_grpc::GrpcNetwork;
+    /// # fn moved<C: TypeConfig<NodeId = u64>, K: EntryCodec<C>>(network: GrpcNetwork<C, K>) -> GrpcNetwork<C, K> {
+    /// let moved = BTreeMap::from([(2, "10.1.0.2:7001".to_owned()), (3, "10.1.0.3:7001".to_owned())]);
+    /// network.with_resolver(move |peer, _stored| moved.get(&peer).cloned())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_resolver(
+        self,
+        resolver: impl Fn(C::NodeId, &str) -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        *self.shared.local.resolver() = Some(Arc::new(resolver));
+        self
+    }
+
     fn start(
         config: GrpcConfig,
         connector: Option<Arc<dyn Connector>>,
@@ -143,19 +170,19 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         self.shared.refused.calls()
     }
 
-    fn push(&self, peer: &Arc<Peer<C>>, lane: Lane, messages: Vec<Message<C>>) {
-        if messages.is_empty() {
-            return;
-        }
-        peer.link(lane).queue.push(messages);
-        self.start_lane(peer, lane);
+    fn route(&self, peer: C::NodeId, address: &str) -> (Arc<Routes<C>>, Arc<Peer<C>>) {
+        let routes = self.shared.peer(&mut self.shared.peers(), peer);
+        let peer = routes.at(address, &self.shared.local.config, Instant::now);
+        (routes, peer)
     }
 
-    fn start_lane(&self, peer: &Arc<Peer<C>>, lane: Lane) {
+    fn start_lane(&self, routes: &Arc<Routes<C>>, peer: &Arc<Peer<C>>, address: &str, lane: Lane) {
         if peer.link(lane).must_start() {
             let task = LaneTask::<C, K> {
                 local: self.shared.local.clone(),
+                routes: routes.clone(),
                 peer: peer.clone(),
+                address: address.to_owned(),
                 lane,
                 reporter: self.shared.reporter.clone(),
                 network: self.shared.alive.subscribe(),
@@ -168,17 +195,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
 
 impl<C: TypeConfig> Shared<C> {
     /// A peer that has introduced itself. `None` when there are too many already.
-    pub(crate) fn introduced(&self, id: C::NodeId) -> Option<Arc<Peer<C>>> {
+    pub(crate) fn introduced(&self, id: C::NodeId) -> Option<Arc<Routes<C>>> {
         let mut peers = self.peers();
         let has_room = peers.len() < PEERS_MAX || peers.contains_key(&id);
         has_room.then(|| self.peer(&mut peers, id))
     }
 
-    fn peer(&self, peers: &mut BTreeMap<C::NodeId, Arc<Peer<C>>>, id: C::NodeId) -> Arc<Peer<C>> {
-        peers.entry(id).or_insert_with(|| Arc::new(Peer::new(id, &self.local.config))).clone()
+    fn peer(&self, peers: &mut BTreeMap<C::NodeId, Arc<Routes<C>>>, id: C::NodeId) -> Arc<Routes<C>> {
+        peers.entry(id).or_insert_with(|| Arc::new(Routes::new(id))).clone()
     }
 
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<C::NodeId, Arc<Peer<C>>>> {
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<C::NodeId, Arc<Routes<C>>>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -193,11 +220,18 @@ where
         let Some(node) = node else {
             return self.shared.calls.answer(peer, &messages);
         };
-        let peer = self.shared.peer(&mut self.shared.peers(), peer);
-        peer.set_address(node.endpoint());
-        let (bulk, urgent) = messages.into_iter().partition(Message::is_bulk);
-        self.push(&peer, Lane::Urgent, urgent);
-        self.push(&peer, Lane::Bulk, bulk);
+        let (routes, peer) = self.route(peer, node.endpoint());
+        if routes.is_connected_elsewhere(&peer) && peer.link(Lane::Urgent).has_failed() {
+            // The lane does not report such a peer as unreachable, so the node makes no copies for the inbound route.
+            self.shared.calls.answer(peer.id, &messages);
+        }
+        let (bulk, urgent): (Vec<_>, _) = messages.into_iter().partition(Message::is_bulk);
+        for (lane, messages) in [(Lane::Urgent, urgent), (Lane::Bulk, bulk)] {
+            if !messages.is_empty() {
+                peer.link(lane).queue.push(messages);
+                self.start_lane(&routes, &peer, node.endpoint(), lane);
+            }
+        }
     }
 
     fn send_snapshot(
@@ -210,7 +244,7 @@ where
         let transfer = SnapshotTransfer {
             local: self.shared.local.clone(),
             peer,
-            address: node.endpoint().to_owned(),
+            address: self.shared.local.resolve(peer, node.endpoint()),
             request,
             data,
         };
@@ -234,9 +268,8 @@ where
         peer: C::NodeId,
         node: &C::Node,
     ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
-        let peer = self.shared.peer(&mut self.shared.peers(), peer);
-        peer.set_address(node.endpoint());
-        self.start_lane(&peer, Lane::Urgent);
+        let (routes, peer) = self.route(peer, node.endpoint());
+        self.start_lane(&routes, &peer, node.endpoint(), Lane::Urgent);
         Box::pin(async move { peer.link(Lane::Urgent).peer_schema().await })
     }
 }

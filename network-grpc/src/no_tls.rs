@@ -24,8 +24,8 @@ pub(crate) type Transport = TcpStream;
 pub(crate) struct Proof;
 
 impl Proof {
-    pub(crate) fn has_certificate(&self) -> bool {
-        false
+    pub(crate) async fn invalidated(&self) -> String {
+        std::future::pending().await
     }
 
     pub(crate) fn check_encrypted(&self) -> Result<(), Status> {

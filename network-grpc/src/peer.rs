@@ -1,7 +1,7 @@
-//! What this node knows of one peer: its address, the lanes to it, and what went wrong last.
+//! The lanes to a peer at one address, and their latest failure.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use openconsensus::{AnyError, NetworkError, Schema, TypeConfig};
@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use crate::config::GrpcConfig;
 use crate::proto;
 use crate::queue::{Queue, WhenFull};
-use crate::undecodable::Undecodable;
 use crate::versions::Negotiated;
 
 /// What went wrong with a peer last.
@@ -58,7 +57,7 @@ impl PeerErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// Where it is reached, if that is known.
+    /// Its address in the membership, if known. If groups name several, this and the connection state are of the one used last.
     pub address: Option<String>,
     /// Whether votes, heartbeats and answers can leave.
     pub urgent_connected: bool,
@@ -101,14 +100,14 @@ impl Lane {
     }
 }
 
-/// What this node knows of one peer.
+/// A peer at one address.
 #[derive(Debug)]
 pub(crate) struct Peer<C: TypeConfig> {
     pub(crate) id: C::NodeId,
-    pub(crate) undecodable: Undecodable,
     urgent: Link<C>,
     bulk: Link<C>,
-    address: watch::Sender<Option<Arc<str>>>,
+    /// Set when the address is no longer used, which ends the tasks of both lanes.
+    pub(crate) retired: watch::Sender<bool>,
 }
 
 /// One lane to a peer, shared by those who send, the task that carries, and those who hear of the peer.
@@ -140,10 +139,9 @@ impl<C: TypeConfig> Peer<C> {
     pub(crate) fn new(id: C::NodeId, config: &GrpcConfig) -> Self {
         Self {
             id,
-            undecodable: Undecodable::default(),
             urgent: Link::new(config, WhenFull::DropOldest),
             bulk: Link::new(config, WhenFull::DropNewest),
-            address: watch::Sender::new(None),
+            retired: watch::Sender::new(false),
         }
     }
 
@@ -151,28 +149,6 @@ impl<C: TypeConfig> Peer<C> {
         match lane {
             Lane::Urgent => &self.urgent,
             Lane::Bulk => &self.bulk,
-        }
-    }
-
-    /// The address to use, and its changes.
-    pub(crate) fn address(&self) -> watch::Receiver<Option<Arc<str>>> {
-        self.address.subscribe()
-    }
-
-    /// The membership says where the peer is. Where that is new, what is queued from now on goes nowhere else: a call
-    /// to the old address ends before this returns.
-    pub(crate) fn set_address(&self, address: &str) {
-        let changed = self.address.send_if_modified(|current| {
-            let changes = current.as_deref() != Some(address);
-            if changes {
-                *current = Some(address.into());
-                self.urgent.closed();
-            }
-            changes
-        });
-        if changed {
-            self.urgent.queue.end_call();
-            self.bulk.queue.end_call();
         }
     }
 
@@ -189,7 +165,7 @@ impl<C: TypeConfig> Peer<C> {
         let (urgent, bulk) = (self.urgent.queue.counts(), self.bulk.queue.counts());
         let errors = [self.urgent.error(), self.bulk.error()];
         PeerStatus {
-            address: self.address.borrow().as_deref().map(str::to_owned),
+            address: None,
             urgent_connected: self.urgent.wire_version().is_some(),
             bulk_connected: self.bulk.wire_version().is_some(),
             queued_messages: urgent.0 + bulk.0,
@@ -229,7 +205,7 @@ impl<C: TypeConfig> Link<C> {
         self.negotiated.send_replace(None);
     }
 
-    fn wire_version(&self) -> Option<u32> {
+    pub(crate) fn wire_version(&self) -> Option<u32> {
         self.negotiated.borrow().as_ref().map(|negotiated| negotiated.wire_version)
     }
 

@@ -16,6 +16,7 @@ use tonic::transport::Server;
 use crate::config::GrpcConfig;
 use crate::connections::{Connection, Connections};
 use crate::endpoint::Chain;
+use crate::keepalive::PING_TIMEOUT;
 use crate::refused::Refused;
 use crate::service::GrpcService;
 use crate::services::{Port, Services};
@@ -120,17 +121,17 @@ impl GrpcServer {
         let window = config.stream_window_u32();
         let mut builder = Server::builder();
         if let Some(tls) = &self.tls {
-            // Those who do not replace their connections in time are asked to, before these are closed.
+            // Asks callers to reconnect, and so to present renewed certificates. Calls in flight continue.
             builder = builder.max_connection_age(tls.age_max() * 3 / 4);
         }
         let server = builder
             .initial_stream_window_size(window)
             // The application's own calls may share a connection: one that nobody reads must not stop the others.
-            .initial_connection_window_size(window.saturating_mul(2))
+            .initial_connection_window_size(window + window.min(4 << 20))
             .max_frame_size(FRAME_BYTES_MAX)
             .http2_max_pending_accept_reset_streams(Some(CALLS_GIVEN_UP_MAX))
             .http2_keepalive_interval(Some(config.keepalive_interval()))
-            .http2_keepalive_timeout(Some(config.keepalive_timeout()));
+            .http2_keepalive_timeout(Some(PING_TIMEOUT));
         let (stop, stopped) = oneshot::channel::<()>();
         let incoming = incoming(self.listener, Connections::new(config, self.tls, refused));
         let task = tokio::spawn(async move {

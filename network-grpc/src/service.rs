@@ -13,7 +13,7 @@ use openconsensus::{
     EntryCodec, InstallSnapshot, Message, PostcardCodec, Receiver, SnapshotPart, TypeConfig,
 };
 use prost::Message as _;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status, Streaming};
@@ -23,15 +23,16 @@ use crate::config::GrpcConfig;
 use crate::connections::Caller;
 use crate::lane::describe;
 use crate::network::Shared;
-use crate::peer::{Lane, Peer};
+use crate::peer::Lane;
 use crate::proto::raft_server::{Raft, RaftServer};
 use crate::proto::{
     Batch, Hello, InstallSnapshotRequest, InstallSnapshotResponse, MessagesRequest, MessagesResponse,
     RaftMessage, Welcome, install_snapshot_request, messages_request,
 };
 use crate::refused::Refused;
+use crate::routes::Routes;
 use crate::snapshot_receive::Incoming;
-use crate::{undecodable, versions};
+use crate::{keepalive, undecodable, versions};
 
 /// The receiving side of the transport, made by [`GrpcNetwork::service`](crate::GrpcNetwork::service): checks who
 /// speaks, decodes, and hands to the node. Cheap to clone; clones are one service.
@@ -117,7 +118,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         hello: Option<Hello>,
         metadata: &MetadataMap,
         connection: &Extensions,
-    ) -> Result<Arc<Peer<C>>, Status> {
+    ) -> Result<Arc<Routes<C>>, Status> {
         let shared = &self.inner.shared;
         let introduce = || {
             let id = shared.local.check::<K>(hello, metadata, connection)?;
@@ -184,7 +185,7 @@ impl<C: TypeConfig> Inner<C> {
     async fn listen<K: EntryCodec<C>>(
         &self,
         mut call: Call<C>,
-        peer: &Peer<C>,
+        peer: &Routes<C>,
         address: Option<SocketAddr>,
         reported_undecodable: bool,
         requests: &mut Streaming<MessagesRequest>,
@@ -227,7 +228,7 @@ impl<C: TypeConfig> Inner<C> {
     }
 
     /// Why this node drops messages of `peer`, if it does.
-    fn undecodable(&self, peer: &Peer<C>) -> Option<String> {
+    fn undecodable(&self, peer: &Routes<C>) -> Option<String> {
         let (id, reason) = (self.shared.local.id, peer.undecodable.reason()?);
         Some(format!(
             "node {id} cannot decode the entries of node {}, which a newer or different program wrote: {reason}; \
@@ -247,7 +248,7 @@ impl<C: TypeConfig> Inner<C> {
 
 /// The messages of a request, or what is wrong with it.
 fn decode<C: TypeConfig, K: EntryCodec<C>>(
-    peer: &Peer<C>,
+    peer: &Routes<C>,
     request: MessagesRequest,
 ) -> Result<Vec<Message<C>>, String> {
     let Some(messages_request::Kind::Batch(Batch { messages })) = request.kind else {
@@ -296,6 +297,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         let (call, answers) = inner.shared.calls.begin(peer.id, process, lane);
         let welcome = Welcome { message_bytes_max: inner.shared.local.config.message_bytes_max };
         let welcome = MessagesResponse { welcome: Some(welcome), message: None };
+        let (open, closed) = oneshot::channel::<()>();
+        let keepalives =
+            keepalive::requested(&metadata).map(|()| Ok(MessagesResponse::default())).take_until(closed);
         let mut metadata = MetadataMap::new();
         versions::announce(&C::SCHEMA, &mut metadata);
         let (address, reason) = (Caller::address(&connection), inner.undecodable(&peer));
@@ -306,6 +310,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         // The connection polls the stream of answers, and thereby listens: when it breaks, all of it is dropped.
         let listening = stream::once(async move {
             let end = inner.listen::<K>(call, &peer, address, reason.is_some(), &mut requests).await;
+            drop(open);
             end.inspect_err(
                 |status| tracing::debug!(peer = %peer.id, ?lane, "call ended: {}", status.message()),
             )
@@ -316,7 +321,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
                 RaftMessage::new::<C, K>(&message).map_err(|error| Status::internal(error.to_string()))?;
             Ok(MessagesResponse { welcome: None, message: Some(message) })
         });
-        // The answers end with the call.
+        // Both end with the call.
+        let answers = stream::select(answers, keepalives);
         let responses = stream::iter([Ok(welcome)]).chain(stream::select(end, answers)).boxed();
         Ok(Response::from_parts(metadata, responses, Extensions::default()))
     }
@@ -340,7 +346,6 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
             .map_err(|error| Status::invalid_argument(format!("the request cannot be decoded: {error}")))?;
         check_leader::<C>(peer.id, request.leader)?;
         Caller::note_peer(&connection);
-        let _kept = Caller::keep(&connection).await;
         peer.heard();
 
         let SnapshotPart { start, is_question, .. } = request.part;

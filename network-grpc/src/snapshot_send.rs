@@ -1,5 +1,6 @@
 //! Sends a snapshot, or a part of one, over a connection of its own.
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -7,10 +8,13 @@ use futures::{Stream, StreamExt, stream};
 use openconsensus::{
     AnyError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, NetworkError, SnapshotStream, TypeConfig,
 };
+use tokio::sync::oneshot;
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::hello::Local;
-use crate::lane::describe;
+use crate::lane::{self, describe};
+use crate::peer::Lane;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind};
 use crate::versions;
@@ -43,7 +47,13 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
         let chunk_bytes_max = usize::try_from(local.config.snapshot_chunk_bytes).unwrap_or(usize::MAX);
         let mut requests = tonic::Request::new(requests(start, data, chunk_bytes_max, failure.clone()));
         versions::announce(&C::SCHEMA, requests.metadata_mut());
-        let result = RaftClient::new(channel).install_snapshot(requests).await;
+        let mut client = RaftClient::new(channel.clone());
+        let result = tokio::select! {
+            // The keepalive call must not queue after the data.
+            biased;
+            never = keep_alive(&local, peer, channel) => match never {},
+            result = client.install_snapshot(requests) => result,
+        };
         // What broke here explains what the peer says about it.
         if let Some(reason) = failure.get() {
             let reason = format!("the snapshot could not be read: {reason}");
@@ -54,6 +64,17 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
             Err(status) => Err(error(&status, describe_to(describe(&status)))),
         }
     }
+}
+
+/// Holds a call without messages on the connection of a transfer, whose empty responses show that the peer is alive.
+async fn keep_alive<C: TypeConfig>(local: &Local<C>, peer: C::NodeId, channel: Channel) -> Infallible {
+    let (_open, closed) = oneshot::channel::<()>();
+    let request = lane::request(local, local.hello(peer), Lane::Bulk, stream::pending().take_until(closed));
+    // The transfer reports any failure.
+    if let Ok(mut responses) = RaftClient::new(channel).messages(request).await {
+        while let Ok(Some(_)) = responses.get_mut().message().await {}
+    }
+    std::future::pending().await
 }
 
 /// With any peer that listens the transfer had begun.

@@ -4,15 +4,20 @@
 //! handshake. The accepting side learns the caller's id later, so [`Proof`] checks it at the start of each call.
 
 mod accept;
+mod certificate;
+mod chain;
+mod explain;
 mod files;
+mod identity;
 mod names;
 mod sections;
+mod status;
 mod trust;
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -20,15 +25,22 @@ use openconsensus::ConfigError;
 use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::connector::{ByteStream, Connector, Dial};
+use crate::guarded::Guarded;
+use crate::tcp::Tcp;
+use chain::Side;
 use files::Loaded;
 
 pub(crate) use accept::{Proof, Transport, accept};
 pub use files::TlsError;
 pub use names::Subject;
+pub use status::TlsStatus;
+
+/// An open connection is closed if rereading the files for its verification takes longer.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The files and settings of mutual TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +58,8 @@ pub struct TlsConfig {
     /// Whether to accept plaintext connections, and to fall back to plaintext for nodes without TLS. Such connections are not
     /// authenticated: use this only while migrating a running cluster to TLS. Default `false`.
     pub optional: bool,
-    /// The maximum age of a connection, and so the longest delay before a renewal or revocation affects all connections.
+    /// The interval at which the certificates of open connections are verified again, and so the longest delay of a revocation or an
+    /// expiry. Connections are also replaced within it where possible, but no call is cut while the certificates are valid.
     /// 1000 to 2,592,000,000; default 600,000 (ten minutes).
     pub connection_age_ms_max: u64,
 }
@@ -89,13 +102,20 @@ impl TlsConfig {
 ///
 /// # Reloading
 ///
-/// The files are reread for each new connection. Open connections last until [`TlsConfig::connection_age_ms_max`].
+/// The files are reread for each new connection. Open connections are verified against them every
+/// [`TlsConfig::connection_age_ms_max`]. [`status`](Self::status) reports expiry and the problems below.
 ///
 /// | problem | effect | log level |
 /// | --- | --- | --- |
 /// | the certificate or key is unusable, or they do not match | the previous pair stays in use | warning |
+/// | the new certificate lacks a name of the previous one, or fails a verification that the previous one passes | the same | warning |
 /// | the CA file is missing or empty | its previous content stays in use | warning |
-/// | the CA file is invalid or unreadable, so it may hide a revocation | new TLS connections fail until it is fixed | error |
+/// | the CA file is invalid or unreadable, so it may hide a revocation | every verification fails until it is fixed | error |
+///
+/// # Chains
+///
+/// Every CA of a chain must be within its validity period, unrevoked and allowed to sign, including those in the CA file. An
+/// intermediate CA there is trusted by itself only if its issuer is absent.
 ///
 /// # Revocation
 ///
@@ -110,6 +130,7 @@ pub struct Tls {
 
 struct Shared {
     config: TlsConfig,
+    tcp: Tcp,
     state: Mutex<State>,
 }
 
@@ -130,7 +151,7 @@ impl Tls {
         names::check_label("cluster", &config.cluster).map_err(TlsError::Name)?;
         let loaded = Arc::new(Loaded::read(&config)?);
         let state = Mutex::new(State { loaded, trouble: None });
-        Ok(Self { shared: Arc::new(Shared { config, state }) })
+        Ok(Self { shared: Arc::new(Shared { config, tcp: Tcp::default(), state }) })
     }
 
     /// The configuration.
@@ -138,12 +159,12 @@ impl Tls {
         &self.shared.config
     }
 
-    /// Checks that the local certificate names `subject`. Call it at start-up: otherwise a node with another node's certificate
-    /// starts, and its peers reject every call.
+    /// Checks that the local certificate names `subject`, and that neither it nor its CA is expired or revoked. Call it at start-up:
+    /// otherwise the node starts, and its peers reject every call.
     ///
     /// # Errors
     ///
-    /// [`TlsError::Content`], listing the names in the certificate.
+    /// [`TlsError::Content`], with the reason.
     pub fn check_own(&self, subject: Subject<'_>) -> Result<(), TlsError> {
         let loaded = self.state().loaded.clone();
         loaded.check_own(self.config(), subject)
@@ -152,8 +173,7 @@ impl Tls {
     /// Connects a client of the application's own services to the node at `endpoint`, whose scheme must be `http`. The channel
     /// reconnects automatically.
     ///
-    /// A server closes connections at its `connection_age_ms_max`. To lose no call, open a new channel before then and let the old
-    /// one drain.
+    /// [`Dialer`](crate::Dialer) adds a keepalive that tolerates slow links.
     ///
     /// # Errors
     ///
@@ -209,14 +229,41 @@ impl Tls {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn connect_to(&self, subject: Subject<'_>, address: &str) -> io::Result<Box<dyn ByteStream>> {
+    /// Verifies the peer of an open connection periodically, and resolves with the reason when that fails.
+    async fn invalidated(&self, chain: &OnceLock<Vec<CertificateDer<'static>>>, side: Side) -> String {
+        loop {
+            tokio::time::sleep(self.age_max()).await;
+            let Some(chain) = chain.get() else { continue };
+            let loaded = match tokio::time::timeout(RELOAD_TIMEOUT, self.loaded()).await {
+                Ok(Ok(loaded)) => loaded,
+                Ok(Err(error)) => return error.to_string(),
+                Err(_) => return "reading the TLS files timed out".into(),
+            };
+            if let Err(error) = loaded.trust.verify(chain, side, UnixTime::now()) {
+                return format!("the peer's certificate {}", explain::defect(&error));
+            }
+        }
+    }
+
+    pub(crate) async fn connect_to(
+        &self,
+        subject: Subject<'_>,
+        address: &str,
+    ) -> io::Result<Box<dyn ByteStream>> {
         let name = subject.dns_name(&self.config().cluster).map_err(io::Error::other)?;
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         match self.open(name, address).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(Failed::Handshake(error)) if self.config().optional && !files::is_refusal(&error) => {
+            Ok(stream) => {
+                let chain =
+                    OnceLock::from(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
+                let tls = self.clone();
+                Ok(Box::new(Guarded::new(stream, (), |_| async move {
+                    tls.invalidated(&chain, Side::Server).await
+                })))
+            }
+            Err(Failed::Handshake(error)) if self.config().optional && !explain::is_refusal(&error) => {
                 tracing::debug!("{address} does not speak TLS yet: {error}");
-                Ok(Box::new(connect(address).await?))
+                Ok(Box::new(self.shared.tcp.open(address).await?))
             }
             Err(Failed::Handshake(error)) => Err(self.explain(&error)),
             Err(Failed::Unreachable(error)) => Err(error),
@@ -225,7 +272,7 @@ impl Tls {
 
     async fn open(&self, name: ServerName<'static>, address: &str) -> Result<TlsStream<TcpStream>, Failed> {
         let loaded = self.loaded().await.map_err(Failed::Unreachable)?;
-        let stream = connect(address).await.map_err(Failed::Unreachable)?;
+        let stream = self.shared.tcp.open(address).await.map_err(Failed::Unreachable)?;
         let mut stream = loaded.connector().connect(name, stream).await.map_err(Failed::Handshake)?;
         // A server looks at the certificate of this side when the handshake is over for this side. Only what it says then
         // shows that it has accepted it: an HTTP/2 server speaks first. So a refusal is one before anything was asked for.
@@ -243,12 +290,6 @@ enum Failed {
     Handshake(io::Error),
 }
 
-async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
 #[async_trait]
 impl Connector for Tls {
     async fn connect(&self, id: &str, address: &str) -> io::Result<Box<dyn ByteStream>> {
@@ -257,6 +298,10 @@ impl Connector for Tls {
 
     fn connection_age_max(&self) -> Option<Duration> {
         Some(self.age_max())
+    }
+
+    fn revalidates(&self) -> bool {
+        true
     }
 }
 

@@ -13,7 +13,8 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::server::TlsStream;
 use tonic::Status;
 
-use super::{Subject, Tls, files, names};
+use super::chain::Side;
+use super::{Subject, Tls, explain, names};
 use crate::connector::ByteStream;
 use crate::refused::Refused;
 
@@ -34,7 +35,7 @@ pub(crate) struct Proof {
     /// `None` where TLS is not in use: then nothing is asked.
     tls: Option<Tls>,
     /// Unset where the connection is plain.
-    certificate: OnceLock<CertificateDer<'static>>,
+    chain: OnceLock<Vec<CertificateDer<'static>>>,
 }
 
 /// Begins a connection.
@@ -43,7 +44,7 @@ pub(crate) fn accept(
     tls: Option<&Tls>,
     refused: &Arc<Refused>,
 ) -> (Transport, Arc<Proof>) {
-    let proof = Arc::new(Proof { tls: tls.cloned(), certificate: OnceLock::new() });
+    let proof = Arc::new(Proof { tls: tls.cloned(), chain: OnceLock::new() });
     let transport = match tls {
         None => Transport::Plain(stream),
         Some(tls) => {
@@ -70,20 +71,28 @@ async fn shake_hands(
     let accepted = loaded.acceptor().accept(stream).await;
     let stream = accepted.map_err(|error| {
         let explained = tls.explain(&error);
-        if files::is_refused_here(&error) {
+        if explain::is_refused_here(&error) {
             refused.add(caller, &explained.to_string());
         }
         explained
     })?;
-    if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
-        proof.certificate.get_or_init(|| certificate.clone().into_owned());
+    if let Some(chain @ [_, ..]) = stream.get_ref().1.peer_certificates() {
+        proof.chain.get_or_init(|| chain.to_vec());
     }
     Ok(Transport::Encrypted(Box::new(stream)))
 }
 
 impl Proof {
-    pub(crate) fn has_certificate(&self) -> bool {
-        self.certificate.get().is_some()
+    /// Resolves when the caller's certificate is no longer valid, with the reason.
+    pub(crate) async fn invalidated(&self) -> String {
+        match &self.tls {
+            Some(tls) => tls.invalidated(&self.chain, Side::Client).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn has_certificate(&self) -> bool {
+        self.chain.get().is_some()
     }
 
     /// Refuses a connection that should be encrypted and is not.
@@ -109,8 +118,8 @@ impl Proof {
 
     fn check(&self, subject: Subject<'_>) -> Result<(), Status> {
         self.check_encrypted()?;
-        let (Some(tls), Some(certificate)) = (&self.tls, self.certificate.get()) else { return Ok(()) };
-        names::check_certificate(certificate, subject, &tls.config().cluster)
+        let (Some(tls), Some(chain)) = (&self.tls, self.chain.get()) else { return Ok(()) };
+        names::check_certificate(&chain[0], subject, &tls.config().cluster)
             .map_err(|reason| Status::unauthenticated(format!("the caller is rejected: {reason}")))
     }
 }

@@ -1,4 +1,4 @@
-//! Loads and reloads the certificate, key and CA files, and explains handshake errors.
+//! Loads and reloads the certificate, key and CA files.
 
 use std::fs;
 use std::io;
@@ -11,14 +11,15 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{AlertDescription, CertificateError, ClientConfig, Error, ServerConfig};
+use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::sections::{self, CERTIFICATE};
+use super::chain::Side;
+use super::identity::{Identity, private_key};
 use super::trust::Trust;
-use super::{Subject, Tls, TlsConfig, names};
+use super::{Subject, TlsConfig, names};
 
-/// Why a [`Tls`] cannot be created.
+/// Why a [`Tls`](super::Tls) cannot be created.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -51,6 +52,8 @@ pub(super) struct Loaded {
     cert: Vec<u8>,
     key: Vec<u8>,
     ca: Vec<u8>,
+    pub(super) identity: Identity,
+    pub(super) trust: Arc<Trust>,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 }
@@ -61,13 +64,14 @@ impl Loaded {
     }
 
     fn parse(config: &TlsConfig, cert: Vec<u8>, key: Vec<u8>, ca: Vec<u8>) -> Result<Self, TlsError> {
-        let chain = certificates(&cert).map_err(|reason| content(&config.cert, reason))?;
+        let identity = Identity::parse(&cert).map_err(|reason| content(&config.cert, reason))?;
         let private_key = private_key(&key).map_err(|reason| content(&config.key, reason))?;
         let trust = Trust::parse(&ca, &provider()).map_err(|reason| content(&config.ca, reason))?;
-        let (client, server) = configs(chain, private_key, Arc::new(trust)).map_err(|error| {
+        let trust = Arc::new(trust);
+        let (client, server) = configs(identity.chain(), private_key, trust.clone()).map_err(|error| {
             content(&config.cert, format!("cannot be used with the key in {}: {error}", config.key.display()))
         })?;
-        Ok(Self { cert, key, ca, client: Arc::new(client), server: Arc::new(server) })
+        Ok(Self { cert, key, ca, identity, trust, client: Arc::new(client), server: Arc::new(server) })
     }
 
     /// Rereads the files. Also returns a warning if the previous version of one stays in use.
@@ -98,14 +102,20 @@ impl Loaded {
         if cert == self.cert && key == self.key {
             return Ok(self.clone());
         }
-        Self::parse(config, cert, key, self.ca.clone()).map(Arc::new)
+        let new = Self::parse(config, cert, key, self.ca.clone())?;
+        let checked = new.identity.check_replaces(&self.identity, &self.trust, &config.cluster);
+        checked.map(|()| Arc::new(new)).map_err(|reason| content(&config.cert, reason))
     }
 
-    /// Whether the certificate of this side names `subject`.
+    /// Whether the local certificate is valid for `subject`.
     pub(super) fn check_own(&self, config: &TlsConfig, subject: Subject<'_>) -> Result<(), TlsError> {
-        // The first one is that of this side, the others are authorities.
-        let chain = certificates(&self.cert).map_err(|reason| content(&config.cert, reason))?;
-        names::check_certificate(&chain[0], subject, &config.cluster)
+        let sides: &[Side] = match subject {
+            Subject::Node(_) => &[Side::Server, Side::Client],
+            Subject::AnyNode => &[Side::Server],
+            Subject::Client => &[Side::Client],
+        };
+        names::check_certificate(&self.identity.leaf.der, subject, &config.cluster)
+            .and_then(|()| sides.iter().try_for_each(|side| self.identity.check(&self.trust, *side)))
             .map_err(|reason| content(&config.cert, reason))
     }
 
@@ -124,7 +134,7 @@ fn configs(
     key: PrivateKeyDer<'static>,
     trust: Arc<Trust>,
 ) -> Result<(ClientConfig, ServerConfig), Error> {
-    // rustls calls every custom verifier dangerous. This one only combines those of rustls.
+    // rustls calls every custom verifier dangerous. This one only adds checks to those of rustls.
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
@@ -146,7 +156,7 @@ fn configs(
 /// What the application has chosen for its process, or ring, which is there on every machine with a C compiler. It has no
 /// key exchange that withstands quantum computers: an application that wants one installs `aws-lc-rs`.
 #[allow(deprecated, reason = "it is deprecated for the lack of that alone")]
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))
 }
 
@@ -154,90 +164,6 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })
 }
 
-fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let mut sections = sections::split(file)?;
-    sections.retain(|section| section.label == CERTIFICATE);
-    if sections.is_empty() {
-        return Err("no certificate found".into());
-    }
-    sections.iter().map(|section| section.decode()).collect()
-}
-
-fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    const LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
-    let key = sections::split(file)?.into_iter().find(|section| LABELS.contains(&section.label.as_str()));
-    key.ok_or("no unencrypted private key in PEM format found")?.decode()
-}
-
 fn content(path: &Path, reason: impl ToString) -> TlsError {
     TlsError::Content { path: path.to_owned(), reason: reason.to_string() }
-}
-
-/// Whether a handshake failed because one side does not accept the certificate of the other.
-pub(super) fn is_refusal(error: &io::Error) -> bool {
-    is_refused_here(error) || matches!(reason(error), Some(Error::AlertReceived(_)))
-}
-
-/// Whether it is this side that does not accept the certificate of the other, or has got none.
-pub(super) fn is_refused_here(error: &io::Error) -> bool {
-    matches!(
-        reason(error),
-        Some(
-            Error::InvalidCertificate(_)
-                | Error::InvalidCertRevocationList(_)
-                | Error::NoCertificatesPresented
-        )
-    )
-}
-
-fn reason(error: &io::Error) -> Option<&Error> {
-    error.get_ref()?.downcast_ref()
-}
-
-impl Tls {
-    /// A failed handshake in words that say which certificate is refused, and why.
-    pub(super) fn explain(&self, error: &io::Error) -> io::Error {
-        use CertificateError as Wrong;
-        let TlsConfig { cert, ca, .. } = self.config();
-        let refused =
-            |reason: &str| format!("the peer rejects the certificate in {}: {reason}", cert.display());
-        let text = match reason(error) {
-            // The second is what an authority of the same name but with another key looks like.
-            Some(Error::InvalidCertificate(Wrong::UnknownIssuer | Wrong::BadSignature)) => {
-                format!("the peer's certificate was issued by a CA that is not in {}", ca.display())
-            }
-            Some(Error::InvalidCertificate(Wrong::Expired | Wrong::ExpiredContext { .. })) => {
-                "the peer's certificate has expired".into()
-            }
-            Some(Error::InvalidCertificate(Wrong::Revoked)) => {
-                "the peer's certificate has been revoked".into()
-            }
-            Some(Error::InvalidCertificate(error)) => format!("the peer's certificate is rejected: {error}"),
-            Some(Error::InvalidCertRevocationList(error)) => format!(
-                "a CRL in {} cannot be verified ({error:?}): replace it, and give each CA its own subject name",
-                ca.display()
-            ),
-            Some(Error::NoCertificatesPresented) => {
-                format!(
-                    "the peer sent no certificate: it needs one from a CA in {}, and its key",
-                    ca.display()
-                )
-            }
-            Some(Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError)) => {
-                refused("unknown CA")
-            }
-            Some(Error::AlertReceived(AlertDescription::CertificateExpired)) => refused("it has expired"),
-            Some(Error::AlertReceived(AlertDescription::CertificateRevoked)) => {
-                refused("it has been revoked")
-            }
-            Some(Error::AlertReceived(alert)) => refused(&format!("{alert:?}")),
-            Some(_) | None => {
-                return io::Error::new(
-                    error.kind(),
-                    format!("the TLS handshake failed; check that the peer uses TLS, and its log: {error}"),
-                );
-            }
-        };
-        io::Error::new(io::ErrorKind::PermissionDenied, text)
-    }
 }

@@ -40,6 +40,12 @@ impl Section {
         }
     }
 
+    /// Whether it is a key with a passphrase, in PKCS #8 or in the legacy format of OpenSSL.
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.label == "ENCRYPTED PRIVATE KEY"
+            || matches!(&self.content, Content::Base64(body) if body.starts_with("Proc-Type:4,ENCRYPTED"))
+    }
+
     pub(super) fn error(&self, cause: impl std::fmt::Display) -> String {
         format!("line {}: {cause}", self.line)
     }

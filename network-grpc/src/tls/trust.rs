@@ -8,8 +8,13 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
-use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
+use webpki::{EndEntityCert, OwnedCertRevocationList};
 
+use super::certificate::Certificate;
+use super::chain::{Authorities, Side};
 use super::sections::{self, CERTIFICATE, CRL};
 
 /// Accepts a certificate chain that leads to a CA and that no CRL revokes.
@@ -19,6 +24,7 @@ use super::sections::{self, CERTIFICATE, CRL};
 pub(super) struct Trust {
     without_crl: Verifiers,
     per_crl: Vec<Verifiers>,
+    pub(super) authorities: Authorities,
 }
 
 #[derive(Debug)]
@@ -29,12 +35,14 @@ struct Verifiers {
 
 impl Trust {
     pub(super) fn parse(file: &[u8], provider: &Arc<CryptoProvider>) -> Result<Self, String> {
-        let (mut roots, mut crls) = (RootCertStore::empty(), Vec::new());
+        let (mut roots, mut certificates, mut crls) = (RootCertStore::empty(), Vec::new(), Vec::new());
         for section in sections::split(file)? {
             match section.label.as_str() {
                 CERTIFICATE => {
                     let added = roots.add(section.decode()?);
                     added.map_err(|error| section.error(format!("invalid CA certificate: {error}")))?;
+                    let parsed = Certificate::parse(&section.decode()?);
+                    certificates.push(parsed.map_err(|_| section.error("invalid CA certificate"))?);
                 }
                 CRL => crls.push(section),
                 // These occur in combined files, and cannot hold a CRL.
@@ -50,14 +58,44 @@ impl Trust {
         }
         let roots = Arc::new(roots);
         let without_crl = Verifiers::new(&roots, None, provider).map_err(|error| error.to_string())?;
-        let per_crl = crls.iter().map(|section| {
-            Verifiers::new(&roots, Some(section.decode()?), provider).map_err(|error| {
+        let (mut per_crl, mut lists) = (Vec::new(), Vec::new());
+        for section in crls {
+            let invalid = |error: &dyn std::fmt::Display| {
                 section.error(format!(
                     "invalid CRL; expected a complete version 2 CRL with a CRL number: {error}"
                 ))
-            })
-        });
-        Ok(Self { without_crl, per_crl: per_crl.collect::<Result<_, _>>()? })
+            };
+            let der: CertificateRevocationListDer<'_> = section.decode()?;
+            lists.push(OwnedCertRevocationList::from_der(&der).map_err(|error| invalid(&error))?.into());
+            per_crl.push(Verifiers::new(&roots, Some(der), provider).map_err(|error| invalid(&error))?);
+        }
+        let authorities =
+            Authorities::new(&certificates, &roots.roots, lists, provider.signature_verification_algorithms);
+        Ok(Self { without_crl, per_crl, authorities })
+    }
+
+    /// Verifies a chain outside a handshake, for any name.
+    pub(super) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        side: Side,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        if let Side::Client = side {
+            return self.verify_client_cert(leaf, intermediates, now).map(drop);
+        }
+        // rustls verifies a server only together with a name, so this takes one from the certificate.
+        let parsed = EndEntityCert::try_from(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        let name = parsed.valid_dns_names().find_map(|name| name.replace('*', "node").try_into().ok());
+        self.verify_server_cert(
+            leaf,
+            intermediates,
+            &name.ok_or(CertificateError::NotValidForName)?,
+            &[],
+            now,
+        )
+        .map(drop)
     }
 }
 
@@ -90,7 +128,9 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verify = |with: &Verifiers| with.servers.verify_server_cert(cert, intermediates, name, ocsp, now);
-        self.per_crl.iter().try_fold(verify(&self.without_crl)?, |_, with| verify(with))
+        let verified = self.per_crl.iter().try_fold(verify(&self.without_crl)?, |_, with| verify(with))?;
+        self.authorities.verify(cert, intermediates, Side::Server, now)?;
+        Ok(verified)
     }
 
     fn verify_tls12_signature(
@@ -124,7 +164,9 @@ impl ClientCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verify = |with: &Verifiers| with.clients.verify_client_cert(cert, intermediates, now);
-        self.per_crl.iter().try_fold(verify(&self.without_crl)?, |_, with| verify(with))
+        let verified = self.per_crl.iter().try_fold(verify(&self.without_crl)?, |_, with| verify(with))?;
+        self.authorities.verify(cert, intermediates, Side::Client, now)?;
+        Ok(verified)
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

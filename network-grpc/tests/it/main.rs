@@ -5,7 +5,9 @@ mod common;
 mod connections;
 mod connector;
 mod door;
+mod links;
 mod messages;
+mod resolver;
 mod snapshots;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,5 +1,9 @@
 //! Nodes that speak TLS: who is accepted, and what happens when certificates change.
 
+mod age;
+mod chains;
+mod clients;
+mod renewal;
 mod revocation;
 
 use std::fs;
@@ -28,6 +32,14 @@ use crate::common::*;
 /// The cluster of all nodes that belong together.
 const CLUSTER: &str = "test";
 
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
 /// Signs certificates.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -37,11 +49,7 @@ impl Authority {
     }
 
     fn named(name: &str) -> Self {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        Self(CertifiedIssuer::self_signed(ca_params(name), KeyPair::generate().unwrap()).unwrap())
     }
 
     /// What those have in their `ca` file who trust it.

@@ -1,0 +1,91 @@
+//! A byte stream that a future can close.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// What a stream has carried since its guard last reset these.
+#[derive(Default)]
+pub(crate) struct Traffic {
+    pub(crate) has_read: AtomicBool,
+    pub(crate) written: AtomicUsize,
+}
+
+/// Fails all reads and writes once its guard has resolved with a reason.
+pub(crate) struct Guarded<S, T = ()> {
+    stream: S,
+    traffic: Arc<Traffic>,
+    guard: BoxFuture<'static, String>,
+    /// Lives as long as the stream.
+    pub(crate) attachment: T,
+}
+
+impl<S: Unpin, T> Guarded<S, T> {
+    pub(crate) fn new<F>(stream: S, attachment: T, guard: impl FnOnce(Arc<Traffic>) -> F) -> Self
+    where
+        F: Future<Output = String> + Send + 'static,
+    {
+        let traffic = Arc::new(Traffic::default());
+        Self { stream, guard: Box::pin(guard(traffic.clone())), traffic, attachment }
+    }
+
+    fn stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+        if let Poll::Ready(reason) = self.guard.as_mut().poll(context) {
+            self.guard = Box::pin(std::future::ready(reason.clone()));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
+        }
+        Ok(Pin::new(&mut self.stream))
+    }
+
+    fn wrote(&self, bytes: usize) -> usize {
+        self.traffic.written.fetch_add(bytes, Ordering::Relaxed);
+        bytes
+    }
+}
+
+impl<S: AsyncRead + Unpin, T: Unpin> AsyncRead for Guarded<S, T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.stream(context)?.poll_read(context, buffer))?;
+        self.traffic.has_read.store(true, Ordering::Relaxed);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin, T: Unpin> AsyncWrite for Guarded<S, T> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.stream(context)?.poll_write(context, bytes).map_ok(|bytes| self.wrote(bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.stream(context)?.poll_write_vectored(context, parts).map_ok(|bytes| self.wrote(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream(context)?.poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,94 @@
+//! Classifies and explains certificate and handshake errors.
+
+use std::io;
+
+use tokio_rustls::rustls::{AlertDescription, CertificateError as Wrong, Error};
+
+use super::chain::Defect;
+use super::{Tls, TlsConfig};
+
+/// Why a certificate is rejected. The text continues "the certificate".
+pub(super) fn defect(error: &Error) -> String {
+    let Error::InvalidCertificate(error) = error else { return format!("cannot be verified: {error}") };
+    match error {
+        Wrong::UnknownIssuer | Wrong::BadSignature => {
+            "was issued by a CA that is not in the CA file, or lacks its intermediate certificates".into()
+        }
+        Wrong::Expired | Wrong::ExpiredContext { .. } => "has expired".into(),
+        Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => "is not valid yet; check the clocks".into(),
+        Wrong::Revoked => "has been revoked".into(),
+        Wrong::UnsupportedSignatureAlgorithmContext { .. } | Wrong::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has an unsupported signature algorithm; its CAs must use ECDSA P-256 or P-384 (not P-521), Ed25519 or RSA, \
+             with SHA-256 or SHA-384".into()
+        }
+        Wrong::Other(other) if other.0.is::<Defect>() => other.0.to_string(),
+        error => format!("is rejected: {error}"),
+    }
+}
+
+/// Whether a handshake failed because one side does not accept the certificate of the other.
+pub(super) fn is_refusal(error: &io::Error) -> bool {
+    is_refused_here(error) || matches!(reason(error), Some(Error::AlertReceived(_)))
+}
+
+/// Whether it is this side that does not accept the certificate of the other, or has got none.
+pub(super) fn is_refused_here(error: &io::Error) -> bool {
+    matches!(
+        reason(error),
+        Some(
+            Error::InvalidCertificate(_)
+                | Error::InvalidCertRevocationList(_)
+                | Error::NoCertificatesPresented
+        )
+    )
+}
+
+fn reason(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+impl Tls {
+    /// A failed handshake in words that say which certificate is refused, and why.
+    pub(super) fn explain(&self, error: &io::Error) -> io::Error {
+        let TlsConfig { cert, ca, .. } = self.config();
+        let refused =
+            |reason: &str| format!("the peer rejects the certificate in {}: {reason}", cert.display());
+        let text = match reason(error) {
+            // The second is what an authority of the same name but with another key looks like.
+            Some(Error::InvalidCertificate(Wrong::UnknownIssuer | Wrong::BadSignature)) => {
+                format!("the peer's certificate was issued by a CA that is not in {}", ca.display())
+            }
+            Some(error @ Error::InvalidCertificate(_)) => format!("the peer's certificate {}", defect(error)),
+            Some(Error::InvalidCertRevocationList(error)) => format!(
+                "a CRL in {} cannot be verified ({error:?}): replace it, and give each CA its own subject name",
+                ca.display()
+            ),
+            Some(Error::NoCertificatesPresented) => {
+                format!(
+                    "the peer sent no certificate: it needs one from a CA in {}, and its key",
+                    ca.display()
+                )
+            }
+            Some(Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError)) => {
+                refused("unknown CA")
+            }
+            Some(Error::AlertReceived(AlertDescription::CertificateExpired)) => {
+                refused("it has expired, or is not valid yet")
+            }
+            Some(Error::AlertReceived(AlertDescription::CertificateUnknown)) => {
+                refused("its chain is invalid, for example because the CA has expired; see the peer's log")
+            }
+            Some(Error::AlertReceived(AlertDescription::CertificateRevoked)) => {
+                refused("it has been revoked")
+            }
+            Some(Error::AlertReceived(alert)) => refused(&format!("{alert:?}")),
+            Some(_) | None => {
+                return io::Error::new(
+                    error.kind(),
+                    format!("the TLS handshake failed; check that the peer uses TLS, and its log: {error}"),
+                );
+            }
+        };
+        io::Error::new(io::ErrorKind::PermissionDenied, text)
+    }
+}

@@ -1,0 +1,69 @@
+//! Clients of the application's services on a slow link.
+
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::task::{Context, Poll};
+
+use openconsensus_network_grpc::{Dialer, Services};
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::server::{Grpc, NamedService, UnaryService};
+use tonic::transport::Endpoint;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+
+use super::*;
+use crate::common::tunnel::*;
+
+#[derive(Clone)]
+struct Echo;
+
+impl NamedService for Echo {
+    const NAME: &'static str = "Echo";
+}
+
+impl Service<http::Request<Body>> for Echo {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        Box::pin(async { Ok(Grpc::new(ProstCodec::<Bytes, Bytes>::default()).unary(Self, request).await) })
+    }
+}
+
+impl UnaryService<Bytes> for Echo {
+    type Response = Bytes;
+    type Future = Ready<Result<Response<Bytes>, Status>>;
+
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        ready(Ok(Response::new(request.into_inner())))
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a long run"]
+async fn a_call_at_two_megabits_outlasts_keepalive_and_connection_age() {
+    let (ca, name) = (Authority::new(), Subject::Client.dns_name(CLUSTER).unwrap());
+    let name = rcgen::SanType::DnsName(name.try_into().unwrap());
+    let files =
+        Files::new(ca.sign(CLUSTER, 1, |params| params.subject_alt_names.push(name.clone())), &ca.pem());
+    let server = GrpcServer::bind("127.0.0.1:0").await.unwrap().with_tls(files.hasty_tls());
+    let config = GrpcConfig { keepalive_interval_ms: 100, keepalive_timeout_ms: 1500, ..config() };
+    let serving = server.serve_clients(&config, Services::default().with(Echo));
+    let tunnel = Tunnel::to(&serving.local_addr().to_string(), TWO_MBIT).await;
+
+    let dialer = Dialer::default()
+        .with_tls(files.hasty_tls())
+        .with_keepalive(Duration::from_millis(100), Duration::from_millis(1500));
+    let channel = dialer.connect(Endpoint::from_shared(format!("http://{}", tunnel.address)).unwrap()).await;
+    let mut client = tonic::client::Grpc::new(channel.unwrap());
+    client.ready().await.unwrap();
+    let (data, codec) = (Bytes::from(vec![7; 750_000]), ProstCodec::<Bytes, Bytes>::default());
+    let echoed = client.unary(Request::new(data.clone()), "/Echo/Echo".parse().unwrap(), codec).await;
+    assert!(echoed.unwrap().into_inner() == data);
+}
