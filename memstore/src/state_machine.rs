@@ -166,6 +166,10 @@ impl RaftStateMachine<Kv> for MemStateMachine {
         Sessions::load::<PostcardCodec>(rows).map(Some)
     }
 
+    fn apply_may_block(&self) -> bool {
+        false
+    }
+
     async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
         let next = self.reader.last_applied().index + 1;
         if let Some(first) = batch.entries().first()

@@ -24,12 +24,13 @@ use futures::{StreamExt, stream};
 
 use crate::config::Config;
 use crate::driver::monitor::Monitor;
-use crate::driver::{Common, lock};
+use crate::driver::{Common, Workers};
 use crate::error::{OpenError, StartError};
 use crate::identity::HostIdentity;
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
+use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
 pub use crate::driver::monitor::PeerHost;
@@ -41,6 +42,9 @@ pub use placement::GroupChanges;
 
 /// So many groups are opened at a time when a host starts: their stores may wait for a disk.
 const OPENED_AT_ONCE: usize = 64;
+
+/// More workers make smaller batches.
+const DEFAULT_WORKERS_MAX: usize = 16;
 
 /// A Multi-Raft host, which runs nodes of up to thousands of groups in one process.
 ///
@@ -71,6 +75,7 @@ struct Inner<C: TypeConfig> {
     /// The longest election timeout.
     timeout: Duration,
     common: Arc<Common<C>>,
+    workers: Workers<C>,
     opener: Arc<dyn Opener<C>>,
 }
 
@@ -143,8 +148,10 @@ impl<C: TypeConfig> Host<C> {
             store: options.store,
             incarnation: runtime.seed(),
         };
-        let common = Common::new(&config, Monitor::new(id, identity, timeout, runtime.now()));
+        let common = Common::new(Monitor::new(id, identity, timeout, runtime.now()));
         let network = Arc::new(network);
+        let workers = options.workers.unwrap_or_else(|| (runtime.threads() / 2).min(DEFAULT_WORKERS_MAX));
+        let workers = Workers::spawn(id, workers, &config, &runtime, &network);
         let opener =
             Nodes { config, runtime: runtime.clone(), network: network.clone(), groups: Arc::new(groups) };
         let inner = Arc::new(Inner {
@@ -156,6 +163,7 @@ impl<C: TypeConfig> Host<C> {
             interval,
             timeout: longest,
             common,
+            workers,
             opener: Arc::new(opener),
         });
         runtime.spawn(beating::beat(Arc::downgrade(&inner), runtime.clone(), network));

@@ -31,8 +31,10 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod clock;
 mod codec;
 mod config;
+#[doc(hidden)]
 pub mod driver;
 pub mod engine;
 mod entries;
@@ -56,6 +58,7 @@ mod schema;
 mod session;
 mod split;
 mod storage;
+mod sync;
 #[cfg(test)]
 mod testing;
 mod type_config;

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::codec::CommandGuard;
-use crate::driver::lock;
 use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::schema::Schema;
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use lane::Lane;

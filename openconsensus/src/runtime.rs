@@ -88,6 +88,11 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
         // The standard library keys each `RandomState` from the operating system's source of randomness.
         std::collections::hash_map::RandomState::new().build_hasher().finish()
     }
+
+    /// How many threads run spawned tasks. A [`Host`](crate::Host) derives its number of workers from it. The default is 1.
+    fn threads(&self) -> usize {
+        1
+    }
 }
 
 /// Runs nodes on tokio: on the current runtime, or on the current `LocalSet` with the feature `single-threaded`.
@@ -108,6 +113,11 @@ impl AsyncRuntime for TokioRuntime {
     #[cfg(feature = "single-threaded")]
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
         drop(tokio::task::spawn_local(task));
+    }
+
+    #[cfg(not(feature = "single-threaded"))]
+    fn threads(&self) -> usize {
+        tokio::runtime::Handle::current().metrics().num_workers()
     }
 
     fn now(&self) -> Instant {

@@ -373,6 +373,14 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend;
 
+    /// Whether polling [`apply`](Self::apply) may hold its thread for long: by blocking I/O, a contended lock or heavy computation.
+    ///
+    /// With the default, `true`, each call runs in a task of its own, and delays neither elections nor other groups. Return `false` if
+    /// `apply` only makes short changes in memory, or awaits another thread. The worker then polls it directly, which is faster.
+    fn apply_may_block(&self) -> bool {
+        true
+    }
+
     /// Captures a consistent view of the state, which must be cheap, and returns a future that writes it out
     /// concurrently with `apply`.
     ///

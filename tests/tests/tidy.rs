@@ -34,11 +34,11 @@ const RECOVERY: &[(&str, &str, &str)] = &[
     (SPLIT, ".purge(", "its log begins behind what its state has"),
 ];
 const SPLIT: &str = "openconsensus/src/driver/split.rs";
-const RECOVER: &str = "openconsensus/src/driver/recover.rs";
-const REPAIR: &str = "openconsensus/src/driver/repair.rs";
+const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
+const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 
 /// The only dependencies of the core that may be mandatory.
-const CORE_REQUIRED: &[&str] = &["anyerror", "bytes", "futures", "thiserror", "tracing"];
+const CORE_REQUIRED: &[&str] = &["anyerror", "bytes", "futures", "siphasher", "thiserror", "tracing"];
 /// Dependencies that a feature may add.
 const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "tokio"];
 
@@ -91,6 +91,46 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
             ("openconsensus/src/engine/log.rs", "//! The driver of tokio.\nuse crate::entry::Index;\n"),
             ("openconsensus/src/driver/mod.rs", "//! Driver.\nuse futures::Stream;\n"),
         ],
+    );
+}
+
+#[test]
+fn layers_import_only_from_lower_layers() {
+    const LAYERS: &[&str] = &[
+        "sync",
+        "clock",
+        "engine",
+        "driver::write",
+        "driver::state",
+        "driver::snapshot",
+        "driver::stores",
+        "driver::recovery",
+        "driver::hosting",
+        "driver::round",
+        "driver::replica",
+        "driver::worker",
+        "driver::start",
+        "raft",
+        "host",
+    ];
+    fn rule(source: &Source, found: &mut Findings) {
+        let is_in =
+            |layer: &&str| source.is_under(&format!("openconsensus/src/{}", layer.replace("::", "/")));
+        let Some(own) = LAYERS.iter().position(is_in) else { return };
+        for (line, text) in source.lines(&source.code).filter(|(line, _)| !source.is_test(*line)) {
+            for higher in LAYERS[own + 1..].iter().filter(|layer| text.contains(&format!("crate::{layer}::")))
+            {
+                found.add(source, line, format!("`{}` imports the higher layer `{higher}`", LAYERS[own]));
+            }
+        }
+    }
+    check(
+        rule,
+        &[
+            ("openconsensus/src/driver/state/shared.rs", "//! Shared.\nuse crate::raft::Raft;\n"),
+            ("openconsensus/src/driver/replica/mod.rs", "//! Replica.\nuse crate::driver::worker::Event;\n"),
+        ],
+        &[("openconsensus/src/host.rs", "//! Host.\nuse crate::raft::Raft;\n")],
     );
 }
 
@@ -223,16 +263,16 @@ fn calls(source: &Source, found: &mut Findings, owner: &str, methods: &[&str], w
 }
 
 #[test]
-fn only_the_log_loop_writes_the_log() {
+fn only_the_log_writer_writes_the_log() {
     fn rule(source: &Source, found: &mut Findings) {
         let methods = &[".save_hard_state(", ".append(", ".truncate(", ".purge("];
-        calls(source, found, "driver/log_loop.rs", methods, "the log has one writer");
+        calls(source, found, "driver/stores/log.rs", methods, "the log has one writer");
     }
     check(
         rule,
         &[
             (
-                "openconsensus/src/driver/core_loop.rs",
+                "openconsensus/src/driver/worker/mod.rs",
                 "//! Core.\nasync fn f() { log.append(entries, 3).await }\n",
             ),
             (
@@ -242,9 +282,9 @@ fn only_the_log_loop_writes_the_log() {
             ("openconsensus/src/driver/mod.rs", "//! Driver.\nasync fn f() { log.truncate(7).await }\n"),
         ],
         &[
-            ("openconsensus/src/driver/core_loop.rs", "//! Core.\nfn f() { inbox.append(&mut more) }\n"),
+            ("openconsensus/src/driver/worker/mod.rs", "//! Core.\nfn f() { inbox.append(&mut more) }\n"),
             (
-                "openconsensus/src/driver/log_loop.rs",
+                "openconsensus/src/driver/stores/log.rs",
                 "//! Log.\nasync fn f() { log.append(entries, 3).await }\n",
             ),
             (RECOVER, "//! Recovery.\nasync fn f() { log.purge(upto).await }\n"),
@@ -253,17 +293,17 @@ fn only_the_log_loop_writes_the_log() {
 }
 
 #[test]
-fn only_the_apply_loop_touches_the_state_machine() {
+fn only_the_applier_touches_the_state_machine() {
     fn rule(source: &Source, found: &mut Findings) {
         let methods =
             &[".apply(", ".build_snapshot(", ".current_snapshot(", ".install_snapshot(", ".applied_state("];
-        calls(source, found, "driver/apply_loop.rs", methods, "the state machine has one owner");
+        calls(source, found, "driver/stores/applier.rs", methods, "the state machine has one owner");
     }
     check(
         rule,
         &[
             (
-                "openconsensus/src/driver/core_loop.rs",
+                "openconsensus/src/driver/worker/mod.rs",
                 "//! Core.\nasync fn f() { machine.apply(batch).await }\n",
             ),
             (
@@ -273,7 +313,7 @@ fn only_the_apply_loop_touches_the_state_machine() {
         ],
         &[
             (
-                "openconsensus/src/driver/apply_loop.rs",
+                "openconsensus/src/driver/stores/applier.rs",
                 "//! Apply.\nasync fn f() { machine.apply(batch).await }\n",
             ),
             (RECOVER, "//! Recovery.\nasync fn f() { machine.applied_state().await }\n"),
@@ -325,12 +365,15 @@ fn engine_and_driver_are_deterministic() {
             ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { SystemTime::now() }\n"),
             ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { begun.elapsed() }\n"),
             ("openconsensus/src/driver/answers.rs", "//! Pending.\nuse std::collections::HashMap;\n"),
-            ("openconsensus/src/driver/core_loop.rs", "//! Core.\nfn f() { futures::select! {} }\n"),
+            ("openconsensus/src/driver/worker/mod.rs", "//! Core.\nfn f() { futures::select! {} }\n"),
             ("openconsensus/src/engine/timer.rs", "//! Timer.\nfn f() { rand::random() }\n"),
             ("openconsensus/src/driver/mod.rs", "//! Driver.\nfn f() { std::thread::sleep(d) }\n"),
         ],
         &[
-            ("openconsensus/src/driver/core_loop.rs", "//! No select! here.\nfn f() { select_biased! {} }\n"),
+            (
+                "openconsensus/src/driver/worker/mod.rs",
+                "//! No select! here.\nfn f() { select_biased! {} }\n",
+            ),
             (
                 "openconsensus/src/engine/timer.rs",
                 "//! Timer.\n#[cfg(test)]\nmod tests {\n fn f() { Instant::now() }\n}\n",

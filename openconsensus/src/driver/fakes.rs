@@ -14,6 +14,7 @@ use futures::future::poll_fn;
 use futures::{FutureExt, StreamExt};
 
 use crate::config::Config;
+use crate::driver::state::shared::{Resources, Shared};
 use crate::entries::Entries;
 use crate::entry::{Entry, HardState, Index, LogId, Payload, Term};
 use crate::membership::MembershipAt;
@@ -25,10 +26,8 @@ use crate::session::Sessions;
 use crate::storage::{
     AppliedState, ApplyBatch, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
+use crate::sync::{TaskGuard, lock};
 use crate::testing::{U64, start};
-
-use super::shared::Shared;
-use super::sync::{TaskGuard, lock};
 
 /// Commands that equal their index.
 pub(crate) fn entries(term: Term, range: Range<Index>) -> Entries<U64> {
@@ -175,7 +174,11 @@ impl AsyncRuntime for FakeRuntime {
 /// What the loops of a node share, and what keeps them from being taken for ended.
 pub(crate) fn shared(runtime: &FakeRuntime, config: Config) -> (Arc<Shared<U64>>, TaskGuard) {
     let config = config.validate().unwrap();
-    Shared::new(1, None, false, Default::default(), config, metrics(), Arc::new(runtime.clone()))
+    Shared::new(1, &resources(runtime), false, Default::default(), config, metrics())
+}
+
+pub(crate) fn resources(runtime: &FakeRuntime) -> Resources<U64> {
+    Resources { clock: Arc::new(runtime.clone()), run_queue: Arc::default(), host: None }
 }
 
 fn metrics() -> RaftMetrics<U64> {
@@ -375,6 +378,8 @@ pub(crate) struct FakeStateMachine(Arc<Mutex<FakeState>>);
 pub(crate) struct FakeState {
     pub(crate) applied: AppliedState<U64>,
     pub(crate) sum: u64,
+    /// The worker may poll `apply` itself.
+    pub(crate) is_inline: bool,
     /// The commands of each call of `apply`.
     pub(crate) batches: Vec<Vec<u64>>,
     pub(crate) snapshot: Option<(SnapshotMeta<U64>, u64)>,
@@ -447,6 +452,10 @@ impl RaftStateMachine<U64> for FakeStateMachine {
         let (failing, failed) = oneshot::channel();
         self.with(|state| state.failing = Some(failing));
         Box::pin(async { failed.await.unwrap_or_else(io::Error::other) })
+    }
+
+    fn apply_may_block(&self) -> bool {
+        !self.with(|state| state.is_inline)
     }
 
     async fn apply(&mut self, batch: ApplyBatch<U64>) -> io::Result<Vec<u64>> {

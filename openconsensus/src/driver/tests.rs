@@ -55,11 +55,10 @@ impl Node {
     fn leader(config: Config) -> Self {
         let held_back = Duration::from_millis(config.tuning.metrics_interval_ms);
         let node = Self::start_with(config, &FakeLog::default(), &FakeStateMachine::default());
-        let mut initializing = Box::pin(node.raft.initialize(BTreeMap::from([(1, ())])));
-        assert!(node.runtime.run_until(initializing.as_mut()).is_none(), "the metrics are held back");
+        node.runtime.run_until(node.raft.initialize(BTreeMap::from([(1, ())]))).unwrap().unwrap();
         node.elect();
         node.runtime.advance(held_back);
-        node.runtime.run_until(initializing).unwrap().unwrap();
+        node.runtime.run();
         node
     }
 
@@ -613,3 +612,4 @@ mod queue;
 mod sessions;
 mod times;
 mod transfers;
+mod worker;

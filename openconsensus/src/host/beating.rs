@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 
+use crate::clock::reached;
 use crate::driver::monitor::{Actions, Outgoing};
-use crate::driver::{lock, reached};
 use crate::engine::{Input, Silent};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
+use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
 use super::{Inner, stall};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::driver::lock;
 use crate::identity::{DeploymentId, HostIdentity, StoreId};
 use crate::message::Message;
 use crate::message::host::HostMessage;
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::{Host, PeerHost};

@@ -9,11 +9,12 @@ use anyerror::AnyError;
 use futures::FutureExt;
 
 use crate::config::ValidConfig;
-use crate::driver::{Place, lock, panic_text};
+use crate::driver::{Place, panic_text};
 use crate::error::OpenError;
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
+use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
 use super::{Groups, Inner, Stored};
@@ -84,12 +85,11 @@ where
             if let Some(stopped) = stopped {
                 stopped.shutdown().await;
             }
-            let (log, state_machine) = groups.open(group, id).await.map_err(failed)?;
+            let stores = groups.open(group, id).await.map_err(failed)?;
             lock(&host.stored).insert(group, Stored::Node(id));
             let place = Place { id, group, common: host.common.clone() };
-            Raft::start_on_host(place, config, start, network, log, state_machine)
-                .await
-                .map_err(OpenError::Start)
+            let shared = host.workers.start(place, config, start, &*network, stores).await;
+            shared.map(Raft::new).map_err(OpenError::Start)
         };
         runtime.spawn(AssertUnwindSafe(started).catch_unwind().map(move |result| {
             opening.result = result.unwrap_or_else(|panic| {

@@ -10,9 +10,18 @@ use crate::identity::{DeploymentId, StoreId};
 pub struct HostOptions {
     pub(super) deployment: DeploymentId,
     pub(super) store: StoreId,
+    pub(super) workers: Option<usize>,
 }
 
 impl HostOptions {
+    /// Sets how many tasks drive the groups, at least one. The default is half of the runtime's
+    /// [threads](crate::AsyncRuntime::threads), at most 16.
+    #[must_use]
+    pub fn workers(mut self, workers: usize) -> Self {
+        self.workers = Some(workers);
+        self
+    }
+
     /// Sets the id that all hosts of a deployment share. Hosts with different ids reject each other. A host without one, the default,
     /// is compatible with every deployment.
     #[must_use]

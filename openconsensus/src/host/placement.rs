@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyerror::AnyError;
 use futures::{StreamExt, stream};
 
-use crate::driver::lock;
 use crate::driver::watchers::Unread;
 use crate::error::TransferError;
 use crate::membership::{Membership, MembershipChange};
 use crate::metrics::Standing;
 use crate::raft::Raft;
+use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
 use super::Host;

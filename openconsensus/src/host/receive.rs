@@ -1,13 +1,11 @@
 //! Routes incoming messages to a host's nodes.
 
-use std::future::poll_fn;
-
-use crate::driver::lock;
 use crate::error::Fatal;
 use crate::message::{Between, Body, InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::metrics::Standing;
 use crate::raft::Raft;
 use crate::runtime::SnapshotStream;
+use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
 use super::{Found, Host};
@@ -16,42 +14,32 @@ impl<C: TypeConfig> Host<C> {
     /// Delivers messages from another host, in order. The network must have checked the sender and the target host.
     /// Messages of another [deployment](crate::HostOptions::deployment) are dropped.
     ///
-    /// Applies backpressure like [`Raft::receive`]. A stalled node may queue half of
-    /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max); further messages to it are dropped.
+    /// Applies backpressure like [`Raft::receive`]. A group with a stalled store does not delay the others.
     pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
         self.screen(from, &mut messages);
-        let mut messages = messages.into_iter().peekable();
-        while let Some(first) = messages.next() {
-            let (group, between) = (first.recipient.group, first.between);
-            let Some(nodes) = between else { continue };
+        messages.retain(|message| {
+            let Some(nodes) = message.between else { return false };
             if C::host(nodes.from) != from {
                 tracing::warn!(
                     name: "raft.host.impostor", host = %self.id(), %from, node = %nodes.from,
                     "dropped messages that a host sent for a node of another host"
                 );
-                continue;
+                return false;
             }
-            // Those for one node go together.
-            let mut all = vec![first];
-            while let Some(next) =
-                messages.next_if(|next| next.between == between && next.recipient.group == group)
-            {
-                all.push(next);
+            if let Body::IdentityRequest { .. } = message.body {
+                self.look_at_invitation(message.recipient.group, nodes);
             }
-            match self.get(group).filter(|raft| raft.id() == nodes.to) {
-                Some(raft) => raft.receive_or_lose(nodes.from, all),
-                None => self.look_at_invitation(group, nodes, &all),
-            }
-        }
-        poll_fn(|cx| self.inner.common.received.poll_room(cx)).await;
+            true
+        });
+        self.inner.workers.receive(messages).await;
     }
 
     /// A node is asked who it is before it becomes a member, and asked again until it answers. Anything else that is for a node that is not
     /// here is of no use: it was removed, or it is just being opened.
-    fn look_at_invitation(&self, group: GroupId, nodes: Between<C>, messages: &[Message<C>]) {
-        let asks = |message: &Message<C>| matches!(message.body, Body::IdentityRequest { .. });
+    fn look_at_invitation(&self, group: GroupId, nodes: Between<C>) {
+        let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
         let is_for_here = C::host(nodes.to) == self.id();
-        if !is_for_here || !messages.iter().any(asks) || !self.inner.opener.is_welcome(group, nodes.to) {
+        if !is_for_here || is_open || !self.inner.opener.is_welcome(group, nodes.to) {
             return;
         }
         match self.get(group) {

@@ -5,9 +5,10 @@ use std::sync::Weak;
 
 use futures::{StreamExt, stream};
 
-use crate::driver::{lock, reached};
+use crate::clock::reached;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
+use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
 use super::beating::ELECTED_AT_ONCE;

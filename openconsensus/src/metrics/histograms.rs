@@ -6,6 +6,8 @@ use super::histogram::Histogram;
 
 /// Latencies in nanoseconds and batch sizes since the node started. Cheap to clone.
 ///
+/// On a [`Host`](crate::Host) they cover all groups of the node's worker, so do not sum them over groups.
+///
 /// A batch is timed once and weighted by its number of commands. Published at most every twenty
 /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@ mod counters;
 mod histogram;
 mod histograms;
 mod queues;
+mod recorder;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +20,7 @@ pub use counters::{Counters, MessageCounters};
 pub use histogram::Histogram;
 pub use histograms::{ApplyTimes, DiskTimes, Histograms, ReadTimes, WriteTimes};
 pub use queues::QueueMetrics;
+pub(crate) use recorder::{Recorder, record};
 
 /// A node's Raft role. For learners, see [`Standing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

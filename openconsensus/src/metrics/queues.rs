@@ -11,7 +11,7 @@ pub struct QueueMetrics {
     /// Bytes of entries in the log that are not committed, or not durable here; limit `uncommitted_bytes_max` for what a
     /// leader appends.
     pub uncommitted_bytes: u64,
-    /// Bytes of unprocessed messages; limit `receive_bytes_max`, plus one call per peer.
+    /// Bytes of unprocessed messages; limit `receive_bytes_max`, plus one call per peer. On a host, those of all groups.
     pub received_bytes: u64,
     /// Bytes queued for the state machine; limit `apply_bytes_max`.
     pub apply_backlog_bytes: u64,

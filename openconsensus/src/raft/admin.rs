@@ -31,8 +31,7 @@ impl<C: TypeConfig> Raft<C> {
     /// others are running with empty stores. It is safe to
     /// [call at every start](crate::guide::getting_started#a-process-for-each-node).
     ///
-    /// Returns when all nodes are voters, normally with this node as the leader. Do not write before then: this node
-    /// holds its own writes back, but a forwarded write can be acknowledged before a quorum of `nodes` has it.
+    /// Returns when all nodes are voters, normally with this node as the leader. Writes wait until then.
     ///
     /// # Errors
     ///

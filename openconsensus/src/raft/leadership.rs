@@ -8,53 +8,9 @@ use std::task::{Context, Poll, ready};
 use futures::Stream;
 use futures::future::poll_fn;
 
-use crate::entry::{Index, Term};
+use crate::driver::{Current, Leadership};
 use crate::leadership::LeadershipEvent;
-
-use super::watch::{Latest, Watch};
-
-/// What there is to say of the leadership of a node at present.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Leadership {
-    /// How often the node has begun to lead.
-    starts: u64,
-    current: Option<Current>,
-    /// The node has stopped, and never leads again.
-    is_over: bool,
-}
-
-/// A leadership that goes on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Current {
-    term: Term,
-    ready_at: Index,
-    is_ready: bool,
-}
-
-impl Latest<Leadership> {
-    /// This has happened to the leadership of the node.
-    pub(crate) fn tell(&self, events: Vec<LeadershipEvent>) {
-        let mut now = *self.latest();
-        for event in events {
-            match event {
-                LeadershipEvent::Started { term, ready_at } => {
-                    now.starts += 1;
-                    now.current = Some(Current { term, ready_at, is_ready: false });
-                }
-                LeadershipEvent::Ready { .. } => {
-                    now.current = now.current.map(|current| Current { is_ready: true, ..current });
-                }
-                LeadershipEvent::Stopped { .. } => now.current = None,
-            }
-        }
-        self.publish(now);
-    }
-
-    /// The node has stopped: it leads no more, and never again.
-    pub(crate) fn close(&self) {
-        self.publish(Leadership { current: None, is_over: true, ..*self.latest() });
-    }
-}
+use crate::sync::{Latest, Watch};
 
 /// This node's leadership events, from [`Raft::leadership`](crate::Raft::leadership). Does not keep the node alive.
 ///
@@ -158,6 +114,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+    use crate::entry::Term;
 
     fn started(term: Term) -> LeadershipEvent {
         LeadershipEvent::Started { term, ready_at: 10 * term }

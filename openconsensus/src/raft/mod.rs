@@ -17,8 +17,8 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use crate::config::{Config, ValidConfig};
-use crate::driver::{self, Item, Place, Shared};
+use crate::config::Config;
+use crate::driver::{self, Item, Shared};
 use crate::engine::Input;
 use crate::error::{Fatal, StartError};
 use crate::network::RaftNetwork;
@@ -27,12 +27,10 @@ use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::type_config::TypeConfig;
 
 pub(crate) use crate::driver::WRITE_OVERHEAD_BYTES;
-pub(crate) use leadership::Leadership;
 pub use leadership::LeadershipWatch;
 pub use read::Freshness;
 pub use session::Session;
 pub use wait::Wait;
-pub(crate) use watch::Latest;
 pub use watch::MetricsWatch;
 
 /// The handle of a Raft node. Applications use it to write, read, administer and monitor, and networks use it to
@@ -83,28 +81,12 @@ impl<C: TypeConfig> Raft<C> {
         S: RaftStateMachine<C>,
     {
         let config = config.validate()?;
-        let shared = driver::start(id, None, config, runtime, Arc::new(network), log, state_machine).await?;
-        Ok(Self { node: Arc::new(NodeHandle { shared }) })
+        driver::start_alone(id, config, runtime, network, (log, state_machine)).await.map(Self::new)
     }
 
-    /// As [`start`](Self::start), on a host with many nodes.
-    pub(crate) async fn start_on_host<R, N, L, S>(
-        place: Place<C>,
-        config: ValidConfig,
-        runtime: R,
-        network: Arc<N>,
-        log: L,
-        state_machine: S,
-    ) -> Result<Self, StartError>
-    where
-        R: AsyncRuntime,
-        N: RaftNetwork<C>,
-        L: RaftLogStorage<C>,
-        S: RaftStateMachine<C>,
-    {
-        let id = place.id;
-        let shared = driver::start(id, Some(place), config, runtime, network, log, state_machine).await?;
-        Ok(Self { node: Arc::new(NodeHandle { shared }) })
+    /// The first handle of a node that has just started.
+    pub(crate) fn new(shared: Arc<Shared<C>>) -> Self {
+        Self { node: Arc::new(NodeHandle { shared }) }
     }
 
     /// Tells the engine something. Does nothing on a node that has stopped.
@@ -126,7 +108,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     #[cfg(feature = "metrics")]
-    pub(crate) fn clock(&self) -> Arc<dyn driver::Clock> {
+    pub(crate) fn clock(&self) -> Arc<dyn crate::clock::Clock> {
         self.shared().clock.clone()
     }
 
@@ -147,7 +129,7 @@ impl<C: TypeConfig> Raft<C> {
     /// others at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
     /// [`fatal`](crate::RaftMetrics::fatal) gives the reason.
     pub fn metrics(&self) -> MetricsWatch<C> {
-        MetricsWatch::new(self.shared().watch.clone())
+        MetricsWatch::new(self.shared())
     }
 
     /// Reports when this node is elected, is [ready](crate::LeadershipEvent::Ready), and steps down.

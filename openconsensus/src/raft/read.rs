@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::driver::{Item, Reader, lock};
+use crate::driver::{Item, Reader};
 use crate::entry::Index;
 use crate::error::ReadError;
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::Raft;

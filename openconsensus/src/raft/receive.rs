@@ -2,11 +2,12 @@
 
 use std::future::poll_fn;
 
-use crate::driver::{Item, lock};
+use crate::driver::Item;
 use crate::engine::{Input, Reply};
 use crate::error::Fatal;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::runtime::{SnapshotStream, snapshot_stream};
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::Raft;
@@ -26,35 +27,10 @@ impl<C: TypeConfig> Raft<C> {
         if messages.is_empty() {
             return Ok(());
         }
-        self.take_in(from, messages)?;
+        let counted = self.shared().received.count(messages.iter().map(Message::size_bytes).sum());
+        self.push(Item::Receive { from, messages, counted })?;
         poll_fn(|cx| self.shared().received.poll_room(cx)).await;
         Ok(())
-    }
-
-    /// As [`receive`](Self::receive), on a host with many nodes, which waits once for all of them. A node that does not get on loses
-    /// messages, as it would on a network.
-    pub(crate) fn receive_or_lose(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
-        let mut room = self.shared().received.room();
-        let fits = |message: &&Message<C>| {
-            let has_room = 0 < room;
-            room = room.saturating_sub(message.size_bytes());
-            has_room
-        };
-        let fitting = messages.iter().take_while(fits).count();
-        let count = messages.len() - fitting;
-        if 0 < count {
-            tracing::debug!(name: "raft.messages.lost", node = %self.id(), %from, count, "dropped messages: the queue is full");
-            drop(messages.split_off(fitting));
-        }
-        if !messages.is_empty() {
-            // An error says that the node has stopped.
-            let _ = self.take_in(from, messages);
-        }
-    }
-
-    fn take_in(&self, from: C::NodeId, messages: Vec<Message<C>>) -> Result<(), Fatal> {
-        let bytes = messages.iter().map(Message::size_bytes).sum();
-        self.push(Item::Receive { from, messages, counted: self.shared().received.count(bytes) })
     }
 
     /// Delivers a snapshot, or part of one. Returns the response once it is installed or rejected, or the leader starts

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::driver::{Item, SchemaQuery, Schemas, reached};
+use crate::clock::reached;
+use crate::driver::{Item, SchemaQuery, Schemas};
 use crate::error::{ChangeMembershipError, Fatal, JoinError, WriteError};
 use crate::membership::MembershipChange;
 use crate::network::NetworkError;

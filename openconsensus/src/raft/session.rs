@@ -4,9 +4,10 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::driver::{lock, reached};
+use crate::clock::reached;
 use crate::error::WriteError;
 use crate::session::{NumberedWrite, SessionId, SessionNumbers, SessionWrite};
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::Raft;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 
-use crate::driver::{Clock, reached};
+use crate::clock::{Clock, reached};
 use crate::entry::Index;
 use crate::error::WaitError;
 use crate::metrics::{RaftMetrics, RoleName};

@@ -3,13 +3,16 @@
 use std::future::poll_fn;
 use std::iter::Peekable;
 
-use crate::driver::{Asked, ManyResponses, Refused, write_bytes};
+use futures::channel::oneshot;
+
+use crate::driver::{Asked, Item, ManyResponses, Recall, Refused, write_bytes};
+use crate::entry::{Index, LogId};
 use crate::error::WriteError;
 use crate::message::Condition;
-use crate::session::{Commands, IntoIter};
+use crate::session::{Commands, IntoIter, SessionWrite};
 use crate::type_config::TypeConfig;
 
-use super::Raft;
+use super::{Freshness, Raft};
 
 impl<C: TypeConfig> Raft<C> {
     /// Replicates a command and returns its response once this node has applied it.
@@ -153,9 +156,40 @@ impl<C: TypeConfig> Raft<C> {
         asked: Asked,
     ) -> Result<ManyResponses<C>, WriteError<C>> {
         self.check_sessions(commands.has_sessions())?;
+        let may_repeat = commands.has_sessions() && commands.condition().is_some();
+        let writes = may_repeat.then(|| commands.session_writes().collect());
         let queued = self.shared().writes.push_many(commands, bytes, asked);
         let mut answer = queued.map_err(|why| self.refusal(&why))?;
-        poll_fn(|cx| answer.poll_all(cx)).await
+        match (poll_fn(|cx| answer.poll_all(cx)).await, writes) {
+            (Err(WriteError::Outdated { term, last }), Some(writes)) => {
+                let responses =
+                    Box::pin(self.recall(last, writes)).await?.ok_or(WriteError::Outdated { term, last })?;
+                Ok(ManyResponses { first: LogId::ZERO, responses })
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// A retry may fail its condition because of its own first attempt. Returns that attempt's responses, or `None` if the log up to
+    /// `last` has none of the writes.
+    async fn recall(
+        &self,
+        last: Index,
+        writes: Vec<Option<SessionWrite>>,
+    ) -> Result<Option<Vec<C::Response>>, WriteError<C>> {
+        let unknown = || WriteError::Unknown { log_id: LogId::ZERO };
+        self.read_with(Freshness::Entry(last)).await.map_err(|_| unknown())?;
+        let (reply, recalled) = oneshot::channel();
+        self.push(Item::Recall(Recall { writes, reply })).map_err(|_| unknown())?;
+        let mut recalled = recalled.await.map_err(|_| unknown())?.into_iter();
+        if recalled.as_slice().iter().any(|outcome| matches!(outcome, Ok(Some(_)))) {
+            recalled
+                .map(|outcome| outcome.ok().flatten().ok_or_else(unknown))
+                .collect::<Result<_, _>>()
+                .map(Some)
+        } else {
+            recalled.find_map(Result::err).map_or(Ok(None), Err)
+        }
     }
 
     /// As many commands as one part may have, at least one, and what they count with.

@@ -12,10 +12,11 @@ use futures::future::poll_fn;
 use futures::task::AtomicWaker;
 use futures::{FutureExt, select_biased};
 
-use crate::driver::{lock, reached};
+use crate::clock::reached;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::AsyncRuntime;
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::{Reporter, RequestNetworkLimits, RequestTransport, backoff};

@@ -37,7 +37,7 @@ impl Subscriber for AtFirstEvent {
     fn exit(&self, _: &Id) {}
 }
 
-/// A node was told to stop, and its core loop had answered everybody and waited for a disk that hung, when one more write
+/// A node was told to stop, and its worker had answered everybody and waited for a disk that hung, when one more write
 /// came: its queue was not closed yet, and nobody looked into it any more.
 #[test]
 fn a_write_that_comes_while_the_node_stops_is_answered_although_the_disk_hangs() {

@@ -1,7 +1,7 @@
 //! Bugs of other implementations that only a driver can have: what went wrong there, and what keeps it out of here.
 
-use super::super::fakes::entries;
 use super::*;
+use crate::driver::fakes::entries;
 use crate::entry::HardState;
 use crate::error::StartError;
 use crate::membership::MembershipAt;
@@ -254,7 +254,7 @@ fn what_was_admitted_is_given_back_however_a_write_ends() {
 /// camunda/zeebe#8283, async-raft/async-raft#76.
 ///
 /// A new leader committed its first entries, and applying them, or building a snapshot, or writing, took seconds on the very
-/// loop that sends heartbeats: it was deposed, and the next leader fared no better. Here none of them holds up the core loop.
+/// loop that sends heartbeats: it was deposed, and the next leader fared no better. Here none of them holds up the worker.
 #[test]
 fn a_leader_sends_heartbeats_and_answers_while_its_stores_are_busy() {
     for busy in ["state machine", "log"] {
@@ -355,7 +355,7 @@ fn an_entry_and_a_later_term_that_arrive_together_are_stored_one_after_the_other
     let node = Node::leader_of_three(Config::default());
     let (term, last) = (node.metrics().term, node.metrics().last.index);
     let before = node.log.calls().len();
-    // Both are in the inbox before the core loop looks.
+    // Both are in the inbox before the worker looks.
     let mut write: PendingWrite<'_> = Box::pin(node.raft.write(7));
     assert!(write.as_mut().now_or_never().is_none());
     let message =

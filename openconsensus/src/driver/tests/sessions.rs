@@ -31,3 +31,22 @@ fn a_session_does_not_forget_an_unknown_outcome() {
     }
     assert!(matches!(answer, Some(Err(WriteError::Unknown { .. }))), "{answer:?}");
 }
+
+#[test]
+fn a_retry_that_fails_its_condition_gets_the_first_response() {
+    let node = Node::leader(Config::default());
+    let index = node.runtime.run_until(node.raft.read()).unwrap().unwrap();
+    let session = crate::SessionId { after: index, random: 1 };
+    let write = |numbers: &[u64]| {
+        let mut commands = crate::Commands::default().only_if(crate::Condition::NothingAfter(index));
+        for &number in numbers {
+            commands.push(5, Some(crate::SessionWrite { session, number, oldest_open: 1 }));
+        }
+        node.runtime.run_until(node.raft.write_many(commands)).unwrap()
+    };
+    assert_eq!(write(&[1, 2]), Ok(vec![5, 10]));
+    assert_eq!(write(&[1, 2]), Ok(vec![5, 10]));
+    assert!(matches!(write(&[3]), Err(WriteError::Outdated { .. })));
+    assert!(matches!(write(&[2, 3]), Err(WriteError::Unknown { .. })));
+    assert_eq!(node.state_machine.with(|state| state.sum), 10);
+}

@@ -59,7 +59,7 @@ fn each_stage_of_a_write_takes_the_time_that_it_takes() {
     node.state_machine.release();
     node.runtime.run();
     assert!(writes.into_iter().all(|write| node.runtime.run_until(write).unwrap().is_ok()));
-    // The core loop is not woken for what is only counted.
+    // The worker is not woken for what is only counted.
     node.pass_ms(1);
 
     let now = node.histograms();
@@ -119,6 +119,9 @@ fn messages_are_counted_by_kind_with_their_bytes() {
     let mut write = node.pending_writes(1);
     node.hear_all_matched(2);
     assert!(node.runtime.run_until(write.remove(0)).unwrap().is_ok());
+    // No append follows that could carry the commit index.
+    node.runtime.advance(Duration::from_millis(1));
+    node.runtime.run();
     let now = node.raft.metrics().latest().counters;
     // To two peers, of which only one has answered, so that only one is told of the commit.
     let bytes = 8 + Entry::<U64>::OVERHEAD_BYTES;

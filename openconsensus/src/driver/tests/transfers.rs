@@ -1,21 +1,25 @@
 //! Snapshots whose connection breaks: both ends, and a line between them that a test cuts.
 
 use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hasher};
+use std::hash::Hasher;
 use std::sync::Mutex;
 
 use futures::channel::oneshot;
 use futures::{StreamExt, select_biased, stream};
 
-use super::super::item::Item;
-use super::super::snapshot::{self, Transfer};
-use super::super::{Shared, lock, spawn};
 use super::*;
+use crate::driver::Shared;
+use crate::driver::fakes::resources;
+use crate::driver::snapshot::{self, Transfer};
+use crate::driver::state::item::Item;
+use crate::driver::state::streams::Checksum;
+use crate::driver::state::task::spawn;
 use crate::engine::{Input, SnapshotId};
 use crate::message::{InstallSnapshotResponse, ReceivedSnapshot, SnapshotPart};
 use crate::network::RaftNetwork;
 use crate::runtime::{MaybeSend, SnapshotStream};
 use crate::storage::Snapshot;
+use crate::sync::lock;
 
 const TIMEOUT: Duration = Duration::from_millis(1000);
 
@@ -79,7 +83,7 @@ impl RaftNetwork<U64> for Network {
                 if !request.part.is_question {
                     std::future::pending::<()>().await;
                 }
-                let checksum = DefaultHasher::new().finish();
+                let checksum = Checksum::new().finish();
                 let received = Some(ReceivedSnapshot { bytes: 0, checksum, waits: true });
                 return Ok(InstallSnapshotResponse { term: request.term, installed: None, received });
             }
@@ -155,15 +159,8 @@ impl World {
         let receiver = Node::leader_of_three(Config { tuning, ..Config::default() });
         let (runtime, metrics) = (receiver.runtime.clone(), receiver.metrics());
         let config = Config { tuning, ..Config::default() }.validate().unwrap();
-        let (sender, _guard) = Shared::new(
-            2,
-            None,
-            false,
-            Default::default(),
-            config,
-            (*metrics).clone(),
-            Arc::new(runtime.clone()),
-        );
+        let (sender, _guard) =
+            Shared::new(2, &resources(&runtime), false, Default::default(), config, (*metrics).clone());
         let line = Line { fates: fates.iter().copied().collect(), always, ..Line::default() };
         let (raft, line) = (Arc::new(Mutex::new(receiver.raft.clone())), Arc::new(Mutex::new(line)));
         let network = Network { receiver: raft, line };

@@ -1,0 +1,109 @@
+//! Keeps a host informed about one of its replicas.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::engine::{Engine, Input};
+use crate::entry::LogId;
+use crate::message::host::replica_hash;
+use crate::sync::lock;
+use crate::type_config::{GroupId, TypeConfig};
+
+use super::monitor::{HeardAt, Link};
+use super::place::{Common, Place};
+
+/// A replica's registration with its host. Drop it when the replica stops, so that the host stops vouching for it.
+///
+/// The hooks run on every visit. They take a lock only if quiescence, the membership or a log stall has changed.
+pub(crate) struct Presence<C: TypeConfig> {
+    id: C::NodeId,
+    group: GroupId,
+    common: Arc<Common<C>>,
+    /// The quiescence epoch and membership that `links` reflect.
+    registered: Option<(u64, LogId)>,
+    links: Box<[(C::NodeId, Link)]>,
+    /// Set on a quiesced follower: the heartbeats of its leader's host.
+    leader: Option<Arc<HeardAt>>,
+    /// The latest of them that the engine knows.
+    told: u64,
+    is_stalled: bool,
+}
+
+impl<C: TypeConfig> Presence<C> {
+    pub(crate) fn new(place: &Place<C>) -> Self {
+        let (id, group, common) = (place.id, place.group, place.common.clone());
+        Self {
+            id,
+            group,
+            common,
+            registered: None,
+            links: Box::new([]),
+            leader: None,
+            told: 0,
+            is_stalled: false,
+        }
+    }
+
+    /// Call before the first step of a visit.
+    pub(crate) fn before_visit(&mut self, now: Instant, engine: &mut Engine<C>) {
+        if let Some(at) = self.leader.as_ref().and_then(|leader| leader.changed(&mut self.told)) {
+            engine.step(now, Input::LeaderLives { at: at.min(now) });
+        }
+    }
+
+    /// Call after taking the effects of a visit.
+    pub(crate) fn after_visit(&mut self, now: Instant, engine: &Engine<C>) {
+        let current = Some((u64::from(engine.is_resting()), engine.membership_at().log_id));
+        if self.registered != current {
+            self.registered = current;
+            self.register(now, engine);
+        }
+        if self.is_stalled != engine.hangs_on_its_disk(now) {
+            self.is_stalled = !self.is_stalled;
+            self.common.set_stalled(self.group, self.is_stalled);
+        }
+    }
+
+    #[cold]
+    fn register(&mut self, now: Instant, engine: &Engine<C>) {
+        let leads = engine.leading_term().is_some();
+        let hash = |peer| replica_hash(self.group, engine.term(), if leads { peer } else { self.id });
+        let mut links: Vec<_> =
+            engine.relies_on().into_iter().map(|peer| (peer, Link::Quiesced(hash(peer)))).collect();
+        for &member in engine.membership().nodes().keys() {
+            if links.iter().all(|(peer, _)| *peer != member) {
+                links.push((member, if leads && engine.is_resting() { Link::Absent } else { Link::Member }));
+            }
+        }
+        links.retain(|(peer, _)| C::host(*peer) != C::host(self.id));
+
+        // A new quiesced link counts as evidence of life, so a leader does not renew those that stay.
+        let stays = |entry: &(C::NodeId, Link), other: &[(C::NodeId, Link)]| {
+            leads && matches!(entry.1, Link::Quiesced(_)) && other.contains(entry)
+        };
+        let mut monitor = lock(&self.common.monitor);
+        for &(peer, link) in self.links.iter().filter(|entry| !stays(entry, &links)) {
+            monitor.unlink(self.group, C::host(peer), link);
+        }
+        (self.leader, self.told) = (None, 0);
+        for &(peer, link) in links.iter().filter(|entry| !stays(entry, &self.links)) {
+            let heard_at = monitor.link(now, self.group, C::host(peer), engine.address(peer), link);
+            if !leads && heard_at.is_some() {
+                self.leader = heard_at;
+            }
+        }
+        self.links = links.into();
+    }
+}
+
+impl<C: TypeConfig> Drop for Presence<C> {
+    fn drop(&mut self) {
+        if self.is_stalled {
+            self.common.set_stalled(self.group, false);
+        }
+        let mut monitor = lock(&self.common.monitor);
+        for &(peer, link) in &self.links {
+            monitor.unlink(self.group, C::host(peer), link);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Work on the stores of a node that is not running.
+
+pub(super) mod log_sizes;
+pub(super) mod recover;
+pub(crate) mod repair;

@@ -1,0 +1,406 @@
+//! Finds out what a node has stored, and refuses what cannot be.
+//!
+//! The log and the state machine are two stores that are never written together, so after a crash either may be ahead of
+//! the other. What a crash can leave behind is put in order here; anything else means that something is lost, and a
+//! node that has lost something must not vote.
+
+use std::io;
+use std::ops::Range;
+
+use anyerror::AnyError;
+
+use crate::clock::Clock;
+use crate::driver::stores::catch_up::is_damage;
+use crate::engine::Recovered;
+use crate::entries::Entries;
+use crate::entry::{Index, LogId, LogTime, Payload};
+use crate::error::StartError;
+use crate::identity::StoreId;
+use crate::membership::MembershipAt;
+use crate::runtime::AsyncRuntime;
+use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
+use crate::type_config::TypeConfig;
+
+/// What the log storage has. Called once, before anything else.
+pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Result<LogState<C>, StartError> {
+    let state = log.load().await.map_err(log_error("loading the log"))?;
+    state.contradiction().map_or(Ok(state), |contradiction| Err(damaged(contradiction)))
+}
+
+/// Joins what the log storage has with the state machine, and reads all that a node must know of them at its start.
+/// `read_bytes_max` bounds each read of the log. Returns a reader of the log too.
+pub(crate) async fn recover<C, R, L, S>(
+    id: C::NodeId,
+    runtime: &R,
+    read_bytes_max: u64,
+    mut state: LogState<C>,
+    log: &mut L,
+    state_machine: &mut S,
+) -> Result<(Recovered<C>, Beginning<C, L::Reader>), StartError>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    L: RaftLogStorage<C>,
+    S: RaftStateMachine<C>,
+{
+    let is_new = state == LogState::default();
+    let mut reader = Beginning::of(log.reader(), &state).await?;
+    let (applied, snapshot) = recover_state_machine(state_machine, &mut reader, &state).await?;
+    if applied.last_applied.index < state.purged.index {
+        return Err(damaged(format!(
+            "the state machine has applied entries up to {} and the log begins after {}: the entries between are lost, \
+             and the latest snapshot ends with {snapshot}",
+            applied.last_applied, state.purged
+        )));
+    }
+    if applied.first_hard_state(id, &state).is_none()
+        && let Some(contradiction) = state.unseen_term(applied.last_applied)
+    {
+        return Err(damaged(contradiction));
+    }
+    if join_log_with_state(log, &mut reader, &mut state, applied.last_applied, snapshot).await? {
+        reader.entries = Entries::empty();
+    }
+    if is_new {
+        // Before anybody hears of it: a node that says who it is must find the same id after a crash.
+        state.hard_state.store = StoreId::new(runtime.random_bits());
+        log.save_hard_state(state.hard_state).await.map_err(log_error("naming the store"))?;
+    }
+    let LogState { hard_state, purged, last } = state;
+    let time = if purged.index == last.index { applied.time } else { time_of(&mut reader, last).await? };
+    let term_starts = term_starts(&mut reader, purged, last).await?;
+    let behind_applied = applied.last_applied.index + 1..last.index + 1;
+    let memberships = memberships_in(&mut reader, behind_applied, read_bytes_max).await?;
+    let seed = runtime.seed();
+    let recovered = Recovered {
+        id,
+        seed,
+        hard_state,
+        purged,
+        last,
+        time,
+        term_starts,
+        memberships,
+        applied,
+        snapshot,
+        is_watched: false,
+    };
+    Ok((recovered, reader))
+}
+
+/// So many bytes of a log are read before anything is asked about it.
+const BEGINNING_BYTES: u64 = 64 << 10;
+
+/// The reader of a log, and the first entries of it. So a short log is read once, and not once for each question. A host may have
+/// thousands of them.
+pub(crate) struct Beginning<C: TypeConfig, D> {
+    pub(crate) log: D,
+    entries: Entries<C>,
+}
+
+impl<C: TypeConfig, D: RaftLogReader<C>> Beginning<C, D> {
+    async fn of(mut log: D, state: &LogState<C>) -> Result<Self, StartError> {
+        let range = state.purged.index + 1..state.last.index + 1;
+        let entries =
+            if range.is_empty() { Entries::empty() } else { read(&mut log, range, BEGINNING_BYTES).await? };
+        Ok(Self { log, entries })
+    }
+
+    /// Whether all of `range` is at hand.
+    fn has(&self, range: &Range<Index>) -> bool {
+        let known = self.entries.range();
+        !range.is_empty() && known.start <= range.start && range.end <= known.end
+    }
+}
+
+impl<C: TypeConfig, D: RaftLogReader<C>> RaftLogReader<C> for Beginning<C, D> {
+    async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
+        if self.has(&range) {
+            return Ok(self.entries.slice(range).limit_bytes(bytes_max));
+        }
+        self.log.read(range, bytes_max).await
+    }
+
+    async fn memberships(&mut self, range: Range<Index>) -> io::Result<Option<Vec<MembershipAt<C>>>> {
+        // Whoever asks looks at all entries of the range then.
+        if self.has(&range) { Ok(None) } else { self.log.memberships(range).await }
+    }
+}
+
+impl<C: TypeConfig, D: Clone> Clone for Beginning<C, D> {
+    fn clone(&self) -> Self {
+        Self { log: self.log.clone(), entries: self.entries.clone() }
+    }
+}
+
+/// How far the state machine has come, and the entry that its snapshot ends with. A state that is older than its own
+/// snapshot (a volatile state machine after a restart) is brought up to it.
+///
+/// A snapshot that cannot be read counts as none, and is replaced by another one, but only where it is certain that
+/// nothing is lost with it.
+pub(crate) async fn recover_state_machine<C, D, S>(
+    state_machine: &mut S,
+    reader: &mut D,
+    log: &LogState<C>,
+) -> Result<(AppliedState<C>, LogId), StartError>
+where
+    C: TypeConfig,
+    D: RaftLogReader<C>,
+    S: RaftStateMachine<C>,
+{
+    let applied =
+        state_machine.applied_state().await.map_err(state_machine_error("reading the applied state"))?;
+    let snapshot = match state_machine.current_snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => {
+            // Nobody knows what it covers. A state that is not empty is a persistent one, which has what it covers.
+            let is_needed =
+                applied.last_applied == LogId::ZERO || applied.last_applied.index < log.purged.index;
+            let lost = is_needed.then_some("its entries exist nowhere else");
+            return without_snapshot(applied, lost, "opening the current snapshot", &error);
+        }
+    };
+    let Some(snapshot) = snapshot else {
+        return Ok((applied, LogId::ZERO));
+    };
+    let meta = snapshot.meta.clone();
+    if meta.last.index == applied.last_applied.index && meta.last != applied.last_applied {
+        return Err(damaged(format!(
+            "the state machine has applied entries up to {}, but its snapshot ends with {}: one of them is of another \
+             cluster or not committed",
+            applied.last_applied, meta.last
+        )));
+    }
+    if meta.last.index <= applied.last_applied.index {
+        return Ok((applied, meta.last));
+    }
+    tracing::info!(
+        name: "raft.snapshot.restore", applied = %applied.last_applied, snapshot = %meta.last,
+        "restoring the state machine from its own snapshot"
+    );
+    if let Err(error) = state_machine.install_snapshot(snapshot).await {
+        let is_in_log = log.purged.index <= applied.last_applied.index
+            && meta.last.index <= log.last.index
+            && entry_at(reader, meta.last.index).await? == meta.last;
+        let lost = (!is_in_log).then_some("the log lacks entries that it covers");
+        return without_snapshot(applied, lost, "restoring the state from the current snapshot", &error);
+    }
+    Ok((meta.applied_state(), meta.last))
+}
+
+/// The current snapshot cannot be read. The node starts without it, unless something is `lost` with it.
+fn without_snapshot<C: TypeConfig>(
+    applied: AppliedState<C>,
+    lost: Option<&str>,
+    what: &'static str,
+    error: &io::Error,
+) -> Result<(AppliedState<C>, LogId), StartError> {
+    if let Some(incompatible) = incompatible(what, error) {
+        return Err(incompatible);
+    }
+    let Some(lost) = lost else {
+        tracing::error!(
+            name: "raft.snapshot.damaged", applied = %applied.last_applied, %error,
+            "the current snapshot cannot be read; another one takes its place"
+        );
+        return Ok((applied, LogId::ZERO));
+    };
+    Err(if is_damage(error) {
+        damaged(format!("{what} failed: {error}; {lost}"))
+    } else {
+        StartError::StateMachine(AnyError::new(error).add_context(|| what))
+    })
+}
+
+/// Makes sure that the log continues the state of the state machine.
+///
+/// A crash between installing a snapshot and clearing the log leaves a log that ends before the snapshot, or that has
+/// another, uncommitted entry in its place. Then the snapshot counts: the log begins anew behind it. Without a snapshot
+/// at exactly that entry the state machine has something that the log has lost. Returns whether the log was changed.
+async fn join_log_with_state<C, L>(
+    log: &mut L,
+    reader: &mut impl RaftLogReader<C>,
+    state: &mut LogState<C>,
+    applied: LogId,
+    snapshot: LogId,
+) -> Result<bool, StartError>
+where
+    C: TypeConfig,
+    L: RaftLogStorage<C>,
+{
+    let in_log = if applied.index == state.purged.index {
+        Some(state.purged)
+    } else if applied.index <= state.last.index {
+        Some(entry_at(reader, applied.index).await?)
+    } else {
+        None
+    };
+    if in_log == Some(applied) {
+        return Ok(false);
+    }
+    let can_begin_anew = applied == snapshot && state.purged.index < applied.index;
+    if !can_begin_anew {
+        return Err(damaged(match in_log {
+            Some(entry) => format!(
+                "the state machine has applied entry {applied}, but the log has {entry} in its place and no snapshot \
+                 ends there (the latest ends with {snapshot})"
+            ),
+            None => format!(
+                "the state machine has applied entries up to {applied}, but the log ends with {} and no snapshot ends \
+                 with {applied} (the latest ends with {snapshot}): acknowledged entries are lost from the log",
+                state.last
+            ),
+        }));
+    }
+    if in_log.is_some() {
+        log.truncate(applied.index).await.map_err(log_error("purging the log up to a snapshot"))?;
+    }
+    log.purge(applied).await.map_err(log_error("purging the log up to a snapshot"))?;
+    state.purged = applied;
+    state.last = applied;
+    Ok(true)
+}
+
+/// The time of the last entry, which must be the one that the log is said to end with.
+async fn time_of<C, D>(reader: &mut D, last: LogId) -> Result<LogTime, StartError>
+where
+    C: TypeConfig,
+    D: RaftLogReader<C>,
+{
+    let entries = read(reader, last.index..last.index + 1, 0).await?;
+    match entries.first() {
+        Some(found) if found != last => {
+            Err(damaged(format!("the log is said to end with {last}, but its reader finds {found} there")))
+        }
+        _ => Ok(entries.time()),
+    }
+}
+
+/// The first entry of each term behind the purged ones. Terms never fall, so between two entries of one term there is nothing
+/// to look for; the others are bisected, all terms together.
+async fn term_starts<C, D>(reader: &mut D, purged: LogId, last: LogId) -> Result<Vec<LogId>, StartError>
+where
+    C: TypeConfig,
+    D: RaftLogReader<C>,
+{
+    if purged.index == last.index {
+        return Ok(Vec::new());
+    }
+    let first = entry_at(reader, purged.index + 1).await?;
+    let mut starts = vec![first];
+    // Pairs of entries, the earliest on top; what lies between them has not been looked at.
+    let mut open = vec![(first, last)];
+    while let Some((before, after)) = open.pop() {
+        if before.term == after.term {
+            continue;
+        }
+        if before.index + 1 == after.index {
+            starts.push(after);
+            continue;
+        }
+        let middle = entry_at(reader, before.index + (after.index - before.index) / 2).await?;
+        open.extend([(middle, after), (before, middle)]);
+    }
+    Ok(starts)
+}
+
+/// The memberships in the entries of `range`.
+async fn memberships_in<C, D>(
+    reader: &mut D,
+    range: Range<Index>,
+    read_bytes_max: u64,
+) -> Result<Vec<MembershipAt<C>>, StartError>
+where
+    C: TypeConfig,
+    D: RaftLogReader<C>,
+{
+    // A storage that knows them saves decoding all entries.
+    let known = reader.memberships(range.clone()).await;
+    if let Some(known) = known.map_err(log_error("looking for memberships"))? {
+        let found: Vec<Index> = known.iter().map(|membership| membership.log_id.index).collect();
+        if !found.is_sorted_by(|before, after| before < after) || !found.iter().all(|at| range.contains(at)) {
+            return Err(damaged(format!(
+                "asked for memberships among entries {range:?}, the log reader named entries {found:?}"
+            )));
+        }
+        return Ok(known);
+    }
+    let mut memberships = Vec::new();
+    let mut next = range.start;
+    while next < range.end {
+        let entries = read(reader, next..range.end, read_bytes_max).await?;
+        memberships.extend(entries.iter().filter_map(|entry| match &entry.payload {
+            Payload::Membership(membership) => {
+                Some(MembershipAt { log_id: entry.log_id, membership: membership.clone() })
+            }
+            Payload::Blank | Payload::Command(_) | Payload::InSession(_) => None,
+        }));
+        next = entries.range().end;
+    }
+    Ok(memberships)
+}
+
+/// The name of one entry, which must be there.
+async fn entry_at<C, D>(reader: &mut D, index: Index) -> Result<LogId, StartError>
+where
+    C: TypeConfig,
+    D: RaftLogReader<C>,
+{
+    let entries = read(reader, index..index + 1, 0).await?;
+    entries.first().ok_or_else(|| missing(index))
+}
+
+/// Some entries, at least the first of `range`, which must be there.
+async fn read<C, D>(reader: &mut D, range: Range<Index>, bytes_max: u64) -> Result<Entries<C>, StartError>
+where
+    C: TypeConfig,
+    D: RaftLogReader<C>,
+{
+    let start = range.start;
+    let entries: Entries<C> =
+        crate::driver::stores::catch_up::read(reader, range, bytes_max).await.map_err(|error| {
+            // The reader answers with entries that nobody has asked for.
+            if error.kind() == io::ErrorKind::InvalidData {
+                damaged(error.to_string())
+            } else {
+                incompatible("the log", &error)
+                    .unwrap_or_else(|| StartError::LogStorage(AnyError::new(&error)))
+            }
+        })?;
+    if entries.is_empty() { Err(missing(start)) } else { Ok(entries) }
+}
+
+fn missing(index: Index) -> StartError {
+    damaged(format!("entry {index} is missing from the log, although entries before and after it are stored"))
+}
+
+/// `Damaged`, with what to do about it.
+pub(crate) fn damaged(what: String) -> StartError {
+    StartError::Damaged(format!(
+        "{what}. Do not start this node on these stores again: replace the node, under a new id and with empty stores"
+    ))
+}
+
+/// `Incompatible`, if the error says that a newer or different program wrote the data. The operating system uses the same kind for
+/// calls that a file system lacks.
+fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
+    let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
+    is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))
+}
+
+pub(crate) fn log_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
+    move |error| {
+        incompatible(what, &error)
+            .unwrap_or_else(|| StartError::LogStorage(AnyError::new(&error).add_context(|| what)))
+    }
+}
+
+pub(crate) fn state_machine_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
+    move |error| {
+        incompatible(what, &error)
+            .unwrap_or_else(|| StartError::StateMachine(AnyError::new(&error).add_context(|| what)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,166 @@
+//! Disaster recovery: creates a cluster from a survivor's stores or from a backup.
+
+use std::collections::BTreeMap;
+
+use crate::clock::Clock;
+use crate::entry::{Entry, HardState, Index, LogId, Payload, Term};
+use crate::error::{RepairError, StartError};
+use crate::identity::{ClusterId, StoreId};
+use crate::membership::Membership;
+use crate::runtime::AsyncRuntime;
+use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
+use crate::type_config::TypeConfig;
+
+use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
+
+/// How much of the log is read at once.
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// The most up-to-date log, from [`latest_log`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LatestLog {
+    /// Its position in the input.
+    pub place: usize,
+    /// Its last entry.
+    pub last: LogId,
+    /// No acknowledged write up to this index is missing. Later ones may be.
+    pub complete_upto: Index,
+}
+
+/// Picks the most up-to-date survivor for [`recover_cluster`], given each one's result of
+/// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty.
+///
+/// As in an election, it compares the last entries by term, then by index. All logs must belong to the same cluster.
+pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
+    let (place, log) = logs.iter().enumerate().max_by_key(|(_, log)| log.last)?;
+    // What one of them knows to be committed, the latest has.
+    let committed = logs.iter().map(|log| log.hard_state.commit.max(log.purged.index)).max()?;
+    let complete_upto = committed.min(log.last.index);
+    (log.last != LogId::ZERO).then_some(LatestLog { place, last: log.last, complete_upto })
+}
+
+/// Creates a one-node cluster from a stopped survivor, after the quorum is permanently lost. The node keeps its id.
+/// Reopen its stores, start it, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
+///
+/// Its whole log becomes committed, and **acknowledged writes that it lacks are lost**, so choose it with
+/// [`latest_log`]. If its log is lost too, pass an empty one to recover only the state, as a last resort.
+///
+/// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
+/// clients.
+///
+/// Work on a copy of the data directory. After an error or interruption the stores may belong to neither cluster; call
+/// this again.
+///
+/// # Errors
+///
+/// [`RepairError::Empty`] if both stores are empty, and [`RepairError::Stores`] if they are unreadable or corrupt.
+pub async fn recover_cluster<C, R, L, S>(
+    id: C::NodeId,
+    node: C::Node,
+    runtime: R,
+    mut log: L,
+    mut state_machine: S,
+) -> Result<ClusterId, RepairError>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    L: RaftLogStorage<C>,
+    S: RaftStateMachine<C>,
+{
+    let mut state = load(&mut log).await?;
+    if state.last == LogId::ZERO {
+        let (applied, snapshot) =
+            recover_state_machine(&mut state_machine, &mut log.reader(), &state).await?;
+        let last = applied.last_applied;
+        if last == LogId::ZERO {
+            return Err(RepairError::Empty);
+        }
+        // A log begins behind a snapshot only.
+        if snapshot != last {
+            let built = state_machine.build_snapshot().await;
+            built.map_err(state_machine_error("building a snapshot of the state"))?;
+        }
+        learn_term(last.term, &runtime, &mut state, &mut log).await?;
+    }
+    found_again(id, node, runtime, state, log, state_machine).await
+}
+
+/// Creates a cluster with the single member `id` from a backup taken with
+/// [`Raft::open_snapshot`](crate::Raft::open_snapshot). The stores must be empty and unused. Reopen them, start the
+/// node, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
+///
+/// The original cluster is unaffected: the two reject each other's messages.
+///
+/// # Errors
+///
+/// [`RepairError::NotEmpty`] if the stores hold data; nothing changed. [`RepairError::Stores`] if the stores or the
+/// backup are unreadable; start over with empty stores.
+pub async fn restore_cluster<C, R, L, S>(
+    id: C::NodeId,
+    node: C::Node,
+    runtime: R,
+    mut log: L,
+    mut state_machine: S,
+    backup: Snapshot<C>,
+) -> Result<ClusterId, RepairError>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    L: RaftLogStorage<C>,
+    S: RaftStateMachine<C>,
+{
+    let mut state = load(&mut log).await?;
+    let applied = state_machine.applied_state().await.map_err(state_machine_error("reading the state"))?;
+    let last = state.last.max(applied.last_applied);
+    if last != LogId::ZERO {
+        return Err(RepairError::NotEmpty { last });
+    }
+    learn_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
+    state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
+    found_again(id, node, runtime, state, log, state_machine).await
+}
+
+/// Tells an empty log the term of the state behind which it is to begin: a state of a term that the log has never heard of would be
+/// taken for damage.
+async fn learn_term<C: TypeConfig>(
+    term: Term,
+    runtime: &impl AsyncRuntime,
+    state: &mut LogState<C>,
+    log: &mut impl RaftLogStorage<C>,
+) -> Result<(), StartError> {
+    let store = StoreId::new(runtime.random_bits());
+    state.hard_state = HardState { term, store, ..HardState::default() };
+    log.save_hard_state(state.hard_state).await.map_err(log_error("naming the store"))
+}
+
+/// Appends the first membership of the new cluster behind all that is there.
+async fn found_again<C, R, L, S>(
+    id: C::NodeId,
+    node: C::Node,
+    runtime: R,
+    state: LogState<C>,
+    mut log: L,
+    mut state_machine: S,
+) -> Result<ClusterId, RepairError>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    L: RaftLogStorage<C>,
+    S: RaftStateMachine<C>,
+{
+    let (found, _reader) = recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
+    let HardState { term, commit, .. } = found.first_hard_state().unwrap_or(found.hard_state);
+    // The old store may have a vote in this term, and peers that wait for it.
+    let (term, store) = (term + 1, StoreId::new(runtime.random_bits()));
+    let hard_state = HardState { term, commit, store, ..HardState::default() };
+    log.save_hard_state(hard_state).await.map_err(log_error("naming the store"))?;
+    let cluster = ClusterId::new(runtime.random_bits());
+    let stores = BTreeMap::from([(id, store)]);
+    let membership = Membership::founded(cluster, id, BTreeMap::from([(id, node)]), stores);
+    let log_id = LogId { term, index: found.last.index + 1 };
+    let entry = Entry { log_id, time: found.time, payload: Payload::Membership(membership) };
+    let appended = log.append(vec![entry].into(), commit).await;
+    appended.map_err(log_error("beginning the new cluster"))?;
+    tracing::warn!(name: "raft.cluster.new", node = %id, %cluster, %log_id, "a new cluster begins");
+    Ok(cluster)
+}

@@ -1,0 +1,109 @@
+//! Executes the effects of a replica's engine.
+
+use std::time::{Duration, Instant};
+
+use crate::driver::round::Round;
+use crate::driver::stores::applier::Committed;
+use crate::engine::Reply;
+use crate::entry::{LogId, Term};
+use crate::error::{ChangeMembershipError, InitializeError};
+use crate::message::Body;
+use crate::type_config::TypeConfig;
+
+use super::Replica;
+use super::peers::explain;
+use super::requests::Appended;
+
+impl<C: TypeConfig> Replica<C> {
+    /// Follows the field order of [`Effects`](crate::engine::Effects), and leaves the round's buffers empty.
+    pub(super) fn execute_effects(&mut self, round: &mut Round<C>) {
+        self.engine.collect_effects(round.now, &mut round.effects);
+        if let Some(write) = round.effects.write.take() {
+            // A node persists its vote before it leads.
+            if write.hard_state.is_some() {
+                self.read_time_of_day(round);
+            }
+            self.log.push(write);
+        }
+        if !round.effects.messages.is_empty() {
+            self.send_messages(round);
+        }
+        if !round.effects.replies.is_empty() {
+            self.deliver_replies(round);
+        }
+        if !round.effects.reads.is_empty() {
+            for read in round.effects.reads.drain(..) {
+                round.environment.spawn(self.catch_up.clone().task(read, self.shared.clone()));
+            }
+        }
+        if let Some(apply) = round.effects.apply.take() {
+            let waiting = self.pending.hand_over(apply.range.end);
+            self.machine.push_entries(Committed { apply, waiting });
+        }
+        if !round.effects.snapshots.is_empty() {
+            for effect in std::mem::take(&mut round.effects.snapshots) {
+                self.execute_snapshot(round, effect);
+            }
+        }
+        self.stages.look(&mut round.times, round.now, &self.engine);
+        if !round.effects.leadership.is_empty() {
+            self.shared.leadership.tell(std::mem::take(&mut round.effects.leadership));
+        }
+        if std::mem::take(&mut round.effects.state_changed) {
+            self.publisher.is_stale = true;
+            self.orphan_writes(round.now, self.engine.leading_term());
+            self.peers.update(self.engine.membership_at());
+        }
+    }
+
+    fn send_messages(&self, round: &mut Round<C>) {
+        for (peer, mut message) in round.effects.messages.drain(..) {
+            if let Body::ChangeResponse { answer: Err(error), .. } = &mut message.body
+                && let ChangeMembershipError::Join(error) = &mut **error
+            {
+                explain(error, &*round.environment);
+            }
+            if let Some((place, _)) = &self.hosted {
+                place.address(peer, &mut message);
+            }
+            self.peers.send(&mut round.outbox, round.now, &self.engine, peer, message);
+        }
+    }
+
+    fn deliver_replies(&mut self, round: &mut Round<C>) {
+        let (now, times) = (round.now, &mut round.times);
+        let read_timeout = Duration::from_millis(self.engine.config().tuning.read_timeout_ms);
+        for (request, mut reply) in round.effects.replies.drain(..) {
+            if let Reply::InitializeFailed(InitializeError::Join(error))
+            | Reply::ChangeMembershipFailed(ChangeMembershipError::Join(error)) = &mut reply
+            {
+                explain(error, &*round.environment);
+            }
+            let appended = self.requests.answer(request, reply, now, read_timeout, times);
+            let Some(Appended { first, writers, since }) = appended else { continue };
+            if self.engine.leading_term() == Some(first.term) {
+                let count = writers.iter().map(|waiting| waiting.count() as u64).sum();
+                self.stages.appended(
+                    times,
+                    now,
+                    since,
+                    LogId::new(first.term, first.index + count - 1),
+                    count,
+                );
+                self.orphan_writes(now, Some(first.term));
+                self.pending.appended(first, writers);
+            } else {
+                self.pending.appended_elsewhere(first, writers, now + read_timeout);
+            }
+        }
+    }
+
+    /// Starts the outcome timeout for writes that this node appended in another term than `leading`.
+    #[inline]
+    fn orphan_writes(&mut self, now: Instant, leading: Option<Term>) {
+        if self.pending.has_other_than(leading) {
+            let timeout = Duration::from_millis(self.engine.config().tuning.write_outcome_timeout_ms);
+            self.pending.keep_only(leading, now + timeout);
+        }
+    }
+}

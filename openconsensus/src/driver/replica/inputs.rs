@@ -1,0 +1,217 @@
+//! Feeds a replica's engine: messages, requests, timeouts, writes and completed store calls.
+
+use std::time::{Duration, Instant};
+
+use crate::driver::round::Round;
+use crate::driver::state::item::Item;
+use crate::driver::stores::applier::Work;
+use crate::driver::stores::machine::Applied;
+use crate::driver::write::queue::Taken;
+use crate::engine::{Input, WriteHold, WriteId};
+use crate::error::{Fatal, WriteError};
+use crate::message::Message;
+use crate::metrics::record;
+use crate::sync::Reasons;
+use crate::type_config::TypeConfig;
+
+use super::Replica;
+use super::requests::{Asker, Readers};
+
+/// The most commands in one batch, so that the first do not wait long for the last.
+const COMMANDS_MAX: usize = 4096;
+
+/// The readers of one visit: those that need a heartbeat round, and those that accept a lease.
+type Reads<C> = [Option<Readers<C>>; 2];
+
+impl<C: TypeConfig> Replica<C> {
+    #[inline]
+    pub(super) fn take_inputs(
+        &mut self,
+        round: &mut Round<C>,
+        reasons: Reasons,
+        is_due: bool,
+        messages: impl Iterator<Item = (C::NodeId, Message<C>)>,
+    ) -> Result<(), Box<Fatal>> {
+        if reasons.contains(Reasons::INBOX) {
+            self.shared.inbox.take_now(&mut round.items);
+            // A lease read may have arrived since the round began, and after the lease expired.
+            round.read_clock();
+        }
+        let now = round.now;
+        self.engine.lend_buffers(&mut round.effects);
+        if let Some((_, presence)) = &mut self.hosted {
+            presence.before_visit(now, &mut self.engine);
+        }
+        if self.clock_jumps != round.clock_jumps {
+            self.clock_jumps = round.clock_jumps;
+            self.engine.step(now, Input::ClockJumped);
+        }
+        if reasons.contains(Reasons::STORES) {
+            let durable = self.log.poll(&self.waker, now, &mut round.times)?;
+            let applied = self.machine.poll(&self.waker)?;
+            self.completed(round, durable, applied);
+        }
+        let reads = (!round.items.is_empty()).then(|| self.accept_items(round));
+        for (from, message) in messages {
+            self.engine.step(now, Input::Receive { from, message });
+        }
+        // After the messages, one of which may be the leader's heartbeat.
+        if is_due {
+            self.engine.step(now, Input::Timeout);
+        }
+        if self.has_writes || reasons.contains(Reasons::WRITES) {
+            self.submit_writes(now);
+        }
+        if let Some(reads) = reads {
+            self.submit_reads(now, reads);
+        }
+        Ok(())
+    }
+
+    /// Starts queued calls of idle stores, and executes the effects of those that complete at once.
+    pub(super) fn start_store_calls(&mut self, round: &mut Round<C>) -> Result<(), Box<Fatal>> {
+        let (mut durable, mut applied) = (None, None);
+        if self.log.can_start() {
+            durable = self.log.poll(&self.waker, round.now, &mut round.times)?;
+        }
+        if self.machine.can_start() {
+            applied =
+                self.machine.start(&self.waker, round.now, self.engine.config().tuning.apply_entries_max)?;
+        }
+        if durable.is_some() || applied.is_some() {
+            self.engine.lend_buffers(&mut round.effects);
+            self.completed(round, durable, applied);
+            self.execute_effects(round);
+        }
+        Ok(())
+    }
+
+    fn completed(&mut self, round: &mut Round<C>, durable: Option<WriteId>, applied: Option<Applied>) {
+        let (now, times) = (round.now, &mut round.times);
+        if let Some(write) = durable {
+            self.engine.step(now, Input::Persisted { write });
+        }
+        if let Some(Applied { last, began }) = applied {
+            record(&mut times.apply_call, began, now, 1);
+            times.apply_entries.record(last.index - self.engine.applied().index);
+            self.stages.applied(times, now, last);
+            self.engine.step(now, Input::Applied { last });
+            self.requests.applied(now, last.index, times);
+        }
+    }
+
+    fn accept_items(&mut self, round: &mut Round<C>) -> Reads<C> {
+        let (now, mut reads) = (round.now, Reads::default());
+        let mut items = std::mem::take(&mut round.items);
+        for item in items.drain(..) {
+            match item {
+                Item::Read { reader, by_lease, since } => {
+                    debug_assert!(since <= now, "a lease is checked against a time after the read began");
+                    let begin = || Readers { readers: Vec::new(), since, by_lease };
+                    reads[usize::from(by_lease)].get_or_insert_with(begin).readers.push(reader);
+                }
+                Item::ReadEntry { reader, index } => {
+                    let timeout = Duration::from_millis(self.engine.config().tuning.read_timeout_ms);
+                    self.requests.read_entry(index, now + timeout, reader);
+                }
+                Item::Receive { from, messages, counted } => {
+                    for message in messages {
+                        self.engine.step(now, Input::Receive { from, message });
+                    }
+                    drop(counted);
+                }
+                Item::Request(request) => {
+                    let input = self.requests.input(*request);
+                    if let Input::Initialize { .. } = input {
+                        self.read_time_of_day(round);
+                    }
+                    self.engine.step(now, input);
+                }
+                Item::Schemas(query) => self.query_schemas(round, *query),
+                Item::Superseded { entry } => self.pending.superseded(entry),
+                Item::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
+                Item::Recall(recall) => self.machine.push(Work::Recall(recall)),
+                Item::Input(input) => self.accept_input(round, *input),
+            }
+        }
+        round.items = items;
+        reads
+    }
+
+    /// The engine needs it before it can become leader.
+    pub(super) fn read_time_of_day(&mut self, round: &Round<C>) {
+        self.engine.step(round.now, Input::TimeOfDay { time: round.environment.wall_clock().into() });
+    }
+
+    fn accept_input(&mut self, round: &mut Round<C>, input: Input<C>) {
+        if let Input::Unreachable { peer: host } = input {
+            return self.host_unreachable(round.now, host);
+        }
+        let is_installed = matches!(input, Input::SnapshotInstalled { installed: true, .. });
+        self.engine.step(round.now, input);
+        if is_installed {
+            let last = self.engine.applied().index;
+            self.pending.covered_by_snapshot(last);
+            self.requests.applied(round.now, last, &mut round.times);
+        }
+    }
+
+    /// The network cannot reach a host, and so none of its nodes. A plain node is its own host.
+    fn host_unreachable(&mut self, now: Instant, host: C::NodeId) {
+        let members = self.engine.membership().nodes().keys().copied();
+        let mut peers: Vec<_> = members.filter(|member| C::host(*member) == host).collect();
+        if peers.is_empty() {
+            // A removed node is still being told of its removal.
+            peers.push(host);
+        }
+        for peer in peers {
+            self.peers.unreachable(now, peer);
+            self.engine.step(now, Input::Unreachable { peer });
+        }
+    }
+
+    /// Submits one batch from the write queue, and rejects the `try_write`s that would have to wait.
+    fn submit_writes(&mut self, now: Instant) {
+        let (writes, leads) = (&self.shared.writes, self.engine.leading_term().is_some());
+        if !leads && self.engine.is_resting() && writes.has_work(|| false) {
+            // The engine must be awake to know whether it has a leader to forward to.
+            self.engine.step(now, Input::Wake);
+        }
+        if self.engine.is_waking() {
+            // Even a `try_write` waits this one round trip.
+            self.has_writes = true;
+            return;
+        }
+        let hold = self.engine.write_hold();
+        // A forwarded batch is one message.
+        let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
+        if hold.is_none()
+            && let Some(Taken { commands, writers, since, is_all }) = writes.take(COMMANDS_MAX, bytes_max)
+        {
+            let request = self.requests.add(Asker::Write(writers, since));
+            self.engine.step(now, Input::Write { request, commands });
+            if is_all {
+                self.has_writes = false;
+                return;
+            }
+        }
+        let limit = self.engine.config().uncommitted_bytes_max;
+        for mut impatient in writes.take_impatient(hold.is_some()) {
+            impatient.fail(&match hold {
+                Some(WriteHold::Transfer | WriteHold::Founding) => WriteError::Transferring,
+                Some(WriteHold::Uncommitted { bytes }) => WriteError::Busy { bytes, limit },
+                None => WriteError::Busy { bytes: writes.under_way(), limit },
+            });
+        }
+        self.has_writes = !writes.is_empty();
+    }
+
+    fn submit_reads(&mut self, now: Instant, reads: Reads<C>) {
+        for readers in reads.into_iter().flatten() {
+            let by_lease = readers.by_lease;
+            let request = self.requests.add(Asker::Read(readers));
+            self.engine
+                .step(now, if by_lease { Input::ReadByLease { request } } else { Input::Read { request } });
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! One node as its worker sees it: an engine, its stores and its waiting clients. It has no task and runs only during a visit.
+
+mod effects;
+mod inputs;
+mod peers;
+mod publish;
+mod requests;
+mod schemas;
+mod snapshots;
+mod stages;
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+use std::time::Instant;
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::join;
+
+use crate::driver::hosting::place::Place;
+use crate::driver::hosting::presence::Presence;
+use crate::driver::round::Round;
+use crate::driver::state::shared::Shared;
+use crate::driver::state::task::{guarded, supervised};
+use crate::driver::stores::catch_up::CatchUp;
+use crate::driver::stores::log::LogWriter;
+use crate::driver::stores::machine::Machine;
+use crate::driver::write::pending::Pending;
+use crate::engine::{Effects, Engine, Input, SnapshotId};
+use crate::error::Fatal;
+use crate::message::Message;
+use crate::sync::{Reasons, TaskGuard};
+use crate::type_config::{GroupId, TypeConfig};
+
+use peers::Peers;
+use publish::Publisher;
+use requests::Requests;
+use stages::Stages;
+
+/// How often one visit feeds completed store calls back to the engine. Further work waits for the next round.
+const PASSES_MAX: usize = 4;
+
+pub(crate) struct Replica<C: TypeConfig> {
+    engine: Engine<C>,
+    shared: Running<C>,
+    hosted: Option<(Place<C>, Presence<C>)>,
+    /// For the futures of the stores.
+    waker: Waker,
+    log: LogWriter<C>,
+    machine: Machine<C>,
+    catch_up: Arc<dyn CatchUp<C>>,
+    requests: Requests<C>,
+    pending: Pending<C>,
+    /// Dropping a sender cancels the work on that snapshot.
+    cancels: Vec<(SnapshotId, oneshot::Sender<()>)>,
+    stages: Stages,
+    publisher: Publisher<C>,
+    peers: Peers<C>,
+    /// The next timeout of the engine or of a client.
+    timeout: Option<Instant>,
+    /// The count of clock jumps that the engine has been told of.
+    clock_jumps: u64,
+    /// The write queue may hold commands.
+    has_writes: bool,
+    /// Copies of what `shared` holds, which most visits then need not touch.
+    is_resting: bool,
+    is_traced: bool,
+    /// Last, so that a shutdown returns only after the stores are dropped.
+    _guard: TaskGuard,
+}
+
+/// Fails all clients when dropped, also by an executor that drops the worker.
+struct Running<C: TypeConfig>(Arc<Shared<C>>);
+
+impl<C: TypeConfig> Deref for Running<C> {
+    type Target = Arc<Shared<C>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl<C: TypeConfig> Drop for Running<C> {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+impl<C: TypeConfig> Replica<C> {
+    pub(crate) fn new(
+        engine: Engine<C>,
+        shared: Arc<Shared<C>>,
+        place: Option<Place<C>>,
+        log: LogWriter<C>,
+        machine: Machine<C>,
+        catch_up: Arc<dyn CatchUp<C>>,
+    ) -> Self {
+        let now = shared.clock.now();
+        let presence = place.as_ref().map(Presence::new);
+        Self {
+            hosted: place.zip(presence),
+            waker: shared.signal.clone().into(),
+            log,
+            machine,
+            catch_up,
+            requests: Requests::new(shared.id, engine.applied().index),
+            pending: Pending::new(),
+            cancels: Vec::new(),
+            stages: Stages::default(),
+            publisher: Publisher::new(now, &engine, shared.watch.is_wanted()),
+            peers: Peers::new(engine.membership_at().clone()),
+            timeout: Some(now),
+            clock_jumps: 0,
+            has_writes: false,
+            is_resting: false,
+            is_traced: !shared.span.is_disabled(),
+            _guard: shared.tasks.begin(),
+            shared: Running(shared),
+            engine,
+        }
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared<C>> {
+        &self.shared
+    }
+
+    /// `None` without a host.
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        self.hosted.as_ref().map(|(place, _)| place.group)
+    }
+
+    /// Passes all input to the engine and executes its effects, without waiting for anything. Returns when the next visit is due, or why
+    /// the node must [stop](Self::stop).
+    pub(crate) fn visit(
+        &mut self,
+        round: &mut Round<C>,
+        is_signalled: bool,
+        messages: impl Iterator<Item = (C::NodeId, Message<C>)>,
+    ) -> Result<Option<Instant>, Box<Fatal>> {
+        let _span = self.is_traced.then(|| self.shared.span.clone().entered());
+        let reasons = if is_signalled { self.shared.signal.take() } else { Reasons::NONE };
+        if reasons.contains(Reasons::STATUS) {
+            if let Some(reason) = self.shared.fatal() {
+                return Err(reason.clone().into());
+            }
+            self.publisher.is_wanted = self.shared.watch.is_wanted();
+        }
+        let is_due = self.timeout.is_some_and(|timeout| timeout <= round.started);
+        self.take_inputs(round, reasons, is_due, messages)?;
+        self.execute_effects(round);
+        let mut passes = 0;
+        while self.log.can_start() || self.machine.can_start() {
+            if passes == PASSES_MAX {
+                self.shared.signal.raise(Reasons::STORES);
+                break;
+            }
+            passes += 1;
+            self.start_store_calls(round)?;
+        }
+        if is_due {
+            self.pending.expire(round.now);
+            self.requests.expire(round.now, &mut round.times);
+        }
+        if self.has_writes
+            && !self.engine.is_waking()
+            && self.shared.writes.has_work(|| self.engine.holds_writes())
+        {
+            self.shared.signal.raise(Reasons::WRITES);
+        }
+        if let Some((_, presence)) = &mut self.hosted {
+            presence.after_visit(round.now, &self.engine);
+            if self.is_resting != self.engine.is_resting() {
+                self.is_resting = !self.is_resting;
+                self.shared.is_resting.store(self.is_resting, Ordering::Relaxed);
+            }
+        }
+        self.publish_if_due(round);
+        self.requests.release_replies();
+        let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
+        self.timeout = earliest(self.engine.next_deadline(), clients);
+        Ok(earliest(self.timeout, self.publisher.next_deadline()))
+    }
+
+    /// For a replica that has had no visit for a while: publishes its metrics and frees its buffers.
+    pub(crate) fn settle(&mut self, round: &mut Round<C>) {
+        if self.publisher.is_stale && !self.publisher.is_wanted {
+            self.publish(round, false);
+        }
+        self.cancels.retain(|(_, cancel)| !cancel.is_canceled());
+        self.cancels.shrink_to_fit();
+        self.log.shrink();
+        self.machine.shrink();
+        self.requests.shrink();
+        self.pending.shrink();
+        self.stages.shrink();
+        self.shared.inbox.shrink();
+        self.shared.writes.shrink();
+    }
+
+    /// Fails all clients, and closes the stores in a task, since that may take long. After an interrupted visit, the engine may be
+    /// inconsistent and is not used again.
+    pub(crate) fn stop(mut self, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
+        self.shared.stop(reason);
+        if !was_interrupted {
+            // The node keeps its first reason.
+            drop(guarded(|| {
+                if self.log.has_failed() {
+                    // A leader names its successor.
+                    self.engine.step(round.now, Input::StorageFailed);
+                    self.execute_effects(round);
+                }
+                self.publish(round, true);
+            }));
+        }
+        // Leftovers must not reach the next replica.
+        (round.effects, round.items) = (Effects::default(), Vec::new());
+        self.requests.end();
+        let Self { log, machine, catch_up, shared, .. } = self;
+        let closing = join(log.close(round.now), machine.close()).map(|_| {
+            drop(catch_up);
+            Ok(())
+        });
+        round.environment.spawn(Box::pin(supervised(shared.clone(), closing)));
+    }
+}
+
+#[inline]
+pub(crate) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        _ => a.or(b),
+    }
+}

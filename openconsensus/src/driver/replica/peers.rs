@@ -1,0 +1,76 @@
+//! How a replica reaches its peers.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::driver::round::environment::Environment;
+use crate::driver::round::outbox::Outbox;
+use crate::engine::Engine;
+use crate::error::JoinError;
+use crate::membership::MembershipAt;
+use crate::message::Message;
+use crate::network::NetworkError;
+use crate::type_config::TypeConfig;
+
+/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats its report.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
+
+pub(super) struct Peers<C: TypeConfig> {
+    /// The membership at the previous [`update`](Self::update).
+    known: MembershipAt<C>,
+    /// The addresses of removed nodes, which are still told of their removal.
+    removed: BTreeMap<C::NodeId, C::Node>,
+    /// Until when peers count as unreachable.
+    unreachable: BTreeMap<C::NodeId, Instant>,
+}
+
+impl<C: TypeConfig> Peers<C> {
+    pub(super) fn new(known: MembershipAt<C>) -> Self {
+        Self { known, removed: BTreeMap::new(), unreachable: BTreeMap::new() }
+    }
+
+    #[inline]
+    pub(super) fn send(
+        &self,
+        outbox: &mut Outbox<C>,
+        now: Instant,
+        engine: &Engine<C>,
+        peer: C::NodeId,
+        message: Message<C>,
+    ) {
+        let node = self.address(engine, peer).filter(|_| !message.goes_back());
+        // Node 1 has moved while node 3 is down. Node 2's vote must reach it, or no leader can record the new address.
+        if node.is_some() && self.unreachable.get(&peer).is_some_and(|until| now < *until) {
+            outbox.batch(C::host(peer), None).push(message.clone());
+        }
+        outbox.batch(C::host(peer), node).push(message);
+    }
+
+    pub(super) fn unreachable(&mut self, now: Instant, peer: C::NodeId) {
+        self.unreachable.insert(peer, now + UNREACHABLE_FOR);
+    }
+
+    /// The address of a present, future or former member.
+    pub(super) fn address<'a>(&'a self, engine: &'a Engine<C>, peer: C::NodeId) -> Option<&'a C::Node> {
+        engine.address(peer).or_else(|| self.known.membership.node(peer)).or_else(|| self.removed.get(&peer))
+    }
+
+    pub(super) fn update(&mut self, at: &MembershipAt<C>) {
+        if self.known.log_id != at.log_id {
+            let before = std::mem::replace(&mut self.known, at.clone()).membership;
+            let removed = before.nodes().iter().filter(|(id, _)| !at.membership.is_member(**id));
+            self.removed.extend(removed.map(|(id, node)| (*id, node.clone())));
+        }
+    }
+}
+
+/// Adds the network's reason to an error about silent nodes, unless the node that contacted them has given one.
+pub(super) fn explain<C: TypeConfig>(error: &mut JoinError<C>, environment: &dyn Environment<C>) {
+    let JoinError::Silent { nodes, reason: reason @ None } = error else { return };
+    match nodes.iter().find_map(|id| Some((*id, environment.failure(C::host(*id))?))) {
+        Some((id, NetworkError::Refused(reason))) => {
+            *error = JoinError::Refused { id, reason: reason.to_string() };
+        }
+        known => *reason = known.map(|(_, failure)| failure.to_string()),
+    }
+}

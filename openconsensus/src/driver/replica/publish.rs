@@ -1,0 +1,167 @@
+//! Puts metrics together, and publishes them: changes of leadership at once, all others at most every few milliseconds.
+
+use std::time::{Duration, Instant};
+
+use tracing::Span;
+use tracing::field::Empty;
+
+use crate::driver::round::Round;
+use crate::engine::Engine;
+use crate::entry::{LogId, Term};
+use crate::metrics::{RaftMetrics, RoleName, Standing};
+use crate::type_config::TypeConfig;
+
+use super::Replica;
+
+/// A host publishes the metrics of a busy node on demand, because doing so for every write would take a fifth of its CPU time. Without
+/// demand it publishes them at this age, so that the first reader does not get very old ones.
+const UNWANTED_AGE_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct Publisher<C: TypeConfig> {
+    vital: Vital<C>,
+    /// When metrics may be published again.
+    not_before: Instant,
+    /// When changed metrics are published even without demand.
+    not_after: Instant,
+    /// Something has changed since the last publication.
+    pub(super) is_stale: bool,
+    /// A reader wants newer metrics.
+    pub(super) is_wanted: bool,
+    /// Open while this node campaigns.
+    election: Option<Span>,
+}
+
+/// What is published at once when it changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Vital<C: TypeConfig> {
+    role: RoleName,
+    term: Term,
+    leader: Option<C::NodeId>,
+    membership: LogId,
+    standing: Standing,
+    snapshot: LogId,
+}
+
+impl<C: TypeConfig> Replica<C> {
+    /// Publishes changed metrics if the change is vital or they are due.
+    pub(super) fn publish_if_due(&mut self, round: &mut Round<C>) {
+        let Publisher { vital, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
+        let due = if *is_wanted { not_before } else { not_after };
+        if *is_stale && (*due <= round.now || *vital != Vital::of(&self.engine)) {
+            self.publish(round, false);
+        }
+    }
+
+    pub(super) fn publish(&mut self, round: &mut Round<C>, is_last: bool) {
+        let Self { engine, shared, publisher, .. } = self;
+        let interval = Duration::from_millis(engine.config().tuning.metrics_interval_ms);
+        round.publish_histograms(interval, is_last);
+        let mut metrics = engine.metrics(round.now);
+        if !shared.is_hosted() {
+            metrics.histograms = round.histograms.published();
+        }
+        let queues = &mut metrics.queues;
+        queues.admitted_bytes = shared.writes.under_way();
+        queues.writers_waiting = shared.writes.waiting();
+        queues.received_bytes = shared.received.bytes();
+        (queues.reads_under_way, queues.requests_under_way) = self.requests.under_way();
+
+        let before = std::mem::replace(&mut publisher.vital, Vital::of(engine));
+        if before.role != metrics.role {
+            publisher.follow_election(metrics.role, &metrics);
+        }
+        trace_changes(&before, &publisher.vital, &metrics);
+        shared.watch.publish(metrics);
+        if before != publisher.vital
+            && let Some((place, _)) = &self.hosted
+        {
+            place.common.watchers.tell(place.group);
+        }
+        (publisher.is_stale, publisher.is_wanted) = (false, shared.watch.is_wanted());
+        publisher.not_before = round.now + interval;
+        publisher.not_after = publisher.not_before + UNWANTED_AGE_MAX;
+    }
+}
+
+impl<C: TypeConfig> Publisher<C> {
+    /// The present metrics of `engine` are published already.
+    pub(super) fn new(now: Instant, engine: &Engine<C>, is_wanted: bool) -> Self {
+        Self {
+            vital: Vital::of(engine),
+            not_before: now,
+            not_after: now,
+            is_stale: false,
+            is_wanted,
+            election: None,
+        }
+    }
+
+    /// When a reader is owed newer metrics.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        (self.is_stale && self.is_wanted).then_some(self.not_before)
+    }
+
+    /// An election lasts from the first pre-vote until this node leads or follows.
+    fn follow_election(&mut self, role: RoleName, metrics: &RaftMetrics<C>) {
+        let begin =
+            || tracing::info_span!("raft.election", node = %metrics.id, term = Empty, outcome = Empty);
+        let end = |span: Span, outcome| {
+            span.record("term", metrics.term);
+            span.record("outcome", outcome);
+        };
+        match role {
+            RoleName::PreCandidate | RoleName::Candidate => {
+                self.election.get_or_insert_with(begin);
+            }
+            // A node alone may be elected within one turn.
+            RoleName::Leader => end(self.election.take().unwrap_or_else(begin), "won"),
+            RoleName::Follower => {
+                if let Some(span) = self.election.take() {
+                    end(span, "lost");
+                }
+            }
+        }
+    }
+}
+
+impl<C: TypeConfig> Vital<C> {
+    /// Looked at in every turn, so without building all metrics.
+    fn of(engine: &Engine<C>) -> Self {
+        Self {
+            role: engine.role(),
+            term: engine.term(),
+            leader: engine.leader(),
+            membership: engine.membership_at().log_id,
+            standing: engine.standing(),
+            snapshot: engine.snapshot(),
+        }
+    }
+}
+
+fn trace_changes<C: TypeConfig>(before: &Vital<C>, after: &Vital<C>, metrics: &RaftMetrics<C>) {
+    let (node, term) = (metrics.id, metrics.term);
+    if before.role != after.role {
+        tracing::info!(name: "raft.role", %node, term, from = %before.role, to = %after.role, last = %metrics.last, "role changed");
+    }
+    if before.leader != after.leader {
+        match after.leader {
+            Some(leader) => tracing::info!(name: "raft.leader", %node, term, %leader, "leader known"),
+            None => tracing::info!(name: "raft.leader", %node, term, "no leader known"),
+        }
+    }
+    if before.membership != after.membership {
+        let membership = &metrics.membership;
+        tracing::info!(name: "raft.membership", %node, at = %membership.log_id, membership = %membership.membership, "effective membership changed");
+    }
+    if before.standing != after.standing {
+        match after.standing {
+            Standing::Removed => tracing::warn!(
+                name: "raft.standing", %node, term, from = %before.standing, to = %after.standing,
+                "this node is no member of the cluster any more"
+            ),
+            Standing::Voter | Standing::Learner | Standing::Outsider => tracing::info!(
+                name: "raft.standing", %node, term, from = %before.standing, to = %after.standing, "standing changed"
+            ),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Starts and cancels the building, sending and installing of snapshots.
+
+use std::time::Duration;
+
+use futures::channel::oneshot;
+
+use crate::driver::round::Round;
+use crate::driver::snapshot::Transfer;
+use crate::driver::state::incoming::Incoming;
+use crate::driver::state::item::Item;
+use crate::driver::stores::applier::Work;
+use crate::engine::{Input, SnapshotEffect, SnapshotId};
+use crate::sync::lock;
+use crate::type_config::TypeConfig;
+
+use super::Replica;
+
+impl<C: TypeConfig> Replica<C> {
+    pub(super) fn execute_snapshot(&mut self, round: &Round<C>, effect: SnapshotEffect<C>) {
+        let work = match effect {
+            SnapshotEffect::Build { id } => Work::BuildSnapshot { id, cancel: self.cancel(id) },
+            SnapshotEffect::Send { id, peer, term, recipient } => {
+                let Some(node) = self.peers.address(&self.engine, peer).cloned() else {
+                    // It was never a member.
+                    let input = Input::SnapshotSent { id, response: None };
+                    let _ = self.shared.inbox.push(Item::input(input));
+                    return;
+                };
+                let recipient =
+                    self.hosted.as_ref().map_or(recipient, |(place, _)| place.recipient(recipient));
+                let transfer = Transfer { id, peer, node, term, recipient, cancel: self.cancel(id) };
+                return round.environment.send_snapshot(transfer, &self.shared);
+            }
+            SnapshotEffect::Install { id, request, snapshot } => {
+                let Some(data) = self.requests.take_stream(request) else {
+                    panic!("the engine installs a snapshot for {request:?}, which did not come with one");
+                };
+                let patience = Duration::from_millis(self.engine.config().election_timeout_ms_max());
+                if self.hosted.is_some()
+                    && self.machine.busy_since().is_some_and(|since| since + patience <= round.now)
+                {
+                    // The leader retries later. Waiting would hold a turn that other groups of its host need.
+                    let error = "the state machine has not returned from an earlier call";
+                    tracing::warn!(name: "raft.snapshot.failed", node = %self.shared.id, last = %snapshot.meta.last, error, "snapshot not installed");
+                    let _ = self
+                        .shared
+                        .inbox
+                        .push(Item::input(Input::SnapshotInstalled { id, installed: false }));
+                    return;
+                }
+                let (incoming, installing) = Incoming::new(&snapshot, data, round.now);
+                *lock(&self.shared.incoming) = Some(incoming.clone());
+                Work::InstallSnapshot { id, snapshot, incoming, installing, cancel: self.cancel(id) }
+            }
+            SnapshotEffect::Discard { id } => {
+                self.cancels.retain(|(other, _)| *other != id);
+                return;
+            }
+        };
+        self.machine.push(work);
+    }
+
+    fn cancel(&mut self, id: SnapshotId) -> oneshot::Receiver<()> {
+        self.cancels.retain(|(_, cancel)| !cancel.is_canceled());
+        let (cancel, cancelled) = oneshot::channel();
+        self.cancels.push((id, cancel));
+        cancelled
+    }
+}

@@ -1,0 +1,56 @@
+//! Collects the messages of all groups into one batch for each peer host.
+
+use crate::message::Message;
+use crate::type_config::TypeConfig;
+
+use super::environment::Environment;
+
+#[derive(Default)]
+pub(crate) struct Outbox<C: TypeConfig> {
+    routes: Vec<Route<C>>,
+}
+
+struct Route<C: TypeConfig> {
+    host: C::NodeId,
+    /// `None` for the peer's inbound route.
+    node: Option<C::Node>,
+    messages: Vec<Message<C>>,
+    /// The size of the previous batch, as an estimate of the next.
+    expected: usize,
+    /// Flushes since the route was last used.
+    unused: u8,
+}
+
+impl<C: TypeConfig> Outbox<C> {
+    /// The batch for `host` at the address `node`.
+    pub(crate) fn batch(&mut self, host: C::NodeId, node: Option<&C::Node>) -> &mut Vec<Message<C>> {
+        let known = self.routes.iter().position(|route| route.host == host && route.node.as_ref() == node);
+        let at = known.unwrap_or_else(|| {
+            self.routes.push(Route {
+                host,
+                node: node.cloned(),
+                messages: Vec::new(),
+                expected: 1,
+                unused: 0,
+            });
+            self.routes.len() - 1
+        });
+        let route = &mut self.routes[at];
+        if route.messages.is_empty() {
+            route.messages.reserve_exact(route.expected);
+        }
+        &mut route.messages
+    }
+
+    pub(crate) fn flush(&mut self, environment: &dyn Environment<C>) {
+        self.routes.retain_mut(|route| {
+            if route.messages.is_empty() {
+                route.unused += 1;
+            } else {
+                (route.expected, route.unused) = (route.messages.len(), 0);
+                environment.send(route.host, route.node.as_ref(), std::mem::take(&mut route.messages));
+            }
+            route.unused < u8::MAX
+        });
+    }
+}

@@ -1,0 +1,162 @@
+//! Starts nodes on workers: one of its own for a plain node, and a fixed set for a host.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use crate::config::ValidConfig;
+use crate::engine::{Engine, Input, Recovered};
+use crate::error::StartError;
+use crate::message::Message;
+use crate::network::RaftNetwork;
+use crate::runtime::AsyncRuntime;
+use crate::session::Sessions;
+use crate::storage::{RaftLogStorage, RaftStateMachine};
+use crate::type_config::{GroupId, TypeConfig};
+
+use super::hosting::place::Place;
+use super::recovery::log_sizes;
+use super::recovery::recover::{damaged, load, recover, state_machine_error};
+use super::replica::Replica;
+use super::state::shared::{Budgets, Shared};
+use super::stores::applier::Applier;
+use super::stores::catch_up::catch_up;
+use super::stores::log::LogWriter;
+use super::stores::machine::Machine;
+use super::worker::{Event, Worker, WorkerHandle};
+use super::write::admission::Admission;
+
+/// How long a commit index may wait for the next append to carry it. On a host, each group's writes are further apart.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
+const HOSTED_COMMIT_DELAY: Duration = Duration::from_millis(20);
+
+/// Starts a node without a host.
+pub(crate) async fn start_alone<C: TypeConfig>(
+    id: C::NodeId,
+    config: ValidConfig,
+    runtime: impl AsyncRuntime,
+    network: impl RaftNetwork<C>,
+    stores: (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
+) -> Result<Arc<Shared<C>>, StartError> {
+    let network = Arc::new(network);
+    let (worker, handle) = Worker::new(id, &config, &runtime, &network, None);
+    let shared = start(&handle, id, None, config, runtime.clone(), &*network, stores).await?;
+    // A shutdown waits until the worker has dropped the network.
+    let guard = shared.tasks.begin();
+    runtime.spawn(worker.run().map(|()| drop(guard)));
+    Ok(shared)
+}
+
+/// The workers of a host. Each group belongs to one of them.
+pub(crate) struct Workers<C: TypeConfig> {
+    handles: Vec<WorkerHandle<C>>,
+    budgets: Budgets<C>,
+}
+
+impl<C: TypeConfig> Workers<C> {
+    /// Spawns `count` workers, but at least one.
+    pub(crate) fn spawn(
+        host: C::NodeId,
+        count: usize,
+        config: &ValidConfig,
+        runtime: &impl AsyncRuntime,
+        network: &Arc<impl RaftNetwork<C>>,
+    ) -> Self {
+        let budgets = Budgets::new(config);
+        let spawn = |_| {
+            let (worker, handle) = Worker::new(host, config, runtime, network, Some(budgets.clone()));
+            runtime.spawn(worker.run());
+            handle
+        };
+        Self { handles: (0..count.max(1)).map(spawn).collect(), budgets }
+    }
+
+    /// Fibonacci hashing, which also spreads ids that share a stride.
+    fn index_of(&self, group: GroupId) -> usize {
+        ((u128::from(group.wrapping_mul(0x9E37_79B9_7F4A_7C15)) * self.handles.len() as u128) >> 64) as usize
+    }
+
+    pub(crate) async fn start(
+        &self,
+        place: Place<C>,
+        config: ValidConfig,
+        runtime: impl AsyncRuntime,
+        network: &impl RaftNetwork<C>,
+        stores: (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
+    ) -> Result<Arc<Shared<C>>, StartError> {
+        start(
+            &self.handles[self.index_of(place.group)],
+            place.id,
+            Some(place),
+            config,
+            runtime,
+            network,
+            stores,
+        )
+        .await
+    }
+
+    /// Queues messages for their groups, then waits until the host's backlog is within its limit.
+    pub(crate) async fn receive(&self, messages: Vec<Message<C>>) {
+        if let [only] = &self.handles[..] {
+            self.deliver(only, messages);
+        } else {
+            let mut batches = vec![Vec::new(); self.handles.len()];
+            for message in messages {
+                batches[self.index_of(message.recipient.group)].push(message);
+            }
+            self.handles.iter().zip(batches).for_each(|(worker, batch)| self.deliver(worker, batch));
+        }
+        poll_fn(|cx| self.budgets.received.poll_room(cx)).await;
+    }
+
+    fn deliver(&self, worker: &WorkerHandle<C>, messages: Vec<Message<C>>) {
+        if !messages.is_empty() {
+            let counted = self.budgets.received.count(messages.iter().map(Message::size_bytes).sum());
+            worker.push(Event::Messages(messages, counted));
+        }
+    }
+}
+
+/// Recovers a node from its stores and hands it to `worker`.
+async fn start<C: TypeConfig>(
+    worker: &WorkerHandle<C>,
+    id: C::NodeId,
+    place: Option<Place<C>>,
+    config: ValidConfig,
+    runtime: impl AsyncRuntime,
+    network: &impl RaftNetwork<C>,
+    (mut log, mut state_machine): (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
+) -> Result<Arc<Shared<C>>, StartError> {
+    let state = load(&mut log).await?;
+    let read_bytes_max = config.tuning.append_bytes_max;
+    let (recovered, mut beginning) =
+        recover(id, &runtime, read_bytes_max, state, &mut log, &mut state_machine).await?;
+    let sizes = log_sizes::sample(&mut beginning, recovered.purged.index + 1..recovered.last.index + 1).await;
+    let reader = beginning.log;
+    let recovered = Recovered { is_watched: place.is_some(), ..recovered };
+    let applied = recovered.applied.clone();
+    let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
+    tracing::info!(
+        name: "raft.started", node = %id, term = recovered.hard_state.term, purged = %recovered.purged,
+        last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node starts"
+    );
+    let now = runtime.now();
+    let mut engine = Engine::new(config.clone(), recovered, now).map_err(damaged)?;
+    engine.restore_log_sizes(&sizes);
+    engine.delay_commits(if place.is_some() { HOSTED_COMMIT_DELAY } else { COMMIT_DELAY });
+    engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
+
+    let admission = Admission::new(&log, network);
+    admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
+    let (shared, _guard) =
+        Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
+    let catch_up = catch_up(reader.clone());
+    let machine =
+        Machine::new(Applier { state_machine, reader, applied, sessions, runtime, shared: shared.clone() });
+    let replica = Replica::new(engine, shared.clone(), place, LogWriter::new(log), machine, catch_up);
+    worker.push(Event::Start(Box::new(replica)));
+    Ok(shared)
+}

@@ -1,0 +1,326 @@
+//! The single owner of a state machine: applies entries, responds to clients, and builds, opens and installs snapshots.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+
+use anyerror::AnyError;
+use futures::channel::oneshot;
+use futures::{FutureExt, select_biased};
+use tracing::Instrument;
+
+use crate::driver::snapshot;
+use crate::driver::state::incoming::Incoming;
+use crate::driver::state::item::{Item, Recall, SnapshotReader};
+use crate::driver::state::shared::Shared;
+use crate::driver::state::task::{spawn, without_panic};
+use crate::driver::write::answers::{Waiting, answer};
+use crate::engine::{Apply, Input, SnapshotId};
+use crate::entries::Entries;
+use crate::entry::{Index, LogId};
+use crate::error::{Fatal, WriteError};
+use crate::message::InstallSnapshot;
+use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
+use crate::session::Sessions;
+use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot};
+use crate::sync::{TaskGuard, lock};
+use crate::type_config::TypeConfig;
+
+use super::catch_up;
+
+/// Committed entries, and the clients that wait for them.
+pub(crate) struct Committed<C: TypeConfig> {
+    pub(crate) apply: Apply<C>,
+    pub(crate) waiting: VecDeque<Waiting<C>>,
+}
+
+/// A call of the state machine other than `apply`.
+pub(crate) enum Work<C: TypeConfig> {
+    /// Begin to build a snapshot of the state as it is then.
+    BuildSnapshot {
+        id: SnapshotId,
+        cancel: oneshot::Receiver<()>,
+    },
+    /// Replace the state by that of a snapshot.
+    InstallSnapshot {
+        id: SnapshotId,
+        snapshot: InstallSnapshot<C>,
+        incoming: Arc<Incoming<C>>,
+        /// Dropped when that is done, or cannot be.
+        installing: TaskGuard,
+        cancel: oneshot::Receiver<()>,
+    },
+    /// Hand out the current snapshot.
+    OpenSnapshot(SnapshotReader<C>),
+    Recall(Recall<C>),
+}
+
+/// The end of a call, which returns the state machine.
+pub(super) struct Done<C: TypeConfig> {
+    pub(super) applier: Box<dyn AnyApplier<C>>,
+    /// The last entry that the call applied, if it was for entries.
+    pub(super) result: Result<Option<LogId>, Box<Fatal>>,
+    /// The entries that did not fit into the call.
+    pub(super) rest: Option<Box<Committed<C>>>,
+}
+
+/// A call in flight.
+pub(super) enum Call<C: TypeConfig> {
+    /// The worker polls it.
+    Inline(BoxFuture<'static, Done<C>>),
+    /// A task of its own polls it, and may block.
+    Spawned(oneshot::Receiver<Result<Done<C>, Box<Fatal>>>),
+}
+
+/// An [`Applier`] without its type parameters.
+pub(super) trait AnyApplier<C: TypeConfig>: MaybeSend {
+    /// Applies the first `entries_max` entries, or fewer.
+    fn start_apply(self: Box<Self>, committed: Committed<C>, entries_max: u64) -> Call<C>;
+
+    fn start_work(self: Box<Self>, work: Work<C>) -> Call<C>;
+}
+
+pub(crate) struct Applier<C: TypeConfig, R, D, S> {
+    pub(crate) state_machine: S,
+    pub(crate) reader: D,
+    pub(crate) applied: AppliedState<C>,
+    /// `None` if the state machine stores no sessions.
+    pub(crate) sessions: Option<Sessions<C>>,
+    pub(crate) runtime: R,
+    pub(crate) shared: Arc<Shared<C>>,
+}
+
+impl<C, R, D, S> AnyApplier<C> for Applier<C, R, D, S>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    D: RaftLogReader<C>,
+    S: RaftStateMachine<C>,
+{
+    fn start_apply(mut self: Box<Self>, mut committed: Committed<C>, entries_max: u64) -> Call<C> {
+        // A log reader may block too.
+        let may_block = self.state_machine.apply_may_block() || committed.apply.entries.is_empty();
+        let task = may_block.then(|| (self.runtime.clone(), self.shared.span.clone()));
+        let call = Box::pin(async move {
+            let result = self.apply_prefix(&mut committed, entries_max).await.map(Some);
+            let rest = (!committed.apply.range.is_empty()).then(|| Box::new(committed));
+            Done { applier: self, result, rest }
+        });
+        match task {
+            Some((runtime, span)) => spawned(&runtime, span, call),
+            None => Call::Inline(call),
+        }
+    }
+
+    fn start_work(mut self: Box<Self>, work: Work<C>) -> Call<C> {
+        let (runtime, span) = (self.runtime.clone(), self.shared.span.clone());
+        let call = Box::pin(async move {
+            let result = self.work(work).await.map(|()| None).map_err(Box::new);
+            Done { applier: self, result, rest: None }
+        });
+        spawned(&runtime, span, call)
+    }
+}
+
+fn spawned<C: TypeConfig>(
+    runtime: &impl AsyncRuntime,
+    span: tracing::Span,
+    call: BoxFuture<'static, Done<C>>,
+) -> Call<C> {
+    let (sender, receiver) = oneshot::channel();
+    // The receiver is gone only if the executor has dropped the worker.
+    runtime.spawn(without_panic(call).map(|done| drop(sender.send(done.map_err(Box::new)))).instrument(span));
+    Call::Spawned(receiver)
+}
+
+impl<C, R, D, S> Applier<C, R, D, S>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    D: RaftLogReader<C>,
+    S: RaftStateMachine<C>,
+{
+    async fn work(&mut self, work: Work<C>) -> Result<(), Fatal> {
+        match work {
+            Work::BuildSnapshot { id, cancel } => {
+                let building = self.state_machine.build_snapshot();
+                let applied = self.applied.clone();
+                let span = tracing::info_span!("raft.snapshot.build", node = %self.shared.id, last = %applied.last_applied);
+                let task = snapshot::build(id, building, applied, cancel, self.shared.clone());
+                spawn(&self.runtime, &self.shared, task.instrument(span));
+                Ok(())
+            }
+            Work::InstallSnapshot { id, snapshot, incoming, installing, cancel } => {
+                let last = snapshot.meta.last;
+                let span = tracing::info_span!("raft.snapshot.install", node = %self.shared.id, leader = %snapshot.leader, %last);
+                let installed = self.install(snapshot, &incoming, cancel).instrument(span).await?;
+                self.tell(Item::input(Input::SnapshotInstalled { id, installed }));
+                *lock(&self.shared.incoming) = None;
+                // A resumed transfer now asks the engine, whose inbox already has the outcome.
+                drop(installing);
+                Ok(())
+            }
+            Work::Recall(Recall { writes, reply }) => {
+                let recall = |write| match (&self.sessions, write) {
+                    (Some(sessions), Some(write)) => sessions.recall(&write),
+                    _ => Ok(None),
+                };
+                drop(reply.send(writes.into_iter().map(recall).collect()));
+                Ok(())
+            }
+            Work::OpenSnapshot(reader) => {
+                // The caller may have given up.
+                let _ = reader.send(self.current_snapshot().await);
+                Ok(())
+            }
+        }
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Snapshot<C>> {
+        self.state_machine.current_snapshot().await?.ok_or_else(|| io::Error::other("there is none"))
+    }
+
+    /// Reads committed entries that are not in memory any more: some, and at least one.
+    async fn read(&mut self, range: Range<Index>) -> Result<Entries<C>, Fatal> {
+        let start = range.start;
+        let bytes_max = self.shared.config().tuning.append_bytes_max;
+        let entries = catch_up::read(&mut self.reader, range, bytes_max)
+            .await
+            .map_err(|error| Fatal::LogStorage(AnyError::new(&error)))?;
+        if entries.is_empty() {
+            return Err(Fatal::LogStorage(AnyError::error(format!(
+                "entry {start} is committed and not applied, but the log reader does not find it"
+            ))));
+        }
+        Ok(entries)
+    }
+
+    /// Makes one call of `apply`, and removes its entries and clients from `committed`.
+    async fn apply_prefix(
+        &mut self,
+        committed: &mut Committed<C>,
+        entries_max: u64,
+    ) -> Result<LogId, Box<Fatal>> {
+        let Committed { apply: Apply { range: left, entries }, waiting } = committed;
+        let mut range = left.start..left.end.min(left.start.saturating_add(entries_max));
+        let entries = if entries.is_empty() {
+            // Boxed, to keep the common future small.
+            let entries = Box::pin(self.read(range)).await?;
+            range = entries.range();
+            entries
+        } else if range == *left {
+            std::mem::take(entries)
+        } else {
+            let prefix = entries.slice(range.clone());
+            *entries = entries.slice(range.end..left.end);
+            prefix
+        };
+        left.start = range.end;
+        let batch = ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
+            Fatal::StateMachine(AnyError::error(format!(
+                "the command of entry {entry} belongs to a session, and the state machine of this node keeps none"
+            )))
+        })?;
+        let commands = batch.commands_len();
+        let responses = self.state_machine.apply(batch.clone()).await.map_err(|error| {
+            let what = format!("applying entries {}..{}", range.start, range.end);
+            Fatal::StateMachine(AnyError::new(&error).add_context(|| what))
+        })?;
+        if responses.len() != commands {
+            return Err(Fatal::StateMachine(AnyError::error(format!(
+                "apply returned {} responses for the {commands} commands of entries {}..{}; it must return one for \
+                 each",
+                responses.len(),
+                range.start,
+                range.end
+            ))).into());
+        }
+        self.shared.admission.applied(batch.schema_version());
+        self.answer(&batch, responses, waiting);
+        self.applied = batch.into_applied_state();
+        Ok(self.applied.last_applied)
+    }
+
+    fn answer(
+        &mut self,
+        batch: &ApplyBatch<C>,
+        responses: Vec<C::Response>,
+        waiting: &mut VecDeque<Waiting<C>>,
+    ) {
+        let entries = batch.entries();
+        let superseded = match &mut self.sessions {
+            Some(sessions) if batch.has_sessions() => {
+                let outcomes = sessions.outcomes(batch, responses);
+                let over = || Box::new(WriteError::SessionOver);
+                let (commands, outcomes) = (outcomes.len(), outcomes.into_iter());
+                answer(entries, commands, outcomes.map(|response| response.ok_or_else(over)), waiting)
+            }
+            _ => answer(entries, responses.len(), responses.into_iter().map(Ok), waiting),
+        };
+        for entry in superseded {
+            self.tell(Item::Superseded { entry });
+        }
+    }
+
+    /// Returns whether the snapshot was installed. If not, the state is as before.
+    async fn install(
+        &mut self,
+        snapshot: InstallSnapshot<C>,
+        incoming: &Arc<Incoming<C>>,
+        mut cancel: oneshot::Receiver<()>,
+    ) -> Result<bool, Fatal> {
+        let InstallSnapshot { leader, meta, .. } = snapshot;
+        let (node, last) = (self.shared.id, meta.last);
+        let turns = self.shared.traffic.installing.clone();
+        let tuning = self.shared.config().tuning;
+        incoming.set_waiting(true);
+        let turn = select_biased! {
+            _ = (&mut cancel).fuse() => return Ok(false),
+            turn = pin!(turns.wait(C::host(leader), tuning).fuse()) => turn,
+        };
+        incoming.set_waiting(false);
+        tracing::info!(name: "raft.snapshot.install", %node, %leader, %last, "installing a snapshot");
+        let data = incoming.stream(meta.size_bytes, self.shared.clone(), cancel);
+        let applied = meta.applied_state();
+        let installing = self.state_machine.install_snapshot(Snapshot { meta, data });
+        let result = turn.hold_for(installing, &*self.shared.clock, &tuning, || incoming.bytes()).await;
+        let has_failed = incoming.has_failed();
+        match result {
+            Ok(()) if has_failed => Err(Fatal::StateMachine(AnyError::error(format!(
+                "install_snapshot returned no error for the snapshot of entry {last}, whose stream had ended in one: \
+                 its state is incomplete"
+            )))),
+            Ok(()) => {
+                tracing::info!(name: "raft.snapshot.installed", %node, %last, "installed a snapshot");
+                self.applied = applied;
+                self.sessions = self.state_machine.sessions().await.map_err(|error| {
+                    Fatal::StateMachine(
+                        AnyError::new(&error).add_context(|| "reading the sessions of a snapshot"),
+                    )
+                })?;
+                self.shared.admission.applied(self.sessions.as_ref().map_or(1, Sessions::schema_version));
+                Ok(true)
+            }
+            // Broken off, damaged on its way, or too large: the state is as before, and the leader comes back later.
+            Err(error) if has_failed || leaves_state(error.kind()) => {
+                tracing::warn!(name: "raft.snapshot.failed", %node, %last, %error, "snapshot not installed");
+                Ok(false)
+            }
+            Err(error) => {
+                Err(Fatal::StateMachine(AnyError::new(&error).add_context(|| "installing a snapshot")))
+            }
+        }
+    }
+
+    fn tell(&self, item: Item<C>) {
+        // A closed inbox means that the node is stopping.
+        let _ = self.shared.inbox.push(item);
+    }
+}
+
+/// Whether an error of this kind says that a snapshot was not installed and that the state is as before.
+fn leaves_state(kind: io::ErrorKind) -> bool {
+    matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::StorageFull)
+}

@@ -1,0 +1,158 @@
+//! The queue in front of a state machine. All calls share it, so that no snapshot overtakes the entries before it.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use anyerror::AnyError;
+use futures::FutureExt;
+
+use crate::driver::state::task::guarded;
+use crate::entries::Entries;
+use crate::entry::LogId;
+use crate::error::Fatal;
+use crate::runtime::{AsyncRuntime, BoxFuture};
+use crate::storage::{RaftLogReader, RaftStateMachine};
+use crate::type_config::TypeConfig;
+
+use super::applier::{AnyApplier, Applier, Call, Committed, Done, Work};
+
+enum Queued<C: TypeConfig> {
+    Entries(Committed<C>),
+    Work(Box<Work<C>>),
+}
+
+/// A completed call of `apply`.
+pub(crate) struct Applied {
+    pub(crate) last: LogId,
+    pub(crate) began: Instant,
+}
+
+pub(crate) struct Machine<C: TypeConfig> {
+    /// `None` during a call, and after a panic.
+    applier: Option<Box<dyn AnyApplier<C>>>,
+    /// With the time at which it began.
+    in_flight: Option<(Call<C>, Instant)>,
+    queued: VecDeque<Queued<C>>,
+    /// [`RaftStateMachine::failed`].
+    failed: BoxFuture<'static, io::Error>,
+}
+
+impl<C: TypeConfig> Machine<C> {
+    pub(crate) fn new(
+        mut applier: Applier<C, impl AsyncRuntime, impl RaftLogReader<C>, impl RaftStateMachine<C>>,
+    ) -> Self {
+        let failed = applier.state_machine.failed();
+        Self { applier: Some(Box::new(applier)), in_flight: None, queued: VecDeque::new(), failed }
+    }
+
+    pub(crate) fn push_entries(&mut self, committed: Committed<C>) {
+        self.queued.push_back(Queued::Entries(committed));
+    }
+
+    pub(crate) fn push(&mut self, work: Work<C>) {
+        self.queued.push_back(Queued::Work(Box::new(work)));
+    }
+
+    /// When the call in flight began.
+    pub(crate) fn busy_since(&self) -> Option<Instant> {
+        self.in_flight.as_ref().map(|(_, began)| *began)
+    }
+
+    pub(crate) fn can_start(&self) -> bool {
+        self.applier.is_some() && !self.queued.is_empty()
+    }
+
+    /// Starts the next call and polls it once. Requires [`can_start`](Self::can_start).
+    pub(crate) fn start(
+        &mut self,
+        waker: &Waker,
+        now: Instant,
+        entries_max: u64,
+    ) -> Result<Option<Applied>, Box<Fatal>> {
+        let applier = self.applier.take().expect("no call is in flight");
+        let call = match self.queued.pop_front().expect("a call is queued") {
+            Queued::Entries(mut committed) => {
+                if !self.queued.is_empty() {
+                    self.merge_next(&mut committed, entries_max);
+                }
+                applier.start_apply(committed, entries_max)
+            }
+            Queued::Work(work) => applier.start_work(*work),
+        };
+        self.in_flight = Some((call, now));
+        self.poll_call(waker)
+    }
+
+    /// Extends `first` by the queued entries that fit into one call.
+    fn merge_next(&mut self, first: &mut Committed<C>, entries_max: u64) {
+        let mut parts = Vec::new();
+        while let Some(Queued::Entries(next)) = self.queued.front()
+            && !first.apply.entries.is_empty()
+            && !next.apply.entries.is_empty()
+            && next.apply.range.end - first.apply.range.start <= entries_max
+            && let Some(Queued::Entries(next)) = self.queued.pop_front()
+        {
+            first.apply.range.end = next.apply.range.end;
+            first.waiting.extend(next.waiting);
+            parts.push(next.apply.entries);
+        }
+        let entries = &mut first.apply.entries;
+        *entries = Entries::concat(std::iter::once(std::mem::take(entries)).chain(parts));
+    }
+
+    /// Polls the call in flight and, between calls, checks for a background failure.
+    pub(crate) fn poll(&mut self, waker: &Waker) -> Result<Option<Applied>, Box<Fatal>> {
+        let applied = self.poll_call(waker)?;
+        if self.in_flight.is_none()
+            && let Poll::Ready(error) = self.failed.poll_unpin(&mut Context::from_waker(waker))
+        {
+            return Err(Fatal::StateMachine(AnyError::new(&error)).into());
+        }
+        Ok(applied)
+    }
+
+    fn poll_call(&mut self, waker: &Waker) -> Result<Option<Applied>, Box<Fatal>> {
+        let Some((call, began)) = &mut self.in_flight else { return Ok(None) };
+        let (cx, began) = (&mut Context::from_waker(waker), *began);
+        let polled = match call {
+            Call::Inline(call) => {
+                guarded(|| call.poll_unpin(cx).map(Ok)).unwrap_or_else(|panic| Poll::Ready(Err(panic)))
+            }
+            // The sender is lost if the executor drops its task.
+            Call::Spawned(end) => {
+                end.poll_unpin(cx).map(|end| end.unwrap_or_else(|_| Err(Fatal::Stopped.into())))
+            }
+        };
+        let Poll::Ready(end) = polled else { return Ok(None) };
+        self.in_flight = None;
+        let Done { applier, result, rest } = end?;
+        self.applier = Some(applier);
+        let last = result?;
+        if let Some(rest) = rest {
+            self.queued.push_front(Queued::Entries(*rest));
+        }
+        Ok(last.map(|last| Applied { last, began }))
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.queued.shrink_to_fit();
+    }
+
+    /// Drops the queued calls, whose clients learn that the outcome is unknown. Then waits for the call in flight, which is never
+    /// cancelled, and drops the state machine.
+    pub(crate) async fn close(mut self) {
+        self.queued.clear();
+        poll_fn(|cx| {
+            // The node has stopped already, and keeps its first reason.
+            drop(self.poll_call(cx.waker()));
+            if self.in_flight.is_none() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,6 @@
+//! The calls of a running node's stores. Each store moves into the future of its call, so calls cannot overlap.
+
+pub(super) mod applier;
+pub(super) mod catch_up;
+pub(super) mod log;
+pub(super) mod machine;

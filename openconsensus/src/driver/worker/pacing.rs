@@ -1,0 +1,61 @@
+//! Decides when a worker yields or spins instead of starting a round or sleeping.
+
+use std::time::{Duration, Instant};
+
+/// Rounds that follow each other this closely mean that the worker is busy.
+const SHORT_PAUSE: Duration = Duration::from_micros(50);
+
+/// A busy worker polls for input before it sleeps, because waking a thread costs hundreds of polls. The number doubles after a hit and
+/// halves after a miss, within these bounds. Other tasks of the thread run between two polls.
+const SPINS_MIN: u32 = 32;
+const SPINS_MAX: u32 = 512;
+
+pub(super) struct Pacing {
+    /// `None` on a host, whose tasks need the CPU.
+    spins: Option<u32>,
+    spins_left: u32,
+    started: Instant,
+    is_busy: bool,
+    has_slept: bool,
+}
+
+impl Pacing {
+    pub(super) fn new(now: Instant, may_spin: bool) -> Self {
+        Self {
+            spins: may_spin.then_some(SPINS_MAX),
+            spins_left: 0,
+            started: now,
+            is_busy: false,
+            has_slept: false,
+        }
+    }
+
+    /// Whether to let other tasks run before the next round. Executors often run a woken task at once, ahead of the clients that are
+    /// about to add to its batch.
+    pub(super) fn yields(&mut self) -> bool {
+        std::mem::take(&mut self.has_slept) && self.is_busy
+    }
+
+    /// A round starts, with this many visits.
+    pub(super) fn start_round(&mut self, now: Instant, visits: usize) {
+        let pause = now.saturating_duration_since(std::mem::replace(&mut self.started, now));
+        self.is_busy = pause < SHORT_PAUSE || 1 < visits;
+        if let Some(spins) = &mut self.spins {
+            if 0 < self.spins_left && self.spins_left + 1 < *spins {
+                *spins = (*spins * 2).min(SPINS_MAX);
+            }
+            // Time stands still only in a simulation.
+            self.spins_left = if self.is_busy && !pause.is_zero() { *spins } else { 0 };
+        }
+    }
+
+    /// Whether a worker without input polls again instead of sleeping.
+    pub(super) fn spins(&mut self) -> bool {
+        if self.spins_left == 1 {
+            self.spins = self.spins.map(|spins| (spins / 2).max(SPINS_MIN));
+        }
+        self.spins_left = self.spins_left.saturating_sub(1);
+        self.has_slept = self.spins_left == 0;
+        !self.has_slept
+    }
+}

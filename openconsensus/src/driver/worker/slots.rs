@@ -1,0 +1,206 @@
+//! A worker's slab of replicas, and the schedule of visits to them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use crate::driver::replica::{Replica, earliest};
+use crate::driver::round::Round;
+use crate::driver::state::task::guarded;
+use crate::error::Fatal;
+use crate::message::Message;
+use crate::type_config::{GroupId, TypeConfig};
+
+/// A replica is [settled](Replica::settle) once it has gone a whole such interval without a visit.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A larger buffer of messages is freed by the next sweep.
+const KEPT_MESSAGES_MAX: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Slots<C: TypeConfig> {
+    slots: Vec<Slot<C>>,
+    free: Vec<usize>,
+    groups: BTreeMap<GroupId, Address<C>>,
+    /// The slots to visit in this round.
+    due: VecDeque<usize>,
+    /// This round's messages, linked into one list per slot.
+    mail: Vec<Envelope<C>>,
+    /// At most one for each slot. A deadline that moves later keeps its earlier timer, so most visits change nothing here.
+    timers: BTreeSet<(Instant, usize)>,
+    /// The slots that have been visited since they were last settled.
+    unsettled: Vec<usize>,
+    next_sweep: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Slot<C: TypeConfig> {
+    replica: Option<Box<Replica<C>>>,
+    /// Its first and last envelope.
+    mail: Option<(u32, u32)>,
+    deadline: Option<Instant>,
+    timer: Option<Instant>,
+    is_due: bool,
+    is_signalled: bool,
+    /// Since the previous sweep.
+    was_visited: bool,
+    is_unsettled: bool,
+}
+
+/// A node and its slot.
+type Address<C> = (<C as TypeConfig>::NodeId, usize);
+
+struct Envelope<C: TypeConfig> {
+    content: Option<(C::NodeId, Message<C>)>,
+    next: Option<u32>,
+}
+
+impl<C: TypeConfig> Slots<C> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.len() == self.free.len()
+    }
+
+    /// The visits left in this round.
+    pub(super) fn due(&self) -> usize {
+        self.due.len()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        earliest(self.timers.first().map(|(at, _)| *at), self.next_sweep)
+    }
+
+    pub(super) fn insert(&mut self, replica: Box<Replica<C>>) {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(Slot::default());
+            self.slots.len() - 1
+        });
+        replica.shared().signal.bind(index);
+        self.groups.extend(replica.group().map(|group| (group, (replica.shared().id, index))));
+        self.slots[index].replica = Some(replica);
+        self.signal(index);
+    }
+
+    pub(super) fn signal(&mut self, index: usize) {
+        self.schedule(index).is_signalled = true;
+    }
+
+    fn schedule(&mut self, index: usize) -> &mut Slot<C> {
+        let slot = &mut self.slots[index];
+        if !std::mem::replace(&mut slot.is_due, true) {
+            self.due.push_back(index);
+        }
+        slot
+    }
+
+    /// Queues a message for this round's visit to its recipient, or drops it if that node does not run here.
+    #[inline]
+    pub(super) fn route(&mut self, message: Message<C>) {
+        let Some(between) = message.between else { return };
+        let found = self.groups.get(&message.recipient.group);
+        let Some(&(_, index)) = found.filter(|(id, _)| *id == between.to) else { return };
+        let at = u32::try_from(self.mail.len()).expect("a round has fewer than 2^32 messages");
+        self.mail.push(Envelope { content: Some((between.from, message)), next: None });
+        let (_, last) = self.schedule(index).mail.get_or_insert((at, at));
+        let previous = std::mem::replace(last, at);
+        if previous != at {
+            self.mail[previous as usize].next = Some(at);
+        }
+    }
+
+    /// Schedules the slots whose deadlines have passed.
+    pub(super) fn expire(&mut self, round: &mut Round<C>) {
+        while let Some(&(at, index)) = self.timers.first()
+            && at <= round.started
+        {
+            self.timers.pop_first();
+            self.slots[index].timer = None;
+            if self.slots[index].deadline.is_some_and(|deadline| deadline <= round.started) {
+                self.schedule(index);
+            } else {
+                self.arm(index);
+            }
+        }
+        if self.next_sweep.is_some_and(|at| at <= round.started) {
+            self.sweep(round);
+        }
+    }
+
+    fn arm(&mut self, index: usize) {
+        let slot = &mut self.slots[index];
+        if let Some(deadline) = slot.deadline
+            && slot.timer.is_none_or(|timer| deadline < timer)
+        {
+            if let Some(later) = slot.timer.replace(deadline) {
+                self.timers.remove(&(later, index));
+            }
+            self.timers.insert((deadline, index));
+        }
+    }
+
+    fn sweep(&mut self, round: &mut Round<C>) {
+        self.unsettled.retain(|index| {
+            let slot = &mut self.slots[*index];
+            slot.is_unsettled = std::mem::take(&mut slot.was_visited);
+            if !slot.is_unsettled
+                && let Some(replica) = &mut slot.replica
+            {
+                replica.settle(round);
+            }
+            slot.is_unsettled
+        });
+        self.mail.shrink_to(KEPT_MESSAGES_MAX);
+        self.next_sweep = (!self.unsettled.is_empty()).then(|| round.now + SWEEP_INTERVAL);
+    }
+
+    /// Makes up to `visits_max` of this round's visits.
+    pub(super) fn visit_due(&mut self, round: &mut Round<C>, visits_max: usize) {
+        for _ in 0..visits_max {
+            let Some(index) = self.due.pop_front() else { break };
+            self.visit(index, round);
+        }
+        if self.due.is_empty() {
+            self.mail.clear();
+        }
+    }
+
+    fn visit(&mut self, index: usize, round: &mut Round<C>) {
+        let slot = &mut self.slots[index];
+        slot.is_due = false;
+        let (is_signalled, mut next) =
+            (std::mem::take(&mut slot.is_signalled), slot.mail.take().map(|(first, _)| first));
+        let Some(replica) = &mut slot.replica else { return };
+        let messages = std::iter::from_fn(|| {
+            let envelope = &mut self.mail[next? as usize];
+            next = envelope.next;
+            envelope.content.take()
+        });
+        slot.deadline = match guarded(|| replica.visit(round, is_signalled, messages)) {
+            Ok(Ok(deadline)) => deadline,
+            Ok(Err(reason)) => return self.remove(index, round, *reason, false),
+            Err(panic) => return self.remove(index, round, *panic, true),
+        };
+        slot.was_visited = true;
+        if !std::mem::replace(&mut slot.is_unsettled, true) {
+            self.unsettled.push(index);
+            self.next_sweep.get_or_insert_with(|| round.now + SWEEP_INTERVAL);
+        }
+        self.arm(index);
+    }
+
+    #[cold]
+    fn remove(&mut self, index: usize, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
+        let slot = &mut self.slots[index];
+        let Some(replica) = slot.replica.take() else { return };
+        slot.deadline = None;
+        if let Some(group) = replica.group()
+            && self.groups.get(&group).is_some_and(|(_, routed)| *routed == index)
+        {
+            self.groups.remove(&group);
+        }
+        self.free.push(index);
+        replica.stop(round, reason, was_interrupted);
+    }
+
+    pub(super) fn remove_all(&mut self, round: &mut Round<C>, reason: &Fatal) {
+        (0..self.slots.len()).for_each(|index| self.remove(index, round, reason.clone(), true));
+    }
+}

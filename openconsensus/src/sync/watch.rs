@@ -1,0 +1,105 @@
+//! The latest value of something, and a way to wait for the next.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+
+use super::{Reasons, Signal, lock};
+
+/// Resolves when its sender is dropped.
+type Replaced = Shared<oneshot::Receiver<()>>;
+
+/// A value that a worker publishes and any number of [`Watch`]es read.
+pub(crate) struct Latest<T> {
+    state: Mutex<State<T>>,
+    /// The value was read or awaited since it was published.
+    is_wanted: AtomicBool,
+    /// Raised when the value becomes wanted.
+    source: Option<Arc<Signal>>,
+}
+
+struct State<T> {
+    value: Arc<T>,
+    /// Created by the first watch that sees this value, and dropped with it.
+    replaced: Option<(oneshot::Sender<()>, Replaced)>,
+}
+
+impl<T> Latest<T> {
+    pub(crate) fn new(first: T) -> Arc<Self> {
+        Self::on_demand(first, None)
+    }
+
+    /// For a `source` that publishes some values only when they are [wanted](Self::is_wanted).
+    pub(crate) fn on_demand(first: T, source: Option<Arc<Signal>>) -> Arc<Self> {
+        let state = Mutex::new(State { value: Arc::new(first), replaced: None });
+        Arc::new(Self { state, is_wanted: false.into(), source })
+    }
+
+    pub(crate) fn latest(&self) -> Arc<T> {
+        self.want();
+        self.published()
+    }
+
+    /// The latest value, without asking for a newer one.
+    pub(crate) fn published(&self) -> Arc<T> {
+        lock(&self.state).value.clone()
+    }
+
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.source.is_none() || self.is_wanted.load(Ordering::Acquire)
+    }
+
+    fn want(&self) {
+        if let Some(source) = &self.source
+            && !self.is_wanted.swap(true, Ordering::AcqRel)
+        {
+            source.raise(Reasons::STATUS);
+        }
+    }
+
+    /// Replaces the value and wakes all watches.
+    pub(crate) fn publish(&self, value: T) {
+        self.is_wanted.store(false, Ordering::Release);
+        let state = State { value: Arc::new(value), replaced: None };
+        let previous = std::mem::replace(&mut *lock(&self.state), state);
+        // Outside the lock, because a woken task may read at once.
+        drop(previous);
+    }
+}
+
+/// Waits for values that it has not seen.
+pub(crate) struct Watch<T> {
+    pub(crate) source: Arc<Latest<T>>,
+    /// `None` before the first value.
+    replaced: Option<Replaced>,
+}
+
+impl<T> Watch<T> {
+    pub(crate) fn new(source: Arc<Latest<T>>) -> Self {
+        Self { source, replaced: None }
+    }
+
+    pub(crate) fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Arc<T>> {
+        if self.replaced.as_mut().is_some_and(|replaced| replaced.poll_unpin(cx).is_pending()) {
+            self.source.want();
+            return Poll::Pending;
+        }
+        let mut state = lock(&self.source.state);
+        let (_, replaced) = state.replaced.get_or_insert_with(|| {
+            let (sender, replaced) = oneshot::channel();
+            (sender, replaced.shared())
+        });
+        self.replaced = Some(replaced.clone());
+        Poll::Ready(state.value.clone())
+    }
+}
+
+impl<T> Clone for Watch<T> {
+    fn clone(&self) -> Self {
+        Self { source: self.source.clone(), replaced: self.replaced.clone() }
+    }
+}
