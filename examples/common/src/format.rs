@@ -124,7 +124,7 @@ fn parse_tsv(line: &[u8], backslashes: Backslashes) -> Result<Pair, String> {
     match backslashes {
         Backslashes::Literal => Ok((key.to_vec(), value.to_vec())),
         Backslashes::Escape if has_tab => {
-            Err(r"there is more than one tab: write a tab in a value as \t".into())
+            Err(r"there is more than one tab: keep two columns, and write a tab in a value as \t".into())
         }
         Backslashes::Escape => Ok((unescape(key)?, unescape(value)?)),
     }

@@ -86,7 +86,7 @@ fn read_until_closed(
         Err(error) => return failed(1, error),
     };
     let mut batch = Batch::default();
-    let mut has_warned = false;
+    let mut warned = Vec::new();
     for (line, read) in (1..).zip(Lines::with_limit(input, reading.line_bytes)) {
         let text = match read {
             Ok(read) => read.text,
@@ -97,9 +97,9 @@ fn read_until_closed(
         }
         let parsed = text.and_then(|text| {
             let pair = reading.format.parse_pair(&text, reading.backslashes, reading.keys)?;
-            if !has_warned && str::from_utf8(&text).is_err() {
-                has_warned = true;
-                tracing::warn!(line, "the input is not UTF-8; values are stored byte for byte");
+            if let Some(warning) = reading.warning(&text, &pair).filter(|warning| !warned.contains(warning)) {
+                warned.push(warning);
+                tracing::warn!(line, "{warning}");
             }
             Ok(pair)
         });
@@ -126,6 +126,18 @@ fn read_until_closed(
 }
 
 impl Reading {
+    /// Why a well-formed line may not mean what its author intended.
+    pub(super) fn warning(&self, line: &[u8], (key, value): &Pair) -> Option<&'static str> {
+        let is_quoted = |field: &[u8]| matches!(field, [b'"', .., b'"']);
+        if str::from_utf8(line).is_err() {
+            Some("the input is not UTF-8; values are stored byte for byte")
+        } else if self.format == Format::Tsv && (is_quoted(key) || is_quoted(value)) {
+            Some("a field is quoted, as spreadsheets write it; the quotes are stored as data")
+        } else {
+            None
+        }
+    }
+
     /// Whether the line is only whitespace, and not the export of a pair of whitespace.
     fn is_blank(&self, line: &[u8]) -> bool {
         line.trim_ascii().is_empty() && self.format.parse_pair(line, self.backslashes, self.keys).is_err()

@@ -80,6 +80,15 @@ fn input_that_would_be_misread_is_rejected_with_its_cause() {
 }
 
 #[test]
+fn spreadsheet_quotes_and_other_encodings_get_a_warning() {
+    let warning =
+        |line: &[u8]| TSV.warning(line, &TSV.format.parse_pair(line, TSV.backslashes, TSV.keys).unwrap());
+    assert!(warning(b"a\t\"say \"\"hi\"\"\"").unwrap().contains("quoted"));
+    assert!(warning(b"a\tM\xfcller").unwrap().contains("UTF-8"));
+    assert_eq!(warning(b"a\t{\"b\":\"\\xfc\"}"), None);
+}
+
+#[test]
 fn errors_quote_little_of_the_input_and_no_control_characters() {
     let long = format!(r#"{{"key":"a","\u001b[31m\u009b{}":0}}"#, "x".repeat(10_000));
     for (input, reading) in [(long.as_str(), JSON), ("a\t\\\x1b", TSV), ("a\t\\x\x1b[", TSV)] {
@@ -153,17 +162,17 @@ fn arbitrary(random: &mut Rng) -> Vec<u8> {
 #[tokio::test]
 async fn whatever_was_exported_imports() {
     let dir = tempfile::tempdir().unwrap();
-    for seed in 0..40 {
+    for seed in 0..6 {
         let mut random = Rng::with_seed(seed);
         let pairs: Vec<Pair> =
-            (0..seed * 20).map(|_| (arbitrary(&mut random), arbitrary(&mut random))).collect();
+            (0..seed * 1000).map(|_| (arbitrary(&mut random), arbitrary(&mut random))).collect();
         let file = dir.path().join(["pairs.tsv", "pairs.jsonl"][seed as usize % 2]);
         let mut export = Export::create(&args(&file)).unwrap();
         pairs.chunks(100).try_for_each(|page| export.write(page)).unwrap();
         export.finish().unwrap();
         let store = Memory::default();
         let report = |summary: &Summary| {
-            assert_eq!(summary.imported, seed * 20, "seed {seed}");
+            assert_eq!(summary.imported, seed * 1000, "seed {seed}");
             Ok(())
         };
         assert_eq!(run(&args(&file), store.clone(), report).await, Ok(Exit::Done), "seed {seed}");
