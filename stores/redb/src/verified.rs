@@ -26,7 +26,7 @@ pub use integrity::Integrity;
 /// - **Verified reads.** redb verifies its checksums only in a repair or an integrity check. This type runs that check when it opens
 ///   the file, keeps a CRC-32 of each page in memory (2 MiB per GiB of file), and verifies every later read from disk.
 /// - **Rejection without side effects.** redb writes to each file that it opens. Here those writes, including crash recovery, stay in
-///   memory until [`accept`](Self::accept). To reject the database, drop it.
+///   memory until [`accept`](Self::accept). To reject the database, drop it. On a read-only file system only `accept` fails.
 ///
 /// Make durable commits with [`set_two_phase_commit`](WriteTransaction::set_two_phase_commit) or
 /// [`set_quick_repair`](WriteTransaction::set_quick_repair). Otherwise crash recovery takes corruption of the last commit for a torn
@@ -94,9 +94,16 @@ impl VerifiedDatabase {
         if files::len(path)? == Some(0) {
             return Err(about.damaged("it is empty"));
         }
-        let file = files::private().open(path).map_err(|error| about.io(error))?;
-        let file = FileBackend::new(file).map_err(|error| about.redb(error))?;
-        Self::open_backend(path, Box::new(file), cache_bytes)
+        let (file, is_read_only) = match files::private().open(path) {
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+                (std::fs::File::open(path), true)
+            }
+            opened => (opened, false),
+        };
+        let file = FileBackend::new(file.map_err(|error| about.io(error))?);
+        let mut storage = Deferred::new(Box::new(file.map_err(|error| about.redb(error))?));
+        storage.is_read_only = is_read_only;
+        Self::open_deferred(path, storage, cache_bytes)
     }
 
     /// Opens a backend without the integrity check. redb initialises an empty one.
@@ -105,7 +112,11 @@ impl VerifiedDatabase {
         backend: Box<dyn StorageBackend>,
         cache_bytes: usize,
     ) -> Result<Self, OpenError> {
-        let (storage, integrity) = (Arc::new(Deferred::new(backend)), Integrity::new(path));
+        Self::open_deferred(path, Deferred::new(backend), cache_bytes)
+    }
+
+    fn open_deferred(path: &Path, storage: Deferred, cache_bytes: usize) -> Result<Self, OpenError> {
+        let (storage, integrity) = (Arc::new(storage), Integrity::new(path));
         let name = path.to_owned();
         let database = Builder::new()
             .set_cache_size(cache_bytes)

@@ -62,6 +62,9 @@ impl StorageBackend for Backend {
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked {
+        if self.storage.is_read_only {
+            return self.try_lock_shared_range(start, end);
+        }
         self.storage.file.try_lock_range(start, end)
     }
 
@@ -70,6 +73,9 @@ impl StorageBackend for Backend {
     }
 
     fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        if self.storage.is_read_only {
+            return self.lock_shared_range(start, end);
+        }
         self.storage.file.lock_range(start, end)
     }
 

@@ -9,6 +9,8 @@ use redb::StorageBackend;
 #[derive(Debug)]
 pub(super) struct Deferred {
     pub(super) file: Box<dyn StorageBackend>,
+    /// A read-only file can only be locked shared, and its changes cannot be released.
+    pub(super) is_read_only: bool,
     /// `None` once released.
     journal: Mutex<Option<Journal>>,
 }
@@ -68,12 +70,15 @@ impl Journal {
 
 impl Deferred {
     pub(super) fn new(file: Box<dyn StorageBackend>) -> Self {
-        Self { file, journal: Mutex::new(Some(Journal::default())) }
+        Self { file, is_read_only: false, journal: Mutex::new(Some(Journal::default())) }
     }
 
     /// Executes the deferred changes and fsyncs in their order, which preserves redb's crash safety. Later changes go directly to the
     /// file.
     pub(super) fn release(&self) -> io::Result<()> {
+        if self.is_read_only {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
         let mut journal = self.journal();
         for change in journal.iter().flat_map(|journal| &journal.changes) {
             match change {
