@@ -1,5 +1,7 @@
 //! `kv certs`: a small authority and its certificates, to try out TLS.
 
+mod renewal;
+
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -15,11 +17,13 @@ use rcgen::{
 use crate::outcome::{Exit, Failure, Result, say};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// How much longer a CA is valid than the first certificates that it signs.
+const CA_MARGIN_DAYS: u32 = 3650;
 
 /// `kv certs`.
 #[derive(Clone, Debug, Args)]
 pub struct CertsArgs {
-    /// Output directory. An existing CA in it signs the certificates
+    /// Output directory. An existing CA in it signs the certificates, and is renewed if it would expire before them
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// The nodes that get a certificate. There is always one for clients
@@ -78,12 +82,20 @@ impl Authority {
             .map_err(|error| Failure::negative(format!("{}: {error}", key_file.display())))?;
         let name = text.lines().find_map(|line| line.strip_prefix(SUBJECT)).unwrap_or(FORMER_CA_NAME);
         let mut params = params(args, name, Vec::new())?;
+        let needed_until = params.not_after.unix_timestamp();
+        params.not_after += DAY * CA_MARGIN_DAYS;
+        params.serial_number = Some(fastrand::u64(1..).into());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let certificate = params.self_signed(&key).map_err(Failure::negative)?;
+        let ca_file = args.folder.join("ca.pem");
         if is_new {
-            let certificate = params.self_signed(&key).map_err(Failure::negative)?;
             write_new(&key_file, &text)?;
-            write_new(&args.folder.join("ca.pem"), &certificate.pem())?;
+        }
+        if is_new || !ca_file.exists() {
+            write_new(&ca_file, &certificate.pem())?;
+        } else {
+            renewal::renew(&ca_file, &certificate, needed_until)?;
         }
         Ok(Self(Issuer::new(params, key)))
     }

@@ -111,6 +111,33 @@ fn a_node_with_the_certificate_of_another_one_does_not_start() {
     }
 }
 
+#[test]
+fn renewal_replaces_an_expired_ca_and_keeps_the_rest_of_its_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let (certs, other) = (Certs(directory.path().into()), Certs::new(&directory.path().join("other"), &[]));
+    let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    params.distinguished_name.push(rcgen::DnType::CommonName, "authority of openconsensus");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let (expired, before) =
+        (params.self_signed(&key).unwrap().pem(), fs::read_to_string(other.path("ca.pem")).unwrap());
+    fs::write(certs.path("ca-key.pem"), key.serialize_pem()).unwrap();
+    fs::write(certs.path("ca.pem"), format!("{before}{expired}# after\n")).unwrap();
+
+    assert!(kv(&["certs", &certs.path(""), "1"]).ok().contains("renewed the CA"));
+    let renewed = fs::read_to_string(certs.path("ca.pem")).unwrap();
+    assert!(renewed.starts_with(&before) && renewed.ends_with("\n# after\n") && !renewed.contains(&expired));
+    let status = Runtime::new().unwrap().block_on(certs.client().status());
+    assert!(status.error.is_none() && Some(status.certificate_expires) < status.ca_expires, "{status:?}");
+    certs.add(&["2"]);
+    assert_eq!(fs::read_to_string(certs.path("ca.pem")).unwrap(), renewed);
+
+    fs::write(certs.path("ca.pem"), expired).unwrap();
+    let started =
+        Node::new(directory.path(), 1).start_fails(&[&["--join"], &*texts(&certs.args("node-1"))].concat());
+    started.fails(2, "a CA whose certificate has expired");
+}
+
 /// The operator heard only that the node did not answer, and looked for it where it was.
 #[test]
 #[ignore = "needs a long run"]
