@@ -15,7 +15,9 @@ mod oracle;
 mod time;
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
+use openconsensus::engine::{Effects, Engine};
 use openconsensus::{AppliedState, Entry, LogId, LogTime, Membership, Payload, Stamp, Term, TypeConfig};
 
 pub use cluster::{Cluster, ELECTION_TIMEOUT_MS, Outcome};
@@ -44,6 +46,13 @@ impl TypeConfig for Test {
 
 /// Where the size of a command stands in its number.
 const SIZE_SHIFT: u32 = 40;
+
+/// Takes the effects as the real driver does, so that tests depend on the engine's dirty flags.
+pub fn collect(engine: &mut Engine<Test>, now: Instant) -> Effects<Test> {
+    let mut effects = Effects::default();
+    engine.collect_effects(now, &mut effects);
+    effects
+}
 
 /// A command that counts as so many bytes, below 2²⁴, and differs from others by its `number`, below 2⁴⁰.
 pub fn sized_command(number: u64, bytes: u64) -> u64 {

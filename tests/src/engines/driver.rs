@@ -32,7 +32,7 @@ impl Cluster {
         loop {
             let node = self.nodes.get_mut(&id).expect("the node was stepped");
             let Some(engine) = &mut node.engine else { return };
-            let effects: Effects<Test> = engine.take_effects(now);
+            let effects: Effects<Test> = super::collect(engine, now);
             let Effects { write, messages, replies, reads, apply, snapshots, leadership, state_changed: _ } =
                 effects;
             self.oracle.saw_leadership(id, engine, &leadership);

@@ -108,6 +108,9 @@ impl World {
         if let Err(error) = node.start_seeded(&self.config, seed, now) {
             panic!("node {id} refuses to start: {error}");
         }
+        if let Some(engine) = node.engine.as_mut().filter(|_| self.seed % 3 == 1) {
+            engine.delay_commits(std::time::Duration::from_millis(5));
+        }
         self.oracle.restarted(&self.nodes[&id]);
         self.oracle.saw_entries(&self.nodes[&id].view, 0);
         self.oracle.check_node(id, &self.nodes);

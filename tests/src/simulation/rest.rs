@@ -55,6 +55,8 @@ pub(super) fn check_rest(plan: &Plan, planner: &mut Planner, world: &mut World) 
     if membership.voters().len() < 3 {
         return;
     }
+    let follower = *membership.voters().iter().find(|id| **id != leader).expect("there are three voters");
+    check_lagging_follower(plan, planner, world, leader, follower);
     planner.at_once.push_back(Happening::Crash { node: leader, writes: 0, parts: 0, forgets: false });
     pass(planner, world, world.now_us + 2 * plan.election_us + plan.election_us / 2);
     let leads = |node: &crate::engines::node::Node| {
@@ -65,4 +67,26 @@ pub(super) fn check_rest(plan: &Plan, planner: &mut Planner, world: &mut World) 
         "nobody leads after two election timeouts:\n{}",
         world.describe()
     );
+}
+
+/// A follower of a long-quiesced group misses entries that the leader then purges, while its host stays reachable. It catches up without
+/// any further request, and the group quiesces again.
+fn check_lagging_follower(plan: &Plan, planner: &mut Planner, world: &mut World, leader: u64, follower: u64) {
+    let upto = world.nodes[&leader].engine().last().index + 2;
+    planner.at_once.extend([
+        Happening::CutBulk { from: leader, to: follower },
+        Happening::Write { node: leader, count: 2 },
+    ]);
+    for next in [
+        Happening::BuildSnapshot { node: leader },
+        Happening::PurgeLog { node: leader, upto },
+        Happening::MendAll,
+    ] {
+        pass(planner, world, world.now_us + plan.election_us / 2);
+        planner.at_once.push_back(next);
+    }
+    pass(planner, world, world.now_us + 5 * plan.election_us);
+    let engine = world.nodes[&follower].engine();
+    let has_healed = upto <= engine.applied().index && engine.is_resting();
+    assert!(has_healed, "node {follower} has not caught up and quiesced:\n{}", world.describe());
 }

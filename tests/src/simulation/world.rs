@@ -268,7 +268,7 @@ impl World {
         let side = &mut self.sides[id as usize];
         side.has_effects = false;
         let Some(engine) = self.nodes.get_mut(&id).and_then(|node| node.engine.as_mut()) else { return };
-        let effects: Effects<Test> = engine.take_effects(now);
+        let effects: Effects<Test> = crate::engines::collect(engine, now);
         let Effects { write, messages, replies, reads, apply, snapshots, leadership, state_changed: _ } =
             effects;
         let ready = self.oracle.saw_leadership(id, engine, &leadership);

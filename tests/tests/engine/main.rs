@@ -1,5 +1,6 @@
 //! Tests of the pure engine: one for each sentence of the Raft paper and thesis that rules, and random faults.
 
+mod driver_options;
 mod forwarded_changes;
 mod forwarded_writes;
 mod giving_way;

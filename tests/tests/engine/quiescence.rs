@@ -189,3 +189,59 @@ fn idle_time_does_not_count_as_a_commit_stall() {
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Applied);
 }
+
+#[test]
+fn a_leader_sleeps_while_the_host_of_an_absent_member_is_down() {
+    let mut cluster = with_absent_learner();
+    assert_eq!(cluster.node(1).engine().absent_peers(), [4]);
+    cluster.step(1, Input::HostDown { host: 4 });
+    cluster.run(10 * ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.node(1).engine().next_deadline(), None);
+    cluster.restart(4);
+    cluster.step(1, Input::HostUp { host: 4 });
+    cluster.run(HEARTBEAT_MS);
+    assert_eq!(cluster.commands(4), [7]);
+}
+
+#[test]
+fn steady_writes_do_not_starve_the_probes_of_an_absent_member() {
+    let mut cluster = with_absent_learner();
+    for command in 0..100 {
+        if command == 50 {
+            cluster.restart(4);
+        }
+        cluster.write(1, command);
+        cluster.run_timers(10);
+        cluster.run(0);
+    }
+    assert_eq!(cluster.commands(4).len(), 101);
+}
+
+#[test]
+fn a_read_that_overlaps_a_write_wakes_no_node() {
+    let mut cluster = quiesced(Config::default());
+    let epochs = |cluster: &Cluster| [1, 2, 3].map(|id| cluster.node(id).engine().quiescence_epoch());
+    let before = epochs(&cluster);
+    cluster.write(1, 7);
+    cluster.settle_but(|letter| letter.to == 3);
+    let read = cluster.read(1);
+    assert!(matches!(reply(&mut cluster, read), Reply::ReadReady { .. }));
+    cluster.run(10 * ELECTION_TIMEOUT_MS);
+    assert_eq!((epochs(&cluster), cluster.commands(3)), (before, vec![7]));
+}
+
+#[test]
+fn a_node_on_a_host_caches_only_entries_that_are_still_needed() {
+    let mut cluster = quiesced(Config::default());
+    let before = cluster.metrics(1).log_bytes;
+    for command in 0..100 {
+        cluster.write(1, command);
+        cluster.settle_but(|letter| letter.to == 3);
+    }
+    let written = cluster.metrics(1).log_bytes - before;
+    assert_eq!([1, 2].map(|id| cluster.metrics(id).tail_bytes), [written, 0]);
+    quiesce(&mut cluster);
+    for metrics in [1, 2, 3].map(|id| cluster.metrics(id)) {
+        assert_eq!((metrics.tail_bytes, metrics.log_bytes), (0, before + written));
+    }
+}

@@ -192,7 +192,7 @@ impl System {
         loop {
             let node = state.node_mut(id);
             let now = node.now;
-            let effects: Effects<Test> = node.engine.take_effects(now);
+            let effects: Effects<Test> = openconsensus_tests::engines::collect(&mut node.engine, now);
             let Effects {
                 write,
                 messages,

@@ -95,6 +95,7 @@ explore! {
     reads_by_lease_are_never_older_than_what_was_committed: lease_reads;
     leases_are_granted_only_in_durable_terms: leases_on_slow_disks;
     whoever_asks_a_group_at_rest_is_answered_soon: rest;
+    a_quiesced_leader_completes_its_work_after_any_loss: quiesced_work;
     a_group_that_begins_with_a_leader_is_safe: split_off;
     figure_8_of_the_paper_is_safe: figure_8;
     adding_a_learner_is_safe: add_learner;

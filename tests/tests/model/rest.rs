@@ -83,14 +83,18 @@ impl System {
                 self.persist(&mut state, id);
             }
         }
-        state.left.reads = 1;
-        self.step(&mut state, asked, Input::Wake);
+        // It numbers the read, which must differ from those in flight.
+        state.left.reads = u8::MAX;
+        // A leader must confirm reads without being woken for them.
+        if state.node(asked).engine.leading_term().is_none() {
+            self.step(&mut state, asked, Input::Wake);
+        }
         self.read(&mut state, asked);
         let limit = Duration::from_millis(2 * self.config.election_timeout_ms_max());
         let mut passed = Duration::ZERO;
         while passed <= limit {
             self.deliver_all(&mut state, &mut nodes);
-            if state.seen.reads.is_empty() {
+            if state.seen.reads.values().all(|(id, _)| !nodes[*id as usize - 1].lives()) {
                 return true;
             }
             passed += self.pass_until_next(&mut state, &mut nodes);

@@ -189,6 +189,12 @@ pub(crate) fn rest(bound: Bound) -> System {
     }
 }
 
+/// A quiesced group serves a read, and in the largest bound a write. Offers and acceptances arrive late, out of order or never.
+pub(crate) fn quiesced_work(bound: Bound) -> System {
+    let work = |writes, heartbeats| Budget { reads: 1, writes, heartbeats, ..Budget::default() };
+    System { name: "quiesced work", budget: bound.pick([work(0, 0), work(0, 1), work(1, 1)]), ..rest(bound) }
+}
+
 /// A group that has just been split off from another one begins with a leader, which crashes, or is too slow.
 pub(crate) fn split_off(bound: Bound) -> System {
     let size = if bound == Bound::Small { 2 } else { 3 };

@@ -226,3 +226,15 @@ fn rows_of_a_newer_program_are_unsupported_and_not_corrupt() {
         assert!(error.to_string().contains(cause), "{error}");
     }
 }
+
+#[test]
+fn recall_tells_applied_writes_from_new_and_forgotten_ones() {
+    let mut node = Node::default();
+    let recall = |node: &Node, number| node.sessions.recall(&write(0, 1, number, 1)).ok();
+    assert_eq!(recall(&node, 1), Some(None));
+    one(&mut node, 0, write(0, 1, 1, 1), 70);
+    one(&mut node, 0, write(0, 1, 2, 2), 71);
+    assert_eq!([1, 2, 3].map(|number| recall(&node, number)), [None, Some(Some(2)), Some(None)]);
+    one(&mut node, 3600, write(2, 2, 1, 1), 72);
+    assert_eq!(recall(&node, 2), None, "the session has expired");
+}
