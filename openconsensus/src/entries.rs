@@ -135,7 +135,15 @@ impl<C: TypeConfig> Entries<C> {
 
     /// How many entries there are.
     pub fn len(&self) -> usize {
-        self.chunks().iter().map(|chunk| chunk.end - chunk.start).sum()
+        self.sum(|chunk| (chunk.end - chunk.start) as u64) as usize
+    }
+
+    #[inline]
+    fn sum(&self, value: impl Fn(&Chunk<C>) -> u64) -> u64 {
+        match &self.repr {
+            Repr::One(chunk) => value(chunk),
+            Repr::Empty | Repr::Many(_) => self.chunks().iter().map(value).sum(),
+        }
     }
 
     /// Whether there is none.
@@ -162,6 +170,7 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// The indexes that are covered: empty when there are no entries.
+    #[inline]
     pub fn range(&self) -> Range<Index> {
         match (self.first(), self.last()) {
             (Some(first), Some(last)) => first.index..last.index + 1,
@@ -193,6 +202,7 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// The part of the view from index `from` on.
+    #[inline]
     pub(crate) fn starting_at(self, from: Index) -> Self {
         // Most often nothing has to be cut off.
         if self.first().is_none_or(|first| from <= first.index) {
@@ -234,7 +244,7 @@ impl<C: TypeConfig> Entries<C> {
 
     /// The sum of [`Entry::size_bytes`].
     pub fn size_bytes(&self) -> u64 {
-        self.chunks().iter().map(Chunk::size_bytes).sum()
+        self.sum(Chunk::size_bytes)
     }
 
     /// The commands in the entries, to be appended under other names. `None` if somebody else has these entries too, or one of them has

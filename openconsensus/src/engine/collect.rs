@@ -6,7 +6,7 @@ use crate::leadership::LeadershipEvent;
 use crate::message::{Body, Message};
 use crate::type_config::TypeConfig;
 
-use super::{Effects, Engine, Input, LogRead, Reply, RequestId, SnapshotEffect};
+use super::{Effects, Engine, Input, LogRead, Reply, RequestId, Role, SnapshotEffect};
 
 /// The [`Effects`] that steps have produced since the last collection. It owns no memory after a collection.
 #[derive(Clone, Debug)]
@@ -30,7 +30,9 @@ impl<C: TypeConfig> Outbox<C> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dirty {
     Nothing,
-    /// Everything except log compaction.
+    /// Only what the steps have already put into the outbox.
+    Outbox,
+    /// Entries to send, write, commit and apply.
     Replication,
     All,
 }
@@ -40,10 +42,13 @@ impl Dirty {
     pub(super) fn after<C: TypeConfig>(input: &Input<C>) -> Self {
         match input {
             Input::Applied { .. } | Input::LeaderLives { .. } | Input::TimeOfDay { .. } => Self::Nothing,
+            Input::Persisted { .. } => Self::Outbox,
             Input::Write { .. }
-            | Input::Persisted { .. }
             | Input::Receive {
-                message: Message { body: Body::Append { .. } | Body::Commit { .. }, .. },
+                message:
+                    Message {
+                        body: Body::Append { .. } | Body::AppendResponse { .. } | Body::Commit { .. }, ..
+                    },
                 ..
             } => Self::Replication,
             _ => Self::All,
@@ -78,12 +83,12 @@ impl<C: TypeConfig> Engine<C> {
             let before = self.before();
             self.lend_buffers(effects);
             self.clock.tick(now);
-            if !self.failed {
+            if Dirty::Outbox < self.dirty && !self.failed {
                 self.derive_effects(now, effects);
             }
             self.dirty = Dirty::Nothing;
             self.address_messages();
-            self.check_step(now, &before);
+            self.check_step(now, before);
             self.check_now();
             hand_over(&mut self.effects.reads, &mut effects.reads);
             hand_over(&mut self.effects.snapshots, &mut effects.snapshots);
@@ -106,20 +111,72 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty != Dirty::Nothing
     }
 
-    fn derive_effects(&mut self, now: Instant, effects: &mut Effects<C>) {
-        if self.as_leader().is_some() {
-            self.lead(now);
+    /// A write is durable. That often releases only an acknowledgement, and lets the node commit, apply and evict nothing.
+    pub(super) fn mark_persisted(&mut self) {
+        if !self.is_steady
+            || self.log.dispatched() < self.log.committed()
+            || self.config.tuning.tail_bytes_max < self.log.tail_bytes()
+            || self.as_leader().is_some_and(|leader| leader.may_commit(&self.log))
+        {
+            self.dirty = self.dirty.max(Dirty::Replication);
         }
+    }
+
+    /// Whether no client waits for anything but a local write, and neither role nor membership is changing.
+    fn only_replicates(&self) -> bool {
+        let is_role_steady = match &self.role {
+            Role::Follower(_) => self.removal.was_member,
+            Role::PreCandidate(_) | Role::Candidate(_) => false,
+            Role::Leader(leader) => {
+                !leader.has_requests(self.log.membership())
+                    && self.log.membership_at().log_id.index <= self.log.committed()
+                    && leader.peers.values().all(|peer| peer.leaves_at.is_none())
+            }
+        };
+        is_role_steady && !self.has_requests()
+    }
+
+    /// Whether a local client waits for a leader or for the end of a membership change.
+    pub(super) fn has_requests(&self) -> bool {
+        !(self.reads.is_empty()
+            && self.forwarded.is_empty()
+            && self.changes.is_empty()
+            && self.open_transfers.is_empty())
+    }
+
+    #[inline(never)]
+    fn derive_all(&mut self, now: Instant) {
+        self.lead(now);
         self.forward_reads(now);
         self.forward_transfers(now);
         self.give_up_forwarded(now);
         self.conclude_changes(now);
         self.look_at_standing();
-        effects.apply = self.apply();
-        if self.dirty == Dirty::All {
-            self.tend_snapshots(now);
+        self.tend_snapshots(now);
+        self.is_steady = self.only_replicates() && !self.may_compact();
+    }
+
+    #[inline(always)]
+    fn derive_effects(&mut self, now: Instant, effects: &mut Effects<C>) {
+        if self.dirty == Dirty::All || !self.is_steady {
+            self.derive_all(now);
+        } else {
+            debug_assert!(self.only_replicates(), "a step has not marked its changes as dirty");
+            if let Some((leader, mut cx)) = self.leading() {
+                leader.advance_commit(&mut cx);
+                leader.replicate(&mut cx, now);
+                self.announce_commit(now);
+            }
         }
-        effects.write = self.writes.take(now, self.hard_state(), &mut self.log);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.standstill.track(now, self.log.committed() < self.log.last().index);
+        }
+        if self.log.dispatched() < self.log.committed() {
+            effects.apply = self.apply();
+        }
+        if self.writes.has_work(&self.log) {
+            effects.write = self.writes.take(now, self.hard_state(), &mut self.log);
+        }
         self.trim_log();
         self.clock.observe(self.log.time());
         self.schedule_owed(now);

@@ -11,12 +11,15 @@
 //!
 //! **Time** is an argument, from any monotonic clock. An early [`Input::Timeout`] is harmless, so timers need no cancellation.
 //! Step received messages before the timeout, or a live leader may appear dead. If the state machine uses the timestamps of
-//! commands, step with [`Input::TimeOfDay`] before each timeout.
+//! commands, step with [`Input::TimeOfDay`] at the times that it lists.
 //!
 //! **Batching** follows from step 1: all inputs of an iteration yield one log write and a few messages per peer. Take what is
 //! queued without waiting for more, up to a few thousand inputs so that heartbeats leave on time. One [`Input::Write`] may carry
 //! the commands of many clients, and one [`Input::Read`] may serve all readers of an iteration. Queue writes while
 //! [`Engine::holds_writes`]; [`Engine::write_hold`] gives the reason.
+//!
+//! **Many engines** on one thread can share one [`Effects`] and allocate nothing for it: call [`Engine::lend_buffers`] before the steps
+//! and [`Engine::collect_effects`] after them. [`Engine::delay_commits`] saves messages, and [`Beats`](crate::engine::Beats) lets idle groups quiesce.
 //!
 //! # Effects, in order
 //!
@@ -78,6 +81,8 @@
 //!
 //! * If the state machine is older than its snapshot, restore the snapshot.
 //! * If the log ends before the snapshot (a crash between installation and purge), reset the log to start after the snapshot.
+//!
+//! Then call [`Engine::restore_log_sizes`], or a node that restarts often never reaches its snapshot threshold in bytes.
 //!
 //! # Other duties of the driver
 //!

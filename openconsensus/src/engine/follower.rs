@@ -24,6 +24,7 @@ fingerprint!(Heard<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// Looks at the term of a message, then hands it to the role that it is for.
+    #[inline(always)]
     pub(super) fn on_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
         if from == self.id {
             return;
@@ -144,6 +145,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    #[inline(always)]
     fn on_current_message(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
         match body {
             Body::VoteRequest { .. }

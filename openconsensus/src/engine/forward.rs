@@ -11,7 +11,7 @@ use crate::type_config::TypeConfig;
 
 use super::follower::Heard;
 use super::timer::Timer;
-use super::{Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
+use super::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
 
 /// What the leader of `term` was asked for.
 #[derive(Clone, Debug)]
@@ -50,6 +50,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn forward(&mut self, now: Instant, request: RequestId, unanswered: Reply<C>) -> u64 {
         let (number, deadline) = (self.number(), now + millis(self.config.tuning.read_timeout_ms));
         self.timers.set_earlier(Timer::Write, deadline);
+        self.dirty = Dirty::All;
         self.forwarded.push(Forwarded { request, number, term: self.term, deadline, unanswered });
         number
     }

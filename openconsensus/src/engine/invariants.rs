@@ -9,7 +9,7 @@ use super::timer::Timer;
 use super::{Engine, Role};
 
 /// What a step is compared with.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Before<C: TypeConfig> {
     term: Term,
     voted_for: Option<C::NodeId>,
@@ -30,22 +30,17 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// What no transition may do. Cheap, so it is looked at in release builds too.
-    #[inline]
-    pub(super) fn check_step(&self, time: Instant, before: &Before<C>) {
+    #[inline(always)]
+    pub(super) fn check_step(&self, time: Instant, before: Before<C>) {
         let now = self.before();
         let has_grown = before.term <= now.term
             && before.committed <= now.committed
             && before.applied <= now.applied
             && before.purged <= now.purged;
-        assert!(has_grown, "something fell that may only grow: it was {before:?}, and is {now:?}");
-        if before.term == self.term && before.voted_for.is_some() {
-            assert!(
-                before.voted_for == self.voted_for,
-                "the vote of term {} changed from {:?} to {:?}",
-                self.term,
-                before.voted_for,
-                self.voted_for
-            );
+        let keeps_vote =
+            before.voted_for == now.voted_for || before.term < now.term || before.voted_for.is_none();
+        if !(has_grown && keeps_vote) {
+            self.report_regression(before, has_grown);
         }
         if let Role::Leader(_) = self.role {
             assert!(self.voted_for == Some(self.id), "leader of term {} without its own vote", self.term);
@@ -55,6 +50,16 @@ impl<C: TypeConfig> Engine<C> {
                 self.term
             );
         }
+    }
+
+    #[cold]
+    fn report_regression(&self, before: Before<C>, has_grown: bool) -> ! {
+        assert!(
+            has_grown,
+            "something fell that may only grow: it was {before:?}, and is {:?}",
+            self.before()
+        );
+        panic!("the vote of term {} changed from {:?} to {:?}", self.term, before.voted_for, self.voted_for);
     }
 
     /// What holds in every state.

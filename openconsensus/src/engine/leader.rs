@@ -7,6 +7,7 @@ use crate::config::ValidConfig;
 use crate::entries::NewEntries;
 use crate::entry::{Entry, Index, LogId, Payload, Term};
 use crate::leadership::LeadershipEvent;
+use crate::membership::Membership;
 use crate::message::{Body, Condition, Message, WriteAnswer};
 use crate::metrics::Counters;
 use crate::session::Commands;
@@ -180,8 +181,21 @@ impl<C: TypeConfig> Leader<C> {
         })
     }
 
-    fn advance_commit(&self, cx: &mut Context<'_, C>) {
-        if cx.log.committed() == cx.log.last().index {
+    /// Whether a read, a transfer or a step of a membership change is pending.
+    pub(super) fn has_requests(&self, membership: &Membership<C>) -> bool {
+        let is_changing =
+            membership.is_joint() || !membership.goal().is_empty() || !self.deferred_changes.is_empty();
+        is_changing || !self.reads.is_empty() || self.transfer.is_some()
+    }
+
+    /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.
+    pub(super) fn may_commit(&self, log: &Log<C>) -> bool {
+        self.peers.values().any(|peer| log.committed() < peer.matched())
+            || log.membership().voters().len() == 1
+    }
+
+    pub(super) fn advance_commit(&self, cx: &mut Context<'_, C>) {
+        if !self.may_commit(cx.log) {
             return;
         }
         let index = self.quorum_matched(cx, Progress::matched);
@@ -331,7 +345,6 @@ impl<C: TypeConfig> Engine<C> {
         leader.confirm_reads(cx);
         leader.drive_transfer(cx);
         leader.replicate(cx, now);
-        leader.standstill.track(now, cx.log.committed() < cx.log.last().index);
         self.announce_commit(now);
         let Some((leader, mut cx)) = self.leading() else { return };
         let cx = &mut cx;

@@ -439,7 +439,9 @@ impl<C: TypeConfig> Log<C> {
 
     /// Lets go of the oldest entries in memory beyond `bytes_max`, but of none that the log storage could not return.
     pub(super) fn shrink_tail(&mut self, bytes_max: u64) {
-        self.tail.shrink(bytes_max, self.stable);
+        if bytes_max < self.tail.bytes() {
+            self.tail.shrink(bytes_max, self.stable);
+        }
     }
 }
 

@@ -308,7 +308,7 @@ impl<C: TypeConfig> Leader<C> {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Removal {
     /// Some membership in the log has named this node since it was started.
-    was_member: bool,
+    pub(super) was_member: bool,
     /// A member has said that this committed membership, a later one than any in the log here, does not name this node. It
     /// was away when that was decided.
     told: Option<LogId>,

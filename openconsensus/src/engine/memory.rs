@@ -6,6 +6,7 @@ use super::{Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {
     /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present peers have.
+    #[inline(always)]
     pub(super) fn trim_log(&mut self) {
         if self.activity.is_watched {
             let mut unneeded = self.log.dispatched();

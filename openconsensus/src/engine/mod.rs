@@ -131,6 +131,8 @@ pub struct Engine<C: TypeConfig> {
     effects: Outbox<C>,
     /// The parts of the state that the steps since the last collection of effects may have changed.
     dirty: Dirty,
+    /// At the last full collection, nothing but replication was pending.
+    is_steady: bool,
     activity: Activity,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
@@ -149,7 +151,7 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, open_transfers, joining, held_replies;
     // The chance decides when elections are due, and nothing else after the start. Only people look at strangers, and only state
     // machines at the time of day. Numbers are counted from that of the process.
-    nothing: config, commit_delay, clock, rng, counters, effects, dirty, stranger, named_stranger, process
+    nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, stranger, named_stranger, process
 } }
 
 /// Why the driver should queue writes for now.
@@ -223,6 +225,7 @@ impl<C: TypeConfig> Engine<C> {
             counters: Counters::default(),
             effects: Outbox::new(),
             dirty: Dirty::All,
+            is_steady: false,
             activity: Activity::new(recovered.is_watched, now),
             commit_delay: Duration::ZERO,
             elections_paused: false,
@@ -260,9 +263,10 @@ impl<C: TypeConfig> Engine<C> {
             self.dispatch(now, input);
             self.schedule_owed(now);
         }
-        self.check_step(now, &before);
+        self.check_step(now, before);
     }
 
+    #[inline(always)]
     fn dispatch(&mut self, now: Instant, input: Input<C>) {
         match input {
             Input::Timeout => self.on_timeout(now),
@@ -373,6 +377,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.count_own_vote(now);
         self.begin_install();
+        self.mark_persisted();
     }
 
     fn send(&mut self, to: C::NodeId, body: Body<C>) {
@@ -380,6 +385,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Sends as soon as `until` is durable.
+    #[inline(always)]
     fn send_after(&mut self, until: WriteId, to: C::NodeId, body: Body<C>) {
         let message = Message::new(self.term, body);
         if let Some(message) = self.writes.hold(until, to, message) {

@@ -184,6 +184,7 @@ impl Progress {
     }
 
     /// How many bytes of entries may be sent now; `None` when nothing may.
+    #[inline]
     pub(super) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
         let appends_max = match self.state {
             ProgressState::Probe => 1,
@@ -199,6 +200,7 @@ impl Progress {
     }
 
     /// An append up to `last` has been sent in `round`. One without entries does not count if others are under way.
+    #[inline]
     pub(super) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
         assert!(
             !matches!(self.state, ProgressState::Snapshot { .. }),
@@ -226,6 +228,7 @@ impl Progress {
     }
 
     /// The peer has said that it matches, durably, up to `matched`.
+    #[inline]
     pub(super) fn on_matched(&mut self, matched: Index, purged: Index) -> Matched {
         if self.matched < matched {
             self.matched = matched;

@@ -204,10 +204,7 @@ impl<C: TypeConfig> Engine<C> {
         self.log.committed() < self.log.last().index
             || !self.writes.is_done(self.writes.of_all(&self.log))
             || self.snapshots.installing.is_some()
-            || !self.reads.is_empty()
-            || !self.forwarded.is_empty()
-            || !self.changes.is_empty()
-            || !self.open_transfers.is_empty()
+            || self.has_requests()
             || self.joining.is_some()
             || self.elections_paused
             || self.heartbeats_paused

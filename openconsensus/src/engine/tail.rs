@@ -175,7 +175,11 @@ impl<C: TypeConfig> Tail<C> {
         {
             return last.slice(&range);
         }
-        let chunks = self.chunks.range(self.place(range.start)..);
+        let place = if range.start <= self.start() { 0 } else { self.place(range.start) };
+        if let Some(chunk) = self.chunks.get(place).filter(|chunk| range.end <= chunk.end) {
+            return chunk.slice(&range);
+        }
+        let chunks = self.chunks.range(place..);
         let parts = chunks.take_while(|chunk| chunk.start < range.end).map(|chunk| chunk.slice(&range));
         Entries::concat(parts)
     }
@@ -222,6 +226,7 @@ impl Sizes {
     }
 
     /// Entries of so many bytes have been appended, up to `last`.
+    #[inline]
     pub(super) fn append(&mut self, last: Index, bytes: u64) {
         self.marks.push_back(Mark { index: last, total: self.end().total.saturating_add(bytes) });
         if MARKS_MAX < self.marks.len() {
@@ -291,6 +296,7 @@ impl Sizes {
     }
 
     /// How many bytes all known entries have that are not gone.
+    #[inline]
     pub(super) fn all(&self) -> u64 {
         self.end().total - self.marks[0].total
     }
@@ -309,6 +315,7 @@ impl Sizes {
     }
 
     /// The last index up to which the entries behind `after` have no more than `bytes`.
+    #[inline]
     pub(super) fn end_of(&self, after: Index, bytes: u64) -> Index {
         if self.all() <= bytes {
             return self.end().index;
@@ -316,6 +323,7 @@ impl Sizes {
         self.first_with(self.total_at(after).saturating_add(bytes).saturating_add(1)) - 1
     }
 
+    #[inline]
     fn end(&self) -> Mark {
         *self.marks.back().expect("there is always a mark")
     }

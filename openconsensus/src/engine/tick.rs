@@ -60,7 +60,11 @@ impl Rounds {
     }
 
     /// A time before which `round` did not begin. `None` when that is long ago, or not known any more.
+    #[inline]
     pub(super) fn begun_at(&self, round: u64) -> Option<Instant> {
+        if let Some(latest) = self.begun.back().filter(|latest| latest.round <= round) {
+            return Some(latest.at);
+        }
         let behind = self.begun.partition_point(|begun| begun.round <= round);
         Some(self.begun.get(behind.checked_sub(1)?)?.at)
     }

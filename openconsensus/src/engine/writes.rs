@@ -126,7 +126,7 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// Whether there is anything for the next write.
-    fn has_work(&self, log: &Log<C>) -> bool {
+    pub(super) fn has_work(&self, log: &Log<C>) -> bool {
         log.has_unwritten() || self.staged != Staged::default()
     }
 
@@ -152,6 +152,7 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// Keeps `message` until `until` is durable, or returns it when it already is.
+    #[inline(always)]
     pub(super) fn hold(
         &mut self,
         until: WriteId,
@@ -231,6 +232,13 @@ impl<C: TypeConfig> Writes<C> {
         }
         self.done = self.done.max(write);
         let done = self.done;
+        // The usual cases need no search.
+        if self.held.len() <= 1 {
+            if let Some(Held { peer, message, .. }) = self.held.pop_if(|held| held.until <= done) {
+                release(peer, message);
+            }
+            return;
+        }
         self.held
             .extract_if(.., |held| held.until <= done)
             .for_each(|Held { until: _, peer, message }| release(peer, message));

@@ -63,10 +63,8 @@ impl<C: TypeConfig> Engine<C> {
             return Owed::Work;
         }
         let Some(leader) = self.as_leader() else { return Owed::Nothing };
-        let (membership, last) = (self.log.membership(), self.log.last().index);
-        let is_changing =
-            membership.is_joint() || !membership.goal().is_empty() || !leader.deferred_changes.is_empty();
-        if is_changing || !leader.reads.is_empty() || leader.transfer.is_some() {
+        let last = self.log.last().index;
+        if leader.has_requests(self.log.membership()) {
             return Owed::Work;
         }
         let owed = leader.peers.values().map(|peer| leader.owed_to(peer, &self.config, now, last));
@@ -86,6 +84,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether a leader without a tick has a timer for all that it owes.
+    #[inline(never)]
     pub(in crate::engine) fn may_lack_tick(&self, now: Instant) -> bool {
         let covered = if self.timers.is_set(Timer::Settle) { Owed::Commit } else { Owed::Nothing };
         self.is_resting() && self.owed(now) <= covered
@@ -95,11 +94,13 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(in crate::engine) fn schedule_owed(&mut self, now: Instant) {
         if self.as_leader().is_some() && self.is_resting() && !self.timers.is_set(Timer::Tick) {
-            self.schedule(now, self.owed(now));
+            self.schedule(now);
         }
     }
 
-    fn schedule(&mut self, now: Instant, owed: Owed) {
+    #[inline(never)]
+    fn schedule(&mut self, now: Instant) {
+        let owed = self.owed(now);
         let Role::Leader(leader) = &mut self.role else { return };
         let checkpoint = Checkpoint { at: now, last: self.log.last().index, round: leader.round };
         leader.checkpoint = (owed == Owed::Work).then_some(checkpoint);
@@ -144,7 +145,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Probes absent members and, after a pause in writes, has the followers acknowledge the commit index: the last `Commit` may be lost.
     pub(in crate::engine) fn on_settle_timeout(&mut self, now: Instant) {
         let period = millis(self.config.election_timeout_ms_max());
-        let confirms = self.activity.last + period <= now && self.owed(now) == Owed::Commit;
+        let confirms = self.activity.last + 2 * period <= now && self.owed(now) == Owed::Commit;
         let Some((leader, mut cx)) = self.leading() else { return };
         if confirms {
             return leader.send_heartbeats(&mut cx, now, true);
