@@ -26,8 +26,7 @@ impl<C: TypeConfig> Raft<C> {
     /// # Errors
     ///
     /// Nothing changed, except possibly after [`ChangeMembershipError::Unknown`] and [`ChangeMembershipError::Fatal`].
-    /// If the leader is lost, the error usually comes within [`read_timeout_ms`](crate::Tuning::read_timeout_ms). Add
-    /// your own timeout: a truncated change gets no response if this node is re-elected and then stays idle.
+    /// If the leader is lost, the error usually comes within [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     #[doc(alias = "joint_consensus", alias = "conf_change")]
     pub async fn change_membership(
         &self,
