@@ -216,14 +216,16 @@ mod tests {
         config.extend(fields(&source("config.rs"), "pub struct Tuning {"));
         config.retain(|name| name != "tuning");
         assert!(20 <= config.len(), "{config:?}");
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine");
-        let files =
-            std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        // What has a folder has only tests in it.
-        let files = files.filter(|file| file.ends_with(".rs"));
         // The configuration has some code of its own for the engine.
-        let engine: String =
-            files.map(|file| source(&format!("engine/{file}"))).chain([source("config.rs")]).collect();
+        let mut engine = source("config.rs");
+        let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine")];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            } else if !path.ends_with("tests.rs") {
+                engine += &std::fs::read_to_string(path).unwrap();
+            }
+        }
         let code: Vec<&str> = engine.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
         for name in config {
             let is_used = code.iter().any(|line| line.contains(&format!(".{name}")));

@@ -1,5 +1,7 @@
 //! Elections: pre-vote, votes, and the timeout that starts them.
 
+pub(super) mod transfer;
+
 use std::collections::BTreeSet;
 use std::time::Instant;
 

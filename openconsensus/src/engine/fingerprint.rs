@@ -12,7 +12,7 @@ use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferAnswe
 use crate::type_config::TypeConfig;
 
 use super::effects::WriteId;
-use super::peers::Peers;
+use super::replication::peers::Peers;
 use super::{Engine, Role};
 
 /// Feeds engines, and what they say to each other, to a hasher, so that a program that explores states recognises those

@@ -6,12 +6,7 @@
 //! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, as with etcd/raft or
 //! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
 
-mod apply;
-mod beats;
-mod change;
-mod clock;
 mod collect;
-mod commit;
 mod deprecated;
 pub mod driving;
 mod effects;
@@ -19,39 +14,27 @@ mod election;
 pub mod etcd;
 mod failure;
 mod fingerprint;
-mod follower;
-mod forward;
-mod identity;
 mod input;
 mod invariants;
-mod leader;
-mod lease;
 mod log;
-mod membership_change;
+mod membership;
 mod memory;
-mod peers;
-mod progress;
 mod quiesce;
 mod read;
 mod reconfigure;
-mod recovered;
-mod replicate;
+mod replication;
 mod snapshot;
 mod status;
-mod tail;
-mod tick;
 mod timer;
-mod transfer;
-mod writes;
 
 use std::time::{Duration, Instant};
 
-pub use beats::{Beats, Silent, Tick};
 pub use effects::{Apply, Effects, LogRead, LogReadId, LogWrite, Reply, SnapshotEffect, SnapshotId, WriteId};
 #[doc(hidden)]
 pub use fingerprint::{Fingerprint, Fingerprinted};
 pub use input::{Input, RequestId};
-pub use recovered::Recovered;
+pub use log::recovered::Recovered;
+pub use quiesce::beats::{Beats, Silent, Tick};
 
 use crate::config::ValidConfig;
 use crate::entry::{HardState, Index, Term};
@@ -62,26 +45,26 @@ use crate::message::{Body, Message, VoteKind};
 use crate::metrics::{Counters, Stranger};
 use crate::type_config::TypeConfig;
 
-use change::PendingChange;
-use clock::LogClock;
 use collect::{Dirty, Outbox};
 use election::Campaign;
+use election::transfer::OpenTransfer;
 use fingerprint::fingerprint;
-use follower::Heard;
-use forward::Forwarded;
-use identity::Joining;
-use leader::Leader;
-use lease::Promise;
 use log::Log;
-use membership_change::Removal;
+use log::clock::LogClock;
+use log::writes::{HeldReply, Writes};
+use membership::Removal;
+use membership::change::PendingChange;
+use membership::identity::Joining;
 use quiesce::Activity;
 use read::PendingRead;
+use read::lease::Promise;
+use replication::follower::Heard;
+use replication::forward::Forwarded;
+use replication::leader::Leader;
+use replication::tick::GivenWay;
 use snapshot::Snapshots;
-use tick::GivenWay;
 pub(crate) use timer::Rng;
 use timer::{Timer, Timers};
-use transfer::OpenTransfer;
-use writes::{HeldReply, Writes};
 
 /// The Raft algorithm of one node, as a sans-I/O state machine.
 ///

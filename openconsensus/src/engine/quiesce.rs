@@ -8,6 +8,7 @@
 //!
 //! Quiescence affects only timers, so safety does not depend on it.
 
+pub(super) mod beats;
 mod follower;
 mod leader;
 mod owed;

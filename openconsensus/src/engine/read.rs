@@ -1,5 +1,7 @@
 //! Linearizable reads by ReadIndex (thesis 6.4) or by lease: on the leader, and forwarded from followers.
 
+pub(super) mod lease;
+
 use std::collections::VecDeque;
 use std::time::Instant;
 
@@ -9,8 +11,8 @@ use crate::message::Body;
 use crate::type_config::TypeConfig;
 
 use super::fingerprint::fingerprint;
-use super::follower::Heard;
-use super::leader::{Asker, Context, Leader};
+use super::replication::follower::Heard;
+use super::replication::leader::{Asker, Context, Leader};
 use super::timer::Timer;
 use super::{Engine, Reply, RequestId, Role, millis};
 

@@ -1,6 +1,8 @@
 //! Snapshots of this node, and the log behind them: when one is built, what becomes of those that cannot be built, read or
 //! sent, and what is purged.
 
+pub(super) mod apply;
+
 use std::time::Instant;
 
 use anyerror::AnyError;
@@ -11,8 +13,8 @@ use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
 use crate::type_config::TypeConfig;
 
-use super::apply::Installing;
-use super::progress::{Progress, ProgressState};
+use super::replication::progress::{Progress, ProgressState};
+use super::snapshot::apply::Installing;
 use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
 

@@ -121,6 +121,7 @@ impl Layer {
                 (TESTS, "--test=engine", "links::"),
                 (TESTS, "--test=engine", "giving_way::"),
                 (TESTS, "--test=engine", "guards::"),
+                (TESTS, "--test=engine", "quiescence::"),
             ],
             Self::KnownBugs => &[
                 (TESTS, "--test=engine", "known_bugs::"),

@@ -1,6 +1,7 @@
 //! Tests of the log.
 
 use super::*;
+use crate::engine::Recovered;
 use crate::testing::U64;
 
 fn recovered() -> Recovered<U64> {

@@ -2,19 +2,18 @@
 
 use std::time::Instant;
 
+use crate::engine::effects::WriteId;
+use crate::engine::{Apply, Dirty, Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint};
 use crate::entry::LogId;
 use crate::leadership::LeadershipEvent;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse};
 use crate::type_config::TypeConfig;
 
-use super::effects::WriteId;
-use super::{Apply, Dirty, Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint};
-
 /// A snapshot that is being installed, or that waits for that.
 #[derive(Clone, Debug)]
-pub(super) struct Installing<C: TypeConfig> {
+pub(in crate::engine) struct Installing<C: TypeConfig> {
     id: SnapshotId,
-    pub(super) request: RequestId,
+    pub(in crate::engine) request: RequestId,
     snapshot: InstallSnapshot<C>,
     /// Begun only when this write is durable: entries that conflict with the snapshot must be gone before it becomes
     /// current, or they would come back after a crash.
@@ -30,7 +29,7 @@ fingerprint! { Installing<C> {
 impl<C: TypeConfig> Engine<C> {
     /// Hands over committed and stable entries, as many as the state machine may have before it. Called once for each
     /// time that the effects are taken.
-    pub(super) fn apply(&mut self) -> Option<Apply<C>> {
+    pub(in crate::engine) fn apply(&mut self) -> Option<Apply<C>> {
         if self.snapshots.installing.is_some() {
             return None;
         }
@@ -60,7 +59,7 @@ impl<C: TypeConfig> Engine<C> {
         Some(Apply { range: start..end, entries })
     }
 
-    pub(super) fn on_applied(&mut self, last: LogId) {
+    pub(in crate::engine) fn on_applied(&mut self, last: LogId) {
         let before = self.log.applied().index;
         self.log.applied_to(last);
         if self.log.dispatched() < self.log.committed().min(self.log.stable()) || self.may_compact() {
@@ -75,11 +74,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn install_refused(&self) -> Reply<C> {
+    pub(in crate::engine) fn install_refused(&self) -> Reply<C> {
         Reply::InstallFinished(InstallSnapshotResponse { term: self.term, installed: None, received: None })
     }
 
-    pub(super) fn on_install_snapshot(
+    pub(in crate::engine) fn on_install_snapshot(
         &mut self,
         now: Instant,
         request: RequestId,
@@ -125,7 +124,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Ends an installation that has not begun.
-    pub(super) fn refuse_installing(&mut self) {
+    pub(in crate::engine) fn refuse_installing(&mut self) {
         if let Some(installing) = self.snapshots.installing.take() {
             self.reply(installing.request, self.install_refused());
         }
@@ -144,7 +143,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Hands the snapshot to the state machine once the log no longer contradicts it.
-    pub(super) fn begin_install(&mut self) {
+    pub(in crate::engine) fn begin_install(&mut self) {
         let Some(installing) = &mut self.snapshots.installing else { return };
         if installing.after.is_none_or(|write| !self.writes.is_done(write)) {
             return;
@@ -154,7 +153,7 @@ impl<C: TypeConfig> Engine<C> {
         self.effects.snapshots.push(SnapshotEffect::Install { id, request, snapshot });
     }
 
-    pub(super) fn on_snapshot_installed(&mut self, now: Instant, id: SnapshotId, installed: bool) {
+    pub(in crate::engine) fn on_snapshot_installed(&mut self, now: Instant, id: SnapshotId, installed: bool) {
         let Some(installing) = self.snapshots.installing.take_if(|installing| installing.id == id) else {
             return;
         };

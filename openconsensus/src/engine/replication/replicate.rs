@@ -2,19 +2,18 @@
 
 use std::time::Instant;
 
+use crate::engine::membership::identity::address;
+use crate::engine::replication::leader::{Context, Leader};
+use crate::engine::replication::progress::{Matched, Progress, ProgressState};
+use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
 use crate::entries::Entries;
 use crate::entry::LogId;
 use crate::message::{AppendResult, Body};
 use crate::type_config::TypeConfig;
 
-use super::identity::address;
-use super::leader::{Context, Leader};
-use super::progress::{Matched, Progress, ProgressState};
-use super::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
-
 impl<C: TypeConfig> Leader<C> {
     /// Makes the peers those of the membership in force. Progress is kept by node, whatever changes around it.
-    pub(super) fn follow_membership(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+    pub(in crate::engine) fn follow_membership(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         let at = cx.log.membership_at();
         if self.peers_of == at.log_id && !self.peers.is_empty() {
             return;
@@ -42,7 +41,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Lets go of removed nodes that have learned it, or that have had their time.
-    pub(super) fn drop_departed(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+    pub(in crate::engine) fn drop_departed(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, removed_at) = (cx.log.committed(), cx.log.membership_at().log_id.index);
         if committed < removed_at {
             return;
@@ -57,7 +56,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Sends every peer what it lacks, as far as its window allows.
-    pub(super) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+    pub(in crate::engine) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
             while cx.send_next(now, self.round, *peer, progress) {}
         }
@@ -65,7 +64,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Asks each peer that has owed an answer since the last heartbeat whether the append has arrived. The question is an append
     /// without entries. The entries are sent again when the peer has answered.
-    pub(super) fn ask_about_appends(&mut self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine) fn ask_about_appends(&mut self, cx: &mut Context<'_, C>) {
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
             if progress.is_overdue() {
                 match cx.log.log_id_at(progress.next() - 1) {
@@ -77,7 +76,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    pub(super) fn on_append_response(
+    pub(in crate::engine) fn on_append_response(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -108,14 +107,14 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// A peer has just started, or has rested. What was sent to it before that may be lost, so it is asked at once, and not with the next heartbeat.
-    pub(super) fn on_awake(&mut self, peer: C::NodeId) {
+    pub(in crate::engine) fn on_awake(&mut self, peer: C::NodeId) {
         let Some(progress) = self.peers.get_mut(&peer) else { return };
         if 0 < progress.inflight_appends() {
             progress.probe_from(progress.next());
         }
     }
 
-    pub(super) fn on_unreachable(&mut self, peer: C::NodeId) {
+    pub(in crate::engine) fn on_unreachable(&mut self, peer: C::NodeId) {
         let Some(progress) = self.peers.get_mut(&peer) else { return };
         progress.is_unreachable = true;
         match progress.state() {
@@ -125,7 +124,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    pub(super) fn on_log_read(
+    pub(in crate::engine) fn on_log_read(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -221,7 +220,7 @@ impl<C: TypeConfig> Context<'_, C> {
 }
 
 /// Nobody waits any more for the snapshot that a peer is being sent.
-fn discard_snapshot<C: TypeConfig>(effects: &mut super::Outbox<C>, progress: Option<Progress>) {
+fn discard_snapshot<C: TypeConfig>(effects: &mut crate::engine::Outbox<C>, progress: Option<Progress>) {
     if let Some(ProgressState::Snapshot { id, .. }) = progress.as_ref().map(Progress::state) {
         effects.snapshots.push(SnapshotEffect::Discard { id: *id });
     }

@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::effects::{LogReadId, SnapshotId};
+use crate::engine::quiesce::Presence;
+use crate::engine::{fingerprint, millis};
 use crate::entry::Index;
 use crate::identity::ClusterId;
 use crate::metrics::ProgressName;
-
-use super::effects::{LogReadId, SnapshotId};
-use super::quiesce::Presence;
-use super::{fingerprint, millis};
 
 /// The longest wait before a snapshot, or entries that were lost, are sent again is this power of two of the shortest.
 const DOUBLINGS_MAX: u32 = 4;
@@ -28,7 +27,7 @@ const DOUBLINGS_MAX: u32 = 4;
 ///
 /// Invariant: `matched < next`, and `matched` never falls.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Progress {
+pub(in crate::engine) struct Progress {
     matched: Index,
     next: Index,
     state: ProgressState,
@@ -38,39 +37,39 @@ pub(super) struct Progress {
     /// does not prove that the peer lives.
     sent: Index,
     /// The latest moment at which the peer is known to have lived: when the message was sent that it has answered.
-    pub(super) contact: Option<Instant>,
+    pub(in crate::engine) contact: Option<Instant>,
     /// The network has reported that it cannot reach the peer, and the peer has not answered since.
-    pub(super) is_unreachable: bool,
+    pub(in crate::engine) is_unreachable: bool,
     /// The most appends that may be under way. It falls to 1 when appends were lost or have overtaken each other, and grows by 1
     /// with each answer. So a network that does not keep their order is not flooded with appends that the peer must refuse.
     window: u64,
     /// The oldest append that was unanswered at the last heartbeat, by its last entry.
     oldest: Option<Index>,
     /// The latest round of heartbeats that it has answered.
-    pub(super) acked_round: u64,
+    pub(in crate::engine) acked_round: u64,
     /// Until then its promises count, by this leader's clock.
-    pub(super) lease_until: Option<Instant>,
+    pub(in crate::engine) lease_until: Option<Instant>,
     /// The commit index that it was last sent.
-    pub(super) commit_sent: Index,
+    pub(in crate::engine) commit_sent: Index,
     /// The commit index that it has acknowledged by quiescing.
-    pub(super) commit_acked: Index,
+    pub(in crate::engine) commit_acked: Index,
     /// Commits up to here are sent without delay.
-    pub(super) commit_awaited: Index,
+    pub(in crate::engine) commit_awaited: Index,
     /// A read of old entries for it that has not come back.
-    pub(super) log_read: Option<LogReadId>,
+    pub(in crate::engine) log_read: Option<LogReadId>,
     /// Neither entries nor a snapshot are sent to it before this time, because the last ones did not arrive.
-    pub(super) not_before: Option<Instant>,
+    pub(in crate::engine) not_before: Option<Instant>,
     /// How often in a row they did not arrive.
     failures: u32,
     /// For how long it waits for a leader before it campaigns. `None` while it has not said so.
-    pub(super) election_timeout_ms: Option<u64>,
+    pub(in crate::engine) election_timeout_ms: Option<u64>,
     /// Another store than the one that is the member has answered under its id.
-    pub(super) impostor: Option<Impostor>,
-    pub(super) presence: Presence,
+    pub(in crate::engine) impostor: Option<Impostor>,
+    pub(in crate::engine) presence: Presence,
     /// Until when its host vouched for it, when it was last quiesced.
-    pub(super) vouched_until: Option<Instant>,
+    pub(in crate::engine) vouched_until: Option<Instant>,
     /// Set when it stopped being a member: until when it is still told so.
-    pub(super) leaves_at: Option<Instant>,
+    pub(in crate::engine) leaves_at: Option<Instant>,
 }
 
 fingerprint! { Progress {
@@ -82,7 +81,7 @@ fingerprint! { Progress {
 } }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum ProgressState {
+pub(in crate::engine) enum ProgressState {
     /// One append at a time looks for the place where the logs match.
     #[default]
     Probe,
@@ -108,66 +107,66 @@ struct Sent {
 
 /// A store that is not the member for which it answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Impostor {
+pub(in crate::engine) struct Impostor {
     /// Its cluster, if that is another one: then the address of the member is wrong. Otherwise the member has lost its data.
-    pub(super) cluster: Option<ClusterId>,
+    pub(in crate::engine) cluster: Option<ClusterId>,
     /// The latest round of heartbeats when it was noticed.
-    pub(super) round: u64,
+    pub(in crate::engine) round: u64,
 }
 
 /// What an acknowledgement has brought.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Matched {
+pub(in crate::engine) struct Matched {
     /// A snapshot that the peer no longer needs.
-    pub(super) obsolete: Option<SnapshotId>,
+    pub(in crate::engine) obsolete: Option<SnapshotId>,
     /// The peer has heard this leader in this round of heartbeats or later.
-    pub(super) heard_in: Option<u64>,
+    pub(in crate::engine) heard_in: Option<u64>,
 }
 
 impl Progress {
     /// A peer of which nothing is known: `matched` is 0 in each new term, and the search begins at the log's end. Entries up
     /// to `sent` it may have been sent before.
-    pub(super) fn new(last: Index, sent: Index) -> Self {
+    pub(in crate::engine) fn new(last: Index, sent: Index) -> Self {
         Self { next: last + 1, sent, window: u64::MAX, ..Self::default() }
     }
 
-    pub(super) fn matched(&self) -> Index {
+    pub(in crate::engine) fn matched(&self) -> Index {
         self.matched
     }
 
-    pub(super) fn next(&self) -> Index {
+    pub(in crate::engine) fn next(&self) -> Index {
         self.next
     }
 
-    pub(super) fn state(&self) -> &ProgressState {
+    pub(in crate::engine) fn state(&self) -> &ProgressState {
         &self.state
     }
 
     /// Whether it is being sent a snapshot, and the last one did not fail.
-    pub(super) fn awaits_snapshot(&self) -> bool {
+    pub(in crate::engine) fn awaits_snapshot(&self) -> bool {
         self.failures == 0 && matches!(self.state, ProgressState::Snapshot { .. })
     }
 
     /// The time of the latest evidence that it is alive: its own response, or its host's heartbeat while it was quiesced.
-    pub(super) fn alive_at(&self, now: Instant) -> Option<Instant> {
+    pub(in crate::engine) fn alive_at(&self, now: Instant) -> Option<Instant> {
         if self.presence == Presence::Quiesced { Some(now) } else { self.contact.max(self.vouched_until) }
     }
 
     /// Whether there is evidence that it was alive within the last `ms`.
-    pub(super) fn has_heard_within(&self, ms: u64, now: Instant) -> bool {
+    pub(in crate::engine) fn has_heard_within(&self, ms: u64, now: Instant) -> bool {
         self.alive_at(now).is_some_and(|at| now < at + millis(ms))
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
+    pub(in crate::engine) fn shrink_to_fit(&mut self) {
         self.inflight.appends.shrink_to_fit();
     }
 
     /// Whether it has responded to a message of the last `ms`.
-    pub(super) fn has_responded_within(&self, ms: u64, now: Instant) -> bool {
+    pub(in crate::engine) fn has_responded_within(&self, ms: u64, now: Instant) -> bool {
         self.contact.is_some_and(|contact| now < contact + millis(ms))
     }
 
-    pub(super) fn name(&self) -> ProgressName {
+    pub(in crate::engine) fn name(&self) -> ProgressName {
         match self.state {
             ProgressState::Probe => ProgressName::Probe,
             ProgressState::Replicate => ProgressName::Replicate,
@@ -175,17 +174,17 @@ impl Progress {
         }
     }
 
-    pub(super) fn inflight_appends(&self) -> u64 {
+    pub(in crate::engine) fn inflight_appends(&self) -> u64 {
         self.inflight.appends.len() as u64
     }
 
-    pub(super) fn inflight_bytes(&self) -> u64 {
+    pub(in crate::engine) fn inflight_bytes(&self) -> u64 {
         self.inflight.bytes
     }
 
     /// How many bytes of entries may be sent now; `None` when nothing may.
     #[inline]
-    pub(super) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
+    pub(in crate::engine) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
         let appends_max = match self.state {
             ProgressState::Probe => 1,
             ProgressState::Replicate => config.tuning.inflight_appends_max.min(self.window),
@@ -201,7 +200,7 @@ impl Progress {
 
     /// An append up to `last` has been sent in `round`. One without entries does not count if others are under way.
     #[inline]
-    pub(super) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
+    pub(in crate::engine) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
         assert!(
             !matches!(self.state, ProgressState::Snapshot { .. }),
             "an append during a snapshot transfer"
@@ -221,7 +220,7 @@ impl Progress {
 
     /// Whether an append may be lost: it was unanswered at the last heartbeat, and still is. To be asked once for each heartbeat.
     /// An append without entries then finds out. While the match is looked for, every heartbeat repeats the question.
-    pub(super) fn is_overdue(&mut self) -> bool {
+    pub(in crate::engine) fn is_overdue(&mut self) -> bool {
         let oldest = self.inflight.appends.front().map(|sent| sent.last);
         let is_old = std::mem::replace(&mut self.oldest, oldest) == oldest;
         oldest.is_some() && (is_old || self.state == ProgressState::Probe)
@@ -229,7 +228,7 @@ impl Progress {
 
     /// The peer has said that it matches, durably, up to `matched`.
     #[inline]
-    pub(super) fn on_matched(&mut self, matched: Index, purged: Index) -> Matched {
+    pub(in crate::engine) fn on_matched(&mut self, matched: Index, purged: Index) -> Matched {
         if self.matched < matched {
             self.matched = matched;
             self.failures = 0;
@@ -258,13 +257,13 @@ impl Progress {
     }
 
     /// A snapshot did not arrive, or was refused: the next one waits for `retry_ms`, doubled with each further failure.
-    pub(super) fn snapshot_failed(&mut self, now: Instant, retry_ms: u64) {
+    pub(in crate::engine) fn snapshot_failed(&mut self, now: Instant, retry_ms: u64) {
         self.hold_back(now, retry_ms);
         self.probe();
     }
 
     /// Nothing is sent for `retry_ms`, doubled with each further failure.
-    pub(super) fn hold_back(&mut self, now: Instant, retry_ms: u64) {
+    pub(in crate::engine) fn hold_back(&mut self, now: Instant, retry_ms: u64) {
         self.not_before = Some(now + millis(retry_ms << self.failures));
         self.failures = (self.failures + 1).min(DOUBLINGS_MAX);
     }
@@ -278,7 +277,7 @@ impl Progress {
 
     /// The peer lacks the entry `rejected`, and so refuses the entries behind it. Returns whether the match must be looked for
     /// further back. Late answers to earlier questions do not count.
-    pub(super) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
+    pub(in crate::engine) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
         // Such an answer is old, or the peer has lost data: the next heartbeat tells it.
         if rejected <= self.matched {
             return false;
@@ -298,18 +297,18 @@ impl Progress {
     }
 
     /// Looks for the match from `next` on.
-    pub(super) fn probe_from(&mut self, next: Index) {
+    pub(in crate::engine) fn probe_from(&mut self, next: Index) {
         self.state = ProgressState::Probe;
         self.inflight = Inflight::default();
         self.next = next.max(self.matched + 1);
     }
 
     /// Starts over from what is known for certain.
-    pub(super) fn probe(&mut self) {
+    pub(in crate::engine) fn probe(&mut self) {
         self.probe_from(self.matched + 1);
     }
 
-    pub(super) fn snapshot(&mut self, id: SnapshotId, pending: Index) {
+    pub(in crate::engine) fn snapshot(&mut self, id: SnapshotId, pending: Index) {
         self.state = ProgressState::Snapshot { id, pending };
         self.inflight = Inflight::default();
     }

@@ -3,21 +3,20 @@
 
 use std::time::Instant;
 
+use crate::engine::membership::NO_CAMPAIGN;
+use crate::engine::replication::leader::Asker;
+use crate::engine::{Engine, Role, fingerprint};
 use crate::entries::Entries;
 use crate::entry::{Index, LogId};
 use crate::message::{AppendResult, Body, Message, Rest};
 use crate::type_config::TypeConfig;
 
-use super::leader::Asker;
-use super::membership_change::NO_CAMPAIGN;
-use super::{Engine, Role, fingerprint};
-
 /// The leader that a follower has heard.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Heard<C: TypeConfig> {
-    pub(super) leader: C::NodeId,
+pub(in crate::engine) struct Heard<C: TypeConfig> {
+    pub(in crate::engine) leader: C::NodeId,
     /// When it spoke last.
-    pub(super) at: Instant,
+    pub(in crate::engine) at: Instant,
 }
 
 fingerprint!(Heard<C> { node: leader; past: at });
@@ -25,7 +24,7 @@ fingerprint!(Heard<C> { node: leader; past: at });
 impl<C: TypeConfig> Engine<C> {
     /// Looks at the term of a message, then hands it to the role that it is for.
     #[inline(always)]
-    pub(super) fn on_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
+    pub(in crate::engine) fn on_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
         if from == self.id {
             return;
         }
@@ -201,7 +200,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The leader of this term has spoken.
-    pub(super) fn hear_leader(&mut self, now: Instant, leader: C::NodeId) {
+    pub(in crate::engine) fn hear_leader(&mut self, now: Instant, leader: C::NodeId) {
         match &self.role {
             Role::Leader(_) => {
                 panic!(
@@ -227,7 +226,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn on_append(
+    pub(in crate::engine) fn on_append(
         &mut self,
         now: Instant,
         from: C::NodeId,
@@ -279,7 +278,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The entries at and after `from` conflict with what a leader has.
-    pub(super) fn truncate(&mut self, from: Index) {
+    pub(in crate::engine) fn truncate(&mut self, from: Index) {
         if self.log.truncate(from) {
             self.writes.stage_truncate(from);
         }
@@ -295,7 +294,7 @@ impl<C: TypeConfig> Engine<C> {
         self.log.commit_to(commit.min(matched));
     }
 
-    pub(super) fn on_heartbeat(
+    pub(in crate::engine) fn on_heartbeat(
         &mut self,
         now: Instant,
         from: C::NodeId,
@@ -311,7 +310,7 @@ impl<C: TypeConfig> Engine<C> {
         self.answer_heartbeat(now, from, round);
     }
 
-    pub(super) fn answer_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
+    pub(in crate::engine) fn answer_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
         // Who answers can be counted on to write. A leader that hears no quorum of such nodes makes room for another.
         if !self.hangs_on_its_disk(now) {
             let promise_ms = self.promise(now, from);
@@ -320,13 +319,13 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn on_commit(&mut self, now: Instant, from: C::NodeId, commit: LogId) {
+    pub(in crate::engine) fn on_commit(&mut self, now: Instant, from: C::NodeId, commit: LogId) {
         self.hear_leader(now, from);
         self.take_commit(from, commit);
     }
 
     /// Having the very entry means having all before it (Log Matching), so the commit may be taken over.
-    pub(super) fn take_commit(&mut self, leader: C::NodeId, commit: LogId) {
+    pub(in crate::engine) fn take_commit(&mut self, leader: C::NodeId, commit: LogId) {
         self.check_history(leader, commit);
         if self.log.contains(commit) {
             self.log.commit_to(commit.index);

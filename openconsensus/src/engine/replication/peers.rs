@@ -1,29 +1,29 @@
 //! A leader's progress records, by node id.
 
-use super::progress::Progress;
+use crate::engine::replication::progress::Progress;
 
 /// A sorted list. A `BTreeMap` would reserve eleven records, 3 KiB, for the usual two.
 #[derive(Clone, Debug)]
-pub(super) struct Peers<I>(Vec<(I, Progress)>);
+pub(in crate::engine) struct Peers<I>(Vec<(I, Progress)>);
 
 impl<I: Ord> Peers<I> {
-    pub(super) fn new() -> Self {
+    pub(in crate::engine) fn new() -> Self {
         Self(Vec::new())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::engine) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn get(&self, id: &I) -> Option<&Progress> {
+    pub(in crate::engine) fn get(&self, id: &I) -> Option<&Progress> {
         self.iter().find_map(|(peer, progress)| (peer == id).then_some(progress))
     }
 
-    pub(super) fn get_mut(&mut self, id: &I) -> Option<&mut Progress> {
+    pub(in crate::engine) fn get_mut(&mut self, id: &I) -> Option<&mut Progress> {
         self.iter_mut().find_map(|(peer, progress)| (peer == id).then_some(progress))
     }
 
-    pub(super) fn insert_if_new(&mut self, id: I, progress: Progress) {
+    pub(in crate::engine) fn insert_if_new(&mut self, id: I, progress: Progress) {
         if let Err(place) = self.0.binary_search_by(|(peer, _)| peer.cmp(&id)) {
             self.0.reserve_exact(1);
             self.0.insert(place, (id, progress));
@@ -31,24 +31,24 @@ impl<I: Ord> Peers<I> {
     }
 
     /// Removes the first record that fits.
-    pub(super) fn take(&mut self, fits: impl Fn(&I, &Progress) -> bool) -> Option<Progress> {
+    pub(in crate::engine) fn take(&mut self, fits: impl Fn(&I, &Progress) -> bool) -> Option<Progress> {
         let place = self.iter().position(|(id, progress)| fits(id, progress))?;
         Some(self.0.remove(place).1)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&I, &Progress)> {
+    pub(in crate::engine) fn iter(&self) -> impl Iterator<Item = (&I, &Progress)> {
         self.0.iter().map(|(id, progress)| (id, progress))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&I, &mut Progress)> {
+    pub(in crate::engine) fn iter_mut(&mut self) -> impl Iterator<Item = (&I, &mut Progress)> {
         self.0.iter_mut().map(|(id, progress)| (&*id, progress))
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = &Progress> {
+    pub(in crate::engine) fn values(&self) -> impl Iterator<Item = &Progress> {
         self.0.iter().map(|(_, progress)| progress)
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
+    pub(in crate::engine) fn values_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
         self.0.iter_mut().map(|(_, progress)| progress)
     }
 }

@@ -12,15 +12,14 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use crate::engine::quiesce::Presence;
+use crate::engine::replication::leader::{Context, Leader};
+use crate::engine::replication::progress::{Progress, ProgressState};
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Role, fingerprint, millis};
 use crate::entry::Index;
 use crate::message::{Body, Rest, TransferRefusal};
 use crate::type_config::TypeConfig;
-
-use super::leader::{Context, Leader};
-use super::progress::{Progress, ProgressState};
-use super::quiesce::Presence;
-use super::timer::Timer;
-use super::{Engine, Role, fingerprint, millis};
 
 /// How many rounds are remembered within an election timeout, at most.
 const TIMES_MAX: u32 = 256;
@@ -33,7 +32,7 @@ const DOUBLINGS_MAX: u32 = 6;
 
 /// When recent rounds of heartbeats began.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rounds {
+pub(in crate::engine) struct Rounds {
     /// In order; rounds that follow each other quickly share the time of the first of them.
     begun: VecDeque<Begun>,
 }
@@ -61,7 +60,7 @@ impl Rounds {
 
     /// A time before which `round` did not begin. `None` when that is long ago, or not known any more.
     #[inline]
-    pub(super) fn begun_at(&self, round: u64) -> Option<Instant> {
+    pub(in crate::engine) fn begun_at(&self, round: u64) -> Option<Instant> {
         if let Some(latest) = self.begun.back().filter(|latest| latest.round <= round) {
             return Some(latest.at);
         }
@@ -69,20 +68,20 @@ impl Rounds {
         Some(self.begun.get(behind.checked_sub(1)?)?.at)
     }
 
-    pub(super) fn keep_latest(&mut self) {
+    pub(in crate::engine) fn keep_latest(&mut self) {
         self.begun.drain(..self.begun.len().saturating_sub(1));
         self.begun.shrink_to_fit();
     }
 
     /// The times say nothing any more: the clock has jumped.
-    pub(super) fn forget(&mut self) {
+    pub(in crate::engine) fn forget(&mut self) {
         self.begun.clear();
     }
 }
 
 /// Since when no quorum has made any entry durable, though there was something to commit.
 #[derive(Clone, Debug)]
-pub(super) struct Standstill {
+pub(in crate::engine) struct Standstill {
     /// The last entry that a quorum had then.
     matched: Index,
     /// `None` while the whole log is committed.
@@ -92,20 +91,20 @@ pub(super) struct Standstill {
 fingerprint!(Standstill { value: matched; past: since });
 
 impl Standstill {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(in crate::engine) fn new(now: Instant) -> Self {
         Self { matched: 0, since: Some(now) }
     }
 
     /// Starts the clock when there is something to commit, and stops it when there is not.
     #[inline]
-    pub(super) fn track(&mut self, now: Instant, is_pending: bool) {
+    pub(in crate::engine) fn track(&mut self, now: Instant, is_pending: bool) {
         self.since = is_pending.then(|| self.since.unwrap_or(now));
     }
 }
 
 /// How often in a row this node has given up its leadership because nothing was committed.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(super) struct GivenWay {
+pub(in crate::engine) struct GivenWay {
     times: u32,
     /// How much had been committed beside the first entry of each term, when it did so first. Less than nothing where many terms
     /// have had no leader.
@@ -114,7 +113,7 @@ pub(super) struct GivenWay {
 
 impl<C: TypeConfig> Engine<C> {
     /// Everything that a leader does each `heartbeat_interval_ms`. Nothing puts it off.
-    pub(super) fn tick(&mut self, now: Instant) {
+    pub(in crate::engine) fn tick(&mut self, now: Instant) {
         if self.steps_down(now) {
             return;
         }
@@ -139,7 +138,7 @@ impl<C: TypeConfig> Engine<C> {
         self.schedule_tick(now);
     }
 
-    pub(super) fn schedule_tick(&mut self, now: Instant) {
+    pub(in crate::engine) fn schedule_tick(&mut self, now: Instant) {
         if let Role::Leader(_) = self.role
             && !self.is_resting()
         {
@@ -149,7 +148,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// `heartbeat_interval_ms`, or less while a peer has a shorter election timeout than this leader: in the same proportion.
     /// Example: 300 ms for a timeout of 1500 ms, and a peer still has one of 150 ms: 30 ms.
-    pub(super) fn tick_interval(&self) -> Duration {
+    pub(in crate::engine) fn tick_interval(&self) -> Duration {
         let (interval, own) = (self.config.heartbeat_interval_ms(), self.config.election_timeout_ms);
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.values());
         let shortest = peers.filter_map(|peer| peer.election_timeout_ms).min().unwrap_or(own);
@@ -176,7 +175,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The latest moment at which a quorum is known to have heard this leader, itself among it. Its election is one.
-    pub(super) fn quorum_contact(&self, now: Instant) -> Option<Instant> {
+    pub(in crate::engine) fn quorum_contact(&self, now: Instant) -> Option<Instant> {
         let leader = self.as_leader()?;
         let contact = |id| match leader.peers.get(&id) {
             _ if id == self.id => now,
@@ -187,7 +186,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether this node leads and a quorum has heard it within the longest election timeout.
-    pub(super) fn hears_quorum(&self, now: Instant) -> bool {
+    pub(in crate::engine) fn hears_quorum(&self, now: Instant) -> bool {
         let timeout = millis(self.config.election_timeout_ms_max());
         self.quorum_contact(now).is_some_and(|contact| now < contact + timeout)
     }
@@ -204,7 +203,7 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// Perhaps no other leader could do better. So the leader waits for 5 seconds the first time, for 10 the next, and so on,
     /// until something has been committed again.
-    pub(super) fn stands_still(&mut self, now: Instant) -> bool {
+    pub(in crate::engine) fn stands_still(&mut self, now: Instant) -> bool {
         let patience = millis(self.config.tuning.write_stall_timeout_ms)
             * (1 << self.given_way().times.min(DOUBLINGS_MAX));
         let Some((leader, cx)) = self.leading() else { return false };
@@ -251,7 +250,12 @@ impl<C: TypeConfig> Engine<C> {
 impl<C: TypeConfig> Leader<C> {
     /// A round of heartbeats: they say that the leader lives, confirm reads and carry the commit index. With `may_rest`, those who have
     /// all that is committed may rest.
-    pub(super) fn send_heartbeats(&mut self, cx: &mut Context<'_, C>, now: Instant, may_rest: bool) {
+    pub(in crate::engine) fn send_heartbeats(
+        &mut self,
+        cx: &mut Context<'_, C>,
+        now: Instant,
+        may_rest: bool,
+    ) {
         self.round += 1;
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
         let (round, commit) = (self.round, cx.commit());
@@ -270,7 +274,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    pub(super) fn on_heartbeat_response(
+    pub(in crate::engine) fn on_heartbeat_response(
         &mut self,
         cx: &Context<'_, C>,
         from: C::NodeId,
@@ -286,13 +290,18 @@ impl<C: TypeConfig> Leader<C> {
         progress.impostor = progress.impostor.filter(|impostor| round <= impostor.round);
         progress.acked_round = progress.acked_round.max(round);
         progress.contact = progress.contact.max(sent);
-        let lease = sent.zip(super::lease::certain_time(cx.config, promise_ms));
+        let lease = sent.zip(crate::engine::read::lease::certain_time(cx.config, promise_ms));
         progress.lease_until = progress.lease_until.max(lease.map(|(sent, certain)| sent + certain));
     }
 
     /// The voter with most of the log; after `times` attempts, another one. Voters that are silent would not hear it, and voters
     /// that lack committed entries could not win.
-    pub(super) fn successor(&self, cx: &Context<'_, C>, now: Instant, times: usize) -> Option<C::NodeId> {
+    pub(in crate::engine) fn successor(
+        &self,
+        cx: &Context<'_, C>,
+        now: Instant,
+        times: usize,
+    ) -> Option<C::NodeId> {
         if self.has_told_target() {
             return None;
         }

@@ -5,6 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
+use crate::engine::fingerprint::Fingerprinted;
+use crate::engine::membership::Removal;
+use crate::engine::replication::leader::Asker;
+use crate::engine::replication::progress::Impostor;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Fingerprint, Reply, RequestId, millis};
 use crate::entry::{Entry, LogId, Payload};
 use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
 use crate::identity::{ClusterId, Introduction, Recipient, StoreId};
@@ -12,13 +18,6 @@ use crate::membership::{Membership, MembershipChange};
 use crate::message::{Body, Message};
 use crate::metrics::Stranger;
 use crate::type_config::TypeConfig;
-
-use super::fingerprint::Fingerprinted;
-use super::leader::Asker;
-use super::membership_change::Removal;
-use super::progress::Impostor;
-use super::timer::Timer;
-use super::{Engine, Fingerprint, Reply, RequestId, millis};
 
 /// An event names another stranger at most once in this time.
 const STRANGER_EVENT_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +27,7 @@ const STRANGER_SHOWN: Duration = Duration::from_secs(60);
 
 /// Nodes that are to become members, and are asked who they are.
 #[derive(Clone, Debug)]
-pub(super) struct Joining<C: TypeConfig> {
+pub(in crate::engine) struct Joining<C: TypeConfig> {
     purpose: Purpose<C>,
     question: u64,
     /// Those who have not answered, and how to reach them.
@@ -60,7 +59,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Begins a cluster: `nodes` are asked who they are, and if none of them belongs to a cluster, this node makes the first
     /// entry. In the membership there it is the only voter, because a store that is empty never votes. The others follow as
     /// soon as they have the entry.
-    pub(super) fn on_initialize(
+    pub(in crate::engine) fn on_initialize(
         &mut self,
         now: Instant,
         request: RequestId,
@@ -89,7 +88,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Changes the membership if this node leads, as soon as all new members have said who they are.
-    pub(super) fn take_change(
+    pub(in crate::engine) fn take_change(
         &mut self,
         now: Instant,
         asker: Asker<C>,
@@ -134,7 +133,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Question or answer may have been lost.
-    pub(super) fn on_join_timeout(&mut self, now: Instant) {
+    pub(in crate::engine) fn on_join_timeout(&mut self, now: Instant) {
         let Some(joining) = &self.joining else { return };
         if joining.deadline <= now {
             let nodes = joining.silent.keys().copied().collect();
@@ -148,7 +147,7 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Join, next.min(deadline));
     }
 
-    pub(super) fn on_identity_request(&mut self, from: C::NodeId, question: u64) {
+    pub(in crate::engine) fn on_identity_request(&mut self, from: C::NodeId, question: u64) {
         let response = Body::IdentityResponse { question, who: self.introduction() };
         if question == 0 {
             // Unsolicited: it only makes the leader stop counting this node.
@@ -159,13 +158,13 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Who this node is.
-    pub(super) fn introduction(&self) -> Introduction {
+    pub(in crate::engine) fn introduction(&self) -> Introduction {
         let is_founding =
             matches!(self.joining.as_deref(), Some(Joining { purpose: Purpose::Found { .. }, .. }));
         Introduction { store: self.store, cluster: self.log.membership().cluster(), is_founding }
     }
 
-    pub(super) fn on_identity_response(
+    pub(in crate::engine) fn on_identity_response(
         &mut self,
         now: Instant,
         from: C::NodeId,
@@ -194,7 +193,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Nobody who is asked now may become a member: this node leads no more, or its disk is lost.
-    pub(super) fn give_up_joining(&mut self) {
+    pub(in crate::engine) fn give_up_joining(&mut self) {
         let not_leader = ChangeMembershipError::NotLeader { leader: None };
         self.end_joining(InitializeError::Fatal(Fatal::Stopped), not_leader);
     }
@@ -264,7 +263,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Example: node 2 has lost its disk and was started again with an empty one. The leader speaks to the store that the
     /// membership names, and that is gone. If the new one took part, node 2 could vote for a leader that lacks what it had
     /// acknowledged before.
-    pub(super) fn is_meant(&self, recipient: Recipient, is_led: bool) -> bool {
+    pub(in crate::engine) fn is_meant(&self, recipient: Recipient, is_led: bool) -> bool {
         let membership = self.log.membership();
         let (own, Recipient { cluster, store, .. }) = (membership.cluster(), recipient);
         if is_led {
@@ -279,7 +278,7 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// A node whose log does not name it yet does not know where it belongs. It may have only the beginning of a log that comes
     /// from an earlier cluster, with the stores of that one. So its answers name neither.
-    pub(super) fn address_messages(&mut self) {
+    pub(in crate::engine) fn address_messages(&mut self) {
         if self.effects.messages.is_empty() {
             return;
         }
@@ -295,7 +294,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Drops a message that is for another store, and shows it to the operators of both sides.
-    pub(super) fn refuse_stranger(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) {
+    pub(in crate::engine) fn refuse_stranger(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) {
         let stranger = Stranger { id: from, recipient: message.recipient, is_impossible: false };
         if self.must_name(now, stranger) {
             let Introduction { store, cluster, .. } = self.introduction();
@@ -311,7 +310,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Drops what `from` has said because no member of this cluster can have come to the numbers in it, and shows that to the
     /// operators.
-    pub(super) fn refuse_impossible(
+    pub(in crate::engine) fn refuse_impossible(
         &mut self,
         now: Instant,
         from: C::NodeId,
@@ -342,7 +341,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The last one whose messages were refused, if that was not long ago.
-    pub(super) fn latest_stranger(&self, now: Instant) -> Option<Stranger<C>> {
+    pub(in crate::engine) fn latest_stranger(&self, now: Instant) -> Option<Stranger<C>> {
         self.stranger
             .as_deref()
             .copied()
@@ -378,7 +377,7 @@ impl<C: TypeConfig> Engine<C> {
     /// This store lacks the entry `lost`, which it had acknowledged to `leader`. Perhaps it is an old copy of itself, and it may
     /// have forgotten votes as well. So it takes a name that no membership has: it counts for nothing, like the empty store of a
     /// node that has lost its disk.
-    pub(super) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
+    pub(in crate::engine) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
         tracing::error!(
             name: "raft.data_lost", node = %self.id, %leader, %lost, has = %self.log.last(),
             "this node has lost entries that it had acknowledged, so it takes part no more: replace it, under a new id"
@@ -391,7 +390,7 @@ impl<C: TypeConfig> Engine<C> {
 }
 
 /// For whom a message to `peer` is.
-pub(super) fn address<C: TypeConfig>(membership: &Membership<C>, peer: C::NodeId) -> Recipient {
+pub(in crate::engine) fn address<C: TypeConfig>(membership: &Membership<C>, peer: C::NodeId) -> Recipient {
     let (cluster, store) = (membership.cluster(), membership.store(peer).unwrap_or_default());
     Recipient { cluster, store, ..Recipient::default() }
 }

@@ -4,6 +4,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::election::transfer::{RefusedTransfer, Transfer};
+use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
+use crate::engine::log::Log;
+use crate::engine::log::clock::LogClock;
+use crate::engine::membership::change::DeferredChange;
+use crate::engine::quiesce::Checkpoint;
+use crate::engine::read::LeaderRead;
+use crate::engine::replication::forward::Received;
+use crate::engine::replication::peers::Peers;
+use crate::engine::replication::progress::{Progress, ProgressState};
+use crate::engine::replication::tick::{Rounds, Standstill};
+use crate::engine::snapshot::Snapshots;
+use crate::engine::timer::Timer;
+use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, WriteHold};
 use crate::entries::NewEntries;
 use crate::entry::{Entry, Index, LogId, Payload, Term};
 use crate::leadership::LeadershipEvent;
@@ -13,51 +27,36 @@ use crate::metrics::Counters;
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
-use super::change::DeferredChange;
-use super::clock::LogClock;
-use super::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
-use super::forward::Received;
-use super::log::Log;
-use super::peers::Peers;
-use super::progress::{Progress, ProgressState};
-use super::quiesce::Checkpoint;
-use super::read::LeaderRead;
-use super::snapshot::Snapshots;
-use super::tick::{Rounds, Standstill};
-use super::timer::Timer;
-use super::transfer::{RefusedTransfer, Transfer};
-use super::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, WriteHold};
-
 /// The state of a leader.
 #[derive(Clone, Debug)]
-pub(super) struct Leader<C: TypeConfig> {
+pub(in crate::engine) struct Leader<C: TypeConfig> {
     /// What it knows of every other member, and of those that have just been removed.
-    pub(super) peers: Peers<C::NodeId>,
+    pub(in crate::engine) peers: Peers<C::NodeId>,
     /// The first entry of its term. Nothing before it is committed by counting.
-    pub(super) term_start: Index,
+    pub(in crate::engine) term_start: Index,
     /// The latest round of heartbeats.
-    pub(super) round: u64,
+    pub(in crate::engine) round: u64,
     /// When recent rounds began.
-    pub(super) rounds: Rounds,
+    pub(in crate::engine) rounds: Rounds,
     /// When leadership began.
-    pub(super) since: Instant,
+    pub(in crate::engine) since: Instant,
     /// For how long a quorum has made nothing durable.
-    pub(super) standstill: Standstill,
+    pub(in crate::engine) standstill: Standstill,
     /// In the order of the rounds that they wait for.
-    pub(super) reads: VecDeque<LeaderRead<C>>,
+    pub(in crate::engine) reads: VecDeque<LeaderRead<C>>,
     /// Somebody was asked to campaign in this term, whatever the voters have promised: there is no lease any more.
-    pub(super) lease_is_given_up: bool,
-    pub(super) transfer: Option<Transfer<C>>,
+    pub(in crate::engine) lease_is_given_up: bool,
+    pub(in crate::engine) transfer: Option<Transfer<C>>,
     /// What each peer was told last of a transfer that it has asked for: asked again, it is told the same.
-    pub(super) refused_transfers: BTreeMap<C::NodeId, RefusedTransfer<C>>,
+    pub(in crate::engine) refused_transfers: BTreeMap<C::NodeId, RefusedTransfer<C>>,
     /// What peers have passed on.
-    pub(super) received: BTreeMap<C::NodeId, Received>,
+    pub(in crate::engine) received: BTreeMap<C::NodeId, Received>,
     /// The membership entry that `peers` follows.
-    pub(super) peers_of: LogId,
+    pub(in crate::engine) peers_of: LogId,
     /// Offers of quiescence up to this round are void.
-    pub(super) woken_in: u64,
-    pub(super) checkpoint: Option<Checkpoint>,
-    pub(super) deferred_changes: Vec<DeferredChange<C>>,
+    pub(in crate::engine) woken_in: u64,
+    pub(in crate::engine) checkpoint: Option<Checkpoint>,
+    pub(in crate::engine) deferred_changes: Vec<DeferredChange<C>>,
 }
 
 fingerprint! { Leader<C> {
@@ -70,7 +69,7 @@ fingerprint! { Leader<C> {
 
 /// Who wants something of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker<C: TypeConfig> {
+pub(in crate::engine) enum Asker<C: TypeConfig> {
     /// A client of this node.
     Here(RequestId),
     /// A client of a peer, which names the request so.
@@ -90,40 +89,40 @@ impl<C: TypeConfig> Fingerprinted<C> for Asker<C> {
 }
 
 /// What a leader works with. It is borrowed beside the leader, so that a function of [`Leader`] reaches both.
-pub(super) struct Context<'a, C: TypeConfig> {
+pub(in crate::engine) struct Context<'a, C: TypeConfig> {
     /// This node.
-    pub(super) id: C::NodeId,
-    pub(super) term: Term,
-    pub(super) config: &'a ValidConfig,
-    pub(super) log: &'a mut Log<C>,
+    pub(in crate::engine) id: C::NodeId,
+    pub(in crate::engine) term: Term,
+    pub(in crate::engine) config: &'a ValidConfig,
+    pub(in crate::engine) log: &'a mut Log<C>,
     clock: &'a LogClock,
-    pub(super) snapshots: &'a Snapshots<C>,
-    pub(super) counters: &'a mut Counters,
-    pub(super) effects: &'a mut Outbox<C>,
+    pub(in crate::engine) snapshots: &'a Snapshots<C>,
+    pub(in crate::engine) counters: &'a mut Counters,
+    pub(in crate::engine) effects: &'a mut Outbox<C>,
     next_number: &'a mut u64,
 }
 
 impl<C: TypeConfig> Context<'_, C> {
-    pub(super) fn send(&mut self, to: C::NodeId, body: Body<C>) {
+    pub(in crate::engine) fn send(&mut self, to: C::NodeId, body: Body<C>) {
         self.effects.messages.push((to, Message::new(self.term, body)));
     }
 
-    pub(super) fn reply(&mut self, request: RequestId, reply: Reply<C>) {
+    pub(in crate::engine) fn reply(&mut self, request: RequestId, reply: Reply<C>) {
         self.effects.replies.push((request, reply));
     }
 
     /// A name that nothing else has.
-    pub(super) fn number(&mut self) -> u64 {
+    pub(in crate::engine) fn number(&mut self) -> u64 {
         *self.next_number += 1;
         *self.next_number
     }
 
     /// The last entry that is known to be committed.
-    pub(super) fn commit(&self) -> LogId {
+    pub(in crate::engine) fn commit(&self) -> LogId {
         self.log.log_id_at(self.log.committed()).expect("what is committed is in the log")
     }
 
-    pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
+    pub(in crate::engine) fn append_one(&mut self, payload: Payload<C>) -> LogId {
         self.append([payload]);
         self.log.last()
     }
@@ -171,7 +170,11 @@ impl<C: TypeConfig> Leader<C> {
 
     /// The last entry that a quorum has durably, if each peer has what `matched` says. The leader's own disk counts like any
     /// other, and only if it is a voter: a quorum of others is enough (thesis 10.2.1).
-    pub(super) fn quorum_matched(&self, cx: &Context<'_, C>, matched: impl Fn(&Progress) -> Index) -> Index {
+    pub(in crate::engine) fn quorum_matched(
+        &self,
+        cx: &Context<'_, C>,
+        matched: impl Fn(&Progress) -> Index,
+    ) -> Index {
         cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
             _ if id == cx.id => cx.log.stable(),
             // What it has acknowledged is gone, or out of reach.
@@ -182,19 +185,19 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Whether a read, a transfer or a step of a membership change is pending.
-    pub(super) fn has_requests(&self, membership: &Membership<C>) -> bool {
+    pub(in crate::engine) fn has_requests(&self, membership: &Membership<C>) -> bool {
         let is_changing =
             membership.is_joint() || !membership.goal().is_empty() || !self.deferred_changes.is_empty();
         is_changing || !self.reads.is_empty() || self.transfer.is_some()
     }
 
     /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.
-    pub(super) fn may_commit(&self, log: &Log<C>) -> bool {
+    pub(in crate::engine) fn may_commit(&self, log: &Log<C>) -> bool {
         self.peers.values().any(|peer| log.committed() < peer.matched())
             || log.membership().voters().len() == 1
     }
 
-    pub(super) fn advance_commit(&self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine) fn advance_commit(&self, cx: &mut Context<'_, C>) {
         if !self.may_commit(cx.log) {
             return;
         }
@@ -209,7 +212,7 @@ impl<C: TypeConfig> Leader<C> {
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader that this node is, with what it works with. `None` when it is none.
-    pub(super) fn leading(&mut self) -> Option<(&mut Leader<C>, Context<'_, C>)> {
+    pub(in crate::engine) fn leading(&mut self) -> Option<(&mut Leader<C>, Context<'_, C>)> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let context = Context {
             id: self.id,
@@ -226,14 +229,14 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The leader that this node is, to look at.
-    pub(super) fn as_leader(&self) -> Option<&Leader<C>> {
+    pub(in crate::engine) fn as_leader(&self) -> Option<&Leader<C>> {
         match &self.role {
             Role::Leader(leader) => Some(leader),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
         }
     }
 
-    pub(super) fn become_leader(&mut self, now: Instant) {
+    pub(in crate::engine) fn become_leader(&mut self, now: Instant) {
         let Role::Candidate(campaign) = &self.role else { panic!("only a candidate can be elected") };
         let (begun, voters, predecessor) = (campaign.begun, campaign.granted.clone(), campaign.predecessor);
         self.counters.elections_won += 1;
@@ -260,7 +263,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Answers those who rely on this leadership, and returns what it has begun.
-    pub(super) fn end_leadership(&mut self) {
+    pub(in crate::engine) fn end_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.role, Role::Follower(None)) else { return };
         self.effects.leadership.push(LeadershipEvent::Stopped { term: self.term });
         self.timers.stop(Timer::Tick);
@@ -280,7 +283,7 @@ impl<C: TypeConfig> Engine<C> {
         self.take_back_reads(leader.reads);
     }
 
-    pub(super) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {
+    pub(in crate::engine) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {
         if let Some(leader) = self.requests_go_to() {
             return self.forward_write(now, request, commands, leader);
         }
@@ -289,7 +292,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Appends commands of clients, if this node leads and may.
-    pub(super) fn append_commands(&mut self, commands: Commands<C>) -> WriteAnswer {
+    pub(in crate::engine) fn append_commands(&mut self, commands: Commands<C>) -> WriteAnswer {
         let hold = self.write_hold();
         if let Some(WriteHold::Uncommitted { bytes }) = hold {
             return WriteAnswer::Busy { bytes, limit: self.config.uncommitted_bytes_max };
@@ -332,7 +335,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Everything that follows from the state of a leader, level by level rather than from single events. What it does from
     /// time to time is in [`tick`](Self::tick).
-    pub(super) fn lead(&mut self, now: Instant) {
+    pub(in crate::engine) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
         let is_resting = self.is_resting();
         let Some((leader, mut cx)) = self.leading() else { return };

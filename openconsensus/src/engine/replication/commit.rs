@@ -2,17 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use crate::engine::replication::leader::Leader;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, millis};
 use crate::entry::Index;
 use crate::message::Body;
 use crate::type_config::TypeConfig;
 
-use super::leader::Leader;
-use super::timer::Timer;
-use super::{Engine, millis};
-
 impl<C: TypeConfig> Leader<C> {
     /// A client of `peer` waits for the commit of `index`.
-    pub(super) fn expedite_commit(&mut self, peer: C::NodeId, index: Index) {
+    pub(in crate::engine) fn expedite_commit(&mut self, peer: C::NodeId, index: Index) {
         if let Some(progress) = self.peers.get_mut(&peer) {
             progress.commit_awaited = progress.commit_awaited.max(index);
         }
@@ -29,7 +28,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Sends the commit index to the peers that no append has told, or sets the deadline for that.
-    pub(super) fn announce_commit(&mut self, now: Instant) {
+    pub(in crate::engine) fn announce_commit(&mut self, now: Instant) {
         let may_delay = !self.commit_delay.is_zero();
         let Some((leader, mut cx)) = self.leading() else { return };
         let (committed, mut is_delayed) = (cx.log.committed(), false);
@@ -52,7 +51,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn on_commit_timeout(&mut self) {
+    pub(in crate::engine) fn on_commit_timeout(&mut self) {
         let Some((leader, cx)) = self.leading() else { return };
         for progress in leader.peers.values_mut() {
             progress.commit_awaited = progress.commit_awaited.max(cx.log.committed());

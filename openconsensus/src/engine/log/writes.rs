@@ -3,20 +3,19 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::engine::effects::{LogWrite, WriteId};
+use crate::engine::log::Log;
+use crate::engine::{Reply, RequestId, fingerprint};
 use crate::entry::{HardState, Index, LogId};
 use crate::message::{AppendResult, Body, Message};
 use crate::type_config::TypeConfig;
-
-use super::effects::{LogWrite, WriteId};
-use super::log::Log;
-use super::{Reply, RequestId, fingerprint};
 
 /// What has to be written, what is being written, and what must not leave before that.
 ///
 /// Every message waits for exactly the writes that it depends on. Writes are numbered and complete in order. A
 /// truncation makes the completion of older writes void for the entries that it removed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Writes<C: TypeConfig> {
+pub(in crate::engine) struct Writes<C: TypeConfig> {
     /// The number of the write that is being put together.
     next: WriteId,
     /// This write and all before it are durable.
@@ -68,12 +67,12 @@ fingerprint!(Held<C> { write: until; node: peer; part: message });
 
 /// An answer that must not be given before a write is durable.
 #[derive(Clone, Debug)]
-pub(super) struct HeldReply<C: TypeConfig> {
-    pub(super) until: WriteId,
-    pub(super) request: RequestId,
-    pub(super) reply: Reply<C>,
+pub(in crate::engine) struct HeldReply<C: TypeConfig> {
+    pub(in crate::engine) until: WriteId,
+    pub(in crate::engine) request: RequestId,
+    pub(in crate::engine) reply: Reply<C>,
     /// What is replied instead if the storage fails.
-    pub(super) failure: Reply<C>,
+    pub(in crate::engine) failure: Reply<C>,
 }
 
 // What is replied follows from the request.
@@ -81,44 +80,44 @@ fingerprint!(HeldReply<C> { write: until; value: request; nothing: reply, failur
 
 impl<C: TypeConfig> Writes<C> {
     /// The latest write that is done, and the one that is being put together.
-    pub(super) fn done_and_next(&self) -> [WriteId; 2] {
+    pub(in crate::engine) fn done_and_next(&self) -> [WriteId; 2] {
         [self.done, self.next]
     }
 
-    pub(super) fn new() -> Self {
+    pub(in crate::engine) fn new() -> Self {
         Self { next: WriteId(1), ..Self::default() }
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
+    pub(in crate::engine) fn shrink_to_fit(&mut self) {
         self.in_flight.shrink_to_fit();
         self.held.shrink_to_fit();
     }
 
     /// Term or vote have changed.
-    pub(super) fn stage_hard_state(&mut self) {
+    pub(in crate::engine) fn stage_hard_state(&mut self) {
         self.staged.hard_state = true;
         self.hard_state_in = self.next;
     }
 
     /// Entries at and after `from` that were handed to the storage are gone from the log.
-    pub(super) fn stage_truncate(&mut self, from: Index) {
+    pub(in crate::engine) fn stage_truncate(&mut self, from: Index) {
         self.staged.truncate = Some(self.staged.truncate.map_or(from, |staged| staged.min(from)));
         for write in &mut self.in_flight {
             write.stable_to = write.stable_to.min(from - 1);
         }
     }
 
-    pub(super) fn stage_purge(&mut self, upto: LogId) {
+    pub(in crate::engine) fn stage_purge(&mut self, upto: LogId) {
         self.staged.purge = Some(upto);
     }
 
     /// The write that makes term and vote as they are now durable.
-    pub(super) fn of_hard_state(&self) -> WriteId {
+    pub(in crate::engine) fn of_hard_state(&self) -> WriteId {
         self.hard_state_in
     }
 
     /// The write that makes everything that has been decided so far durable.
-    pub(super) fn of_all(&self, log: &Log<C>) -> WriteId {
+    pub(in crate::engine) fn of_all(&self, log: &Log<C>) -> WriteId {
         if self.has_work(log) {
             return self.next;
         }
@@ -126,12 +125,12 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// Whether there is anything for the next write.
-    pub(super) fn has_work(&self, log: &Log<C>) -> bool {
+    pub(in crate::engine) fn has_work(&self, log: &Log<C>) -> bool {
         log.has_unwritten() || self.staged != Staged::default()
     }
 
     /// The write that makes the entry at `index` durable.
-    pub(super) fn of_entry(&self, index: Index, log: &Log<C>) -> WriteId {
+    pub(in crate::engine) fn of_entry(&self, index: Index, log: &Log<C>) -> WriteId {
         if index <= log.stable() {
             return self.done;
         }
@@ -142,18 +141,18 @@ impl<C: TypeConfig> Writes<C> {
         self.in_flight.iter().find(|write| index <= write.stable_to).map_or(self.next, |write| write.id)
     }
 
-    pub(super) fn is_done(&self, write: WriteId) -> bool {
+    pub(in crate::engine) fn is_done(&self, write: WriteId) -> bool {
         write <= self.done
     }
 
     /// Since when the disk has been at the oldest write that is not done.
-    pub(super) fn busy_since(&self) -> Option<Instant> {
+    pub(in crate::engine) fn busy_since(&self) -> Option<Instant> {
         self.busy_since
     }
 
     /// Keeps `message` until `until` is durable, or returns it when it already is.
     #[inline(always)]
-    pub(super) fn hold(
+    pub(in crate::engine) fn hold(
         &mut self,
         until: WriteId,
         peer: C::NodeId,
@@ -183,7 +182,7 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// The write that has been put together since the last one, if there is anything to write.
-    pub(super) fn take(
+    pub(in crate::engine) fn take(
         &mut self,
         now: Instant,
         hard_state: HardState<C>,
@@ -213,7 +212,7 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// `write` and all before it are durable. `release` is given the messages that may leave now.
-    pub(super) fn complete(
+    pub(in crate::engine) fn complete(
         &mut self,
         now: Instant,
         write: WriteId,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::type_config::{GroupId, TypeConfig};
 
 #[cfg(doc)]
-use super::{Engine, Input};
+use crate::engine::{Engine, Input};
 
 /// The failure detector between hosts, on which quiesced nodes rely. A Multi-Raft driver keeps one per host:
 ///

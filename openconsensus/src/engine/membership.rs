@@ -1,5 +1,8 @@
 //! Who is a member: the first membership, changes of it, one at a time, and how a node that was removed learns it.
 
+pub(super) mod change;
+pub(super) mod identity;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
@@ -12,7 +15,7 @@ use crate::message::Body;
 use crate::metrics::Standing;
 use crate::type_config::TypeConfig;
 
-use super::leader::{Context, Leader};
+use super::replication::leader::{Context, Leader};
 use super::{Engine, millis};
 
 /// The campaign id in a `Removed` that responds to a wake-up. No campaign has it.

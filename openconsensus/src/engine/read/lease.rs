@@ -35,21 +35,20 @@
 //! It rests on the clocks: no two may differ in speed by more than
 //! [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), and none may jump ahead. One that stops, with
 //! the machine that it belongs to, makes a voter's promise longer, which is safe, and a leader's lease too long:
-//! [`Input::ClockJumped`](super::Input::ClockJumped) tells of it. A process that is stopped while its clock goes on needs
+//! [`Input::ClockJumped`](crate::engine::Input::ClockJumped) tells of it. A process that is stopped while its clock goes on needs
 //! nothing: its lease has run out when it goes on.
 
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
+use crate::engine::log::Log;
+use crate::engine::replication::leader::Leader;
+use crate::engine::{Engine, Recovered, Role, fingerprint, millis};
 use crate::type_config::TypeConfig;
-
-use super::leader::Leader;
-use super::log::Log;
-use super::{Engine, Recovered, Role, fingerprint, millis};
 
 /// What this node has promised: to help elect nobody but `to` until then.
 #[derive(Clone, Debug)]
-pub(super) struct Promise<C: TypeConfig> {
+pub(in crate::engine) struct Promise<C: TypeConfig> {
     /// `None` until the first heartbeat.
     to: Option<C::NodeId>,
     until: Instant,
@@ -61,7 +60,11 @@ fingerprint!(Promise<C> { node: to; deadline: until, start_up_until });
 
 impl<C: TypeConfig> Promise<C> {
     /// What a node may have promised before it was started.
-    pub(super) fn after_start(config: &ValidConfig, recovered: &Recovered<C>, now: Instant) -> Option<Self> {
+    pub(in crate::engine) fn after_start(
+        config: &ValidConfig,
+        recovered: &Recovered<C>,
+        now: Instant,
+    ) -> Option<Self> {
         config.lease_clock_drift_ppm_max?;
         let has_run = 0 < recovered.hard_state.term;
         let until = now + millis(config.election_timeout_ms);
@@ -71,7 +74,7 @@ impl<C: TypeConfig> Promise<C> {
 
 impl<C: TypeConfig> Engine<C> {
     /// Promises `leader`, whose heartbeat has just arrived, to elect nobody else. Returns what the answer may say.
-    pub(super) fn promise(&mut self, now: Instant, leader: C::NodeId) -> u64 {
+    pub(in crate::engine) fn promise(&mut self, now: Instant, leader: C::NodeId) -> u64 {
         if self.config.lease_clock_drift_ppm_max.is_none() {
             return 0;
         }
@@ -82,7 +85,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether a promise keeps this node from helping to elect `candidate`.
-    pub(super) fn is_bound_against(&self, candidate: C::NodeId, now: Instant) -> bool {
+    pub(in crate::engine) fn is_bound_against(&self, candidate: C::NodeId, now: Instant) -> bool {
         self.promise.as_ref().is_some_and(|promise| {
             let is_starting = promise.start_up_until.is_some_and(|until| now < until);
             is_starting || promise.to != Some(candidate) && now < promise.until
@@ -90,12 +93,12 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// How much longer this node may answer reads by its lease. `None` when it may not now.
-    pub(super) fn lease_left(&self, now: Instant) -> Option<Duration> {
+    pub(in crate::engine) fn lease_left(&self, now: Instant) -> Option<Duration> {
         self.as_leader()?.lease_left(self.id, &self.config, &self.log, now)
     }
 
     /// What was promised for a time after rounds of heartbeats cannot be told any more: these rounds count no longer.
-    pub(super) fn on_clock_jump(&mut self) {
+    pub(in crate::engine) fn on_clock_jump(&mut self) {
         if self.config.lease_clock_drift_ppm_max.is_none() {
             return;
         }
@@ -111,7 +114,7 @@ impl<C: TypeConfig> Engine<C> {
 
 impl<C: TypeConfig> Leader<C> {
     /// How much longer reads may be answered by the lease, at most `election_timeout_ms`. `None` when they may not now.
-    pub(super) fn lease_left(
+    pub(in crate::engine) fn lease_left(
         &self,
         id: C::NodeId,
         config: &ValidConfig,
@@ -136,7 +139,7 @@ impl<C: TypeConfig> Leader<C> {
 
 /// For how long after a heartbeat was sent a promise of `promise_ms` in its answer holds by this node's clock, whatever the
 /// clocks do within what is allowed.
-pub(super) fn certain_time(config: &ValidConfig, promise_ms: u64) -> Option<Duration> {
+pub(in crate::engine) fn certain_time(config: &ValidConfig, promise_ms: u64) -> Option<Duration> {
     let drift_ppm = config.lease_clock_drift_ppm_max?;
     // No longer than this node itself promises: stops of its clock are noticed for as long.
     let promise_us = 1000 * promise_ms.min(config.election_timeout_ms);

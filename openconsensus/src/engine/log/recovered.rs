@@ -6,6 +6,9 @@ use crate::membership::MembershipAt;
 use crate::storage::{AppliedState, LogState};
 use crate::type_config::TypeConfig;
 
+use super::Log;
+use super::tail::{Sizes, Tail};
+
 /// What a driver has found in the log storage and the state machine of a node when it was started.
 #[derive(Clone, Debug)]
 pub struct Recovered<C: TypeConfig> {
@@ -97,5 +100,72 @@ impl<C: TypeConfig> Recovered<C> {
             }
         }
         self
+    }
+}
+
+impl<C: TypeConfig> Log<C> {
+    pub(in crate::engine) fn recover(recovered: &Recovered<C>) -> Result<Self, String> {
+        let Recovered { purged, last, applied, hard_state, .. } = recovered;
+        let applied_at = applied.last_applied;
+        if applied_at.index < purged.index || last.index < applied_at.index {
+            return Err(format!("applied {applied_at} is not between purged {purged} and last {last}"));
+        }
+        let membership_at = applied.membership.log_id;
+        if applied_at.index < membership_at.index || applied_at.term < membership_at.term {
+            return Err(format!(
+                "the state of {applied_at} has the membership of {membership_at}, a later entry"
+            ));
+        }
+        if hard_state.term < last.term {
+            return Err(format!(
+                "the term is {}, but the log ends at {last}: the hard state was lost",
+                hard_state.term
+            ));
+        }
+        let mut log = Self {
+            last: *last,
+            written: last.index,
+            stable: last.index,
+            // The commit index is a hint: never more than there is, never less than has been applied.
+            committed: hard_state.commit.min(last.index).max(applied_at.index),
+            dispatched: applied_at.index,
+            applied: applied_at,
+            time: recovered.time,
+            terms: vec![*purged],
+            tail: Tail::new(last.index + 1),
+            sizes: Sizes::new(last.index),
+            memberships: vec![applied.membership.clone()],
+        };
+        log.memberships.extend(recovered.memberships.iter().cloned());
+        // The first one may begin within the term of the purged entry.
+        let starts = recovered.term_starts.iter();
+        log.terms.extend(starts.skip_while(|start| purged.index < start.index && start.term == purged.term));
+        log.check_recovered()?;
+        Ok(log)
+    }
+
+    fn check_recovered(&self) -> Result<(), String> {
+        for pair in self.terms.windows(2) {
+            let [before, start] = [pair[0], pair[1]];
+            if start.index <= before.index || start.term <= before.term || self.last.index < start.index {
+                return Err(format!(
+                    "term start {start} does not fit behind {before} in a log that ends at {}",
+                    self.last
+                ));
+            }
+        }
+        let last_start = self.last_start();
+        if last_start.term != self.last.term {
+            return Err(format!("the log ends at {}, but its last term start is {last_start}", self.last));
+        }
+        if self.term_at(self.applied.index) != Some(self.applied.term) {
+            return Err(format!("the state machine has applied {}, which is not in the log", self.applied));
+        }
+        for pair in self.memberships.windows(2) {
+            if pair[1].log_id.index <= pair[0].log_id.index {
+                return Err(format!("membership {} does not follow {}", pair[1].log_id, pair[0].log_id));
+            }
+        }
+        Ok(())
     }
 }

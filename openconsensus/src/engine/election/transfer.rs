@@ -2,21 +2,20 @@
 
 use std::time::Instant;
 
+use crate::engine::fingerprint::fingerprint;
+use crate::engine::replication::follower::Heard;
+use crate::engine::replication::leader::{Asker, Context, Leader};
+use crate::engine::replication::progress::ProgressState;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Reply, RequestId, Role, millis};
 use crate::entry::Term;
 use crate::error::{LeaderHint, TransferError};
 use crate::message::{Body, TransferAnswer, TransferRefusal};
 use crate::type_config::TypeConfig;
 
-use super::fingerprint::fingerprint;
-use super::follower::Heard;
-use super::leader::{Asker, Context, Leader};
-use super::progress::ProgressState;
-use super::timer::Timer;
-use super::{Engine, Reply, RequestId, Role, millis};
-
 /// A transfer under way, on the node that still leads. Writes are kept back meanwhile.
 #[derive(Clone, Debug)]
-pub(super) struct Transfer<C: TypeConfig> {
+pub(in crate::engine) struct Transfer<C: TypeConfig> {
     /// `None` if the leader leaves: the committed membership does not let it vote.
     asker: Option<Asker<C>>,
     target: C::NodeId,
@@ -27,14 +26,14 @@ pub(super) struct Transfer<C: TypeConfig> {
 
 /// What a peer was told of a transfer that it has asked for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RefusedTransfer<C: TypeConfig> {
+pub(in crate::engine) struct RefusedTransfer<C: TypeConfig> {
     transfer: u64,
     refusal: TransferRefusal<C>,
 }
 
 /// A transfer whose outcome a node that does not lead waits for: who leads next decides.
 #[derive(Clone, Debug)]
-pub(super) struct OpenTransfer<C: TypeConfig> {
+pub(in crate::engine) struct OpenTransfer<C: TypeConfig> {
     /// The client of this node that waits for it, if one does.
     request: Option<RequestId>,
     /// Who is to lead, as asked for or as the leader has chosen.
@@ -59,7 +58,7 @@ fingerprint!(Sent<C> { value: id, term; node: leader });
 
 impl<C: TypeConfig> Leader<C> {
     /// A peer passes a request on. It asks again when it hears nothing, and is told the same then.
-    pub(super) fn on_transfer_request(
+    pub(in crate::engine) fn on_transfer_request(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -81,7 +80,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Begins a transfer unless it could not succeed. Until the target of the one under way has been told to campaign, whoever
     /// names another target takes its place, and whoever names the leader itself calls it off.
-    pub(super) fn take_transfer(
+    pub(in crate::engine) fn take_transfer(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -150,7 +149,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// The other voter that can take over, as far as is known, and has most of the log.
-    pub(super) fn best_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
+    pub(in crate::engine) fn best_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
         let voters = cx.log.membership().voters().iter().copied().filter(|voter| *voter != cx.id);
         voters.max_by_key(|voter| {
             let matched = self.peers.get(voter).map(|progress| progress.matched());
@@ -158,7 +157,7 @@ impl<C: TypeConfig> Leader<C> {
         })
     }
 
-    pub(super) fn begin_transfer(
+    pub(in crate::engine) fn begin_transfer(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -190,7 +189,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Tells the target to campaign once it has the whole log.
-    pub(super) fn drive_transfer(&mut self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine) fn drive_transfer(&mut self, cx: &mut Context<'_, C>) {
         let Some(Transfer { target, is_told: false, .. }) = self.transfer else { return };
         if self.peers.get(&target).is_some_and(|progress| progress.matched() == cx.log.last().index) {
             self.send_timeout_now(cx, target);
@@ -198,7 +197,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// The message may have been lost. The log can grow meanwhile, by the entry that ends a joint membership.
-    pub(super) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
         if let Some(Transfer { target, is_told: true, .. }) = self.transfer
             && self.peers.get(&target).is_some_and(|peer| peer.matched() == cx.log.last().index)
         {
@@ -208,7 +207,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Asks a node to campaign, whatever the voters have promised. The only place that does: nobody can hand over leadership
     /// and keep the lease.
-    pub(super) fn send_timeout_now(&mut self, cx: &mut Context<'_, C>, target: C::NodeId) {
+    pub(in crate::engine) fn send_timeout_now(&mut self, cx: &mut Context<'_, C>, target: C::NodeId) {
         self.lease_is_given_up = true;
         if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.target == target) {
             transfer.is_told = true;
@@ -217,13 +216,13 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Whether the target of a transfer has been told to campaign.
-    pub(super) fn has_told_target(&self) -> bool {
+    pub(in crate::engine) fn has_told_target(&self) -> bool {
         self.transfer.as_ref().is_some_and(|transfer| transfer.is_told)
     }
 
     /// The target of the transfer under way if that takes too long, or if the target is silent: nobody can write until it has
     /// ended.
-    pub(super) fn failed_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
+    pub(in crate::engine) fn failed_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
         let Transfer { target, deadline, .. } = *self.transfer.as_ref()?;
         let timeout = millis(cx.config.election_timeout_ms);
         let contact =
@@ -241,7 +240,12 @@ impl<C: TypeConfig> Leader<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    pub(super) fn on_transfer(&mut self, now: Instant, request: RequestId, target: Option<C::NodeId>) {
+    pub(in crate::engine) fn on_transfer(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        target: Option<C::NodeId>,
+    ) {
         if let Some((leader, mut cx)) = self.leading() {
             return leader.take_transfer(&mut cx, now, Asker::Here(request), target);
         }
@@ -252,7 +256,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whoever leads instead of this node is not to be troubled.
-    pub(super) fn on_hand_over(&mut self, now: Instant, request: RequestId) {
+    pub(in crate::engine) fn on_hand_over(&mut self, now: Instant, request: RequestId) {
         if let Some((leader, mut cx)) = self.leading() {
             leader.take_transfer(&mut cx, now, Asker::Here(request), None);
         } else {
@@ -262,13 +266,13 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// To whom this node, which leads, is handing over.
-    pub(super) fn transfer_target(&self) -> Option<C::NodeId> {
+    pub(in crate::engine) fn transfer_target(&self) -> Option<C::NodeId> {
         self.as_leader()?.transfer.as_ref().map(|transfer| transfer.target)
     }
 
     /// A leader goes on as if nothing had been asked, unless it has to leave anyway: its committed membership has no place
     /// for it, and the others elect somebody.
-    pub(super) fn fail_transfer(&mut self, now: Instant, refusal: TransferRefusal<C>) {
+    pub(in crate::engine) fn fail_transfer(&mut self, now: Instant, refusal: TransferRefusal<C>) {
         let Some((leader, mut cx)) = self.leading() else { return };
         if leader.end_transfer(&mut cx, refusal) {
             self.step_down(now);
@@ -276,7 +280,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// A late one, of an earlier transfer to the same target in this term, ends the present one early: its client asks again.
-    pub(super) fn on_timeout_now_declined(&mut self, now: Instant, from: C::NodeId) {
+    pub(in crate::engine) fn on_timeout_now_declined(&mut self, now: Instant, from: C::NodeId) {
         if self.transfer_target() == Some(from) {
             self.fail_transfer(now, TransferRefusal::Declined { target: from });
         }
@@ -288,7 +292,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// A transfer has ended the leadership of this node, or something else has meanwhile.
-    pub(super) fn await_transfer(&mut self, transfer: &Transfer<C>) {
+    pub(in crate::engine) fn await_transfer(&mut self, transfer: &Transfer<C>) {
         let request = match transfer.asker {
             Some(Asker::Here(request)) => Some(request),
             // It hears the new leader itself.
@@ -306,19 +310,19 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether this node has just handed over its leadership, and will soon hear who leads. One that was removed will not.
-    pub(super) fn awaits_next_leader(&self) -> bool {
+    pub(in crate::engine) fn awaits_next_leader(&self) -> bool {
         self.told_successor().is_some() && self.log.membership().is_member(self.id)
     }
 
     /// Where writes belong that this node does not take: whom it hands over to, whom it follows, or whom it has told to take
     /// over.
-    pub(super) fn next_leader_hint(&self) -> Option<LeaderHint<C>> {
+    pub(in crate::engine) fn next_leader_hint(&self) -> Option<LeaderHint<C>> {
         let id = self.transfer_target().or(self.leader()).or_else(|| self.told_successor())?;
         Some(LeaderHint { id, node: self.log.membership().node(id).cloned() })
     }
 
     /// Asks the leader for what nobody has been asked for yet.
-    pub(super) fn forward_transfers(&mut self, now: Instant) {
+    pub(in crate::engine) fn forward_transfers(&mut self, now: Instant) {
         if self.open_transfers.iter().all(|open| open.sent.is_some()) {
             return;
         }
@@ -334,7 +338,7 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set_earlier(Timer::Transfer, now + self.retry_after());
     }
 
-    pub(super) fn on_transfer_timeout(&mut self, now: Instant) {
+    pub(in crate::engine) fn on_transfer_timeout(&mut self, now: Instant) {
         let expired: Vec<_> = self.open_transfers.extract_if(.., |open| open.deadline <= now).collect();
         expired.into_iter().for_each(|open| self.give_up(&open));
         let (leader, term) = (self.leader(), self.term);
@@ -368,7 +372,12 @@ impl<C: TypeConfig> Engine<C> {
         open.request.into_iter().for_each(|request| self.reply(request, reply.clone()));
     }
 
-    pub(super) fn on_transfer_response(&mut self, from: C::NodeId, transfer: u64, answer: TransferAnswer<C>) {
+    pub(in crate::engine) fn on_transfer_response(
+        &mut self,
+        from: C::NodeId,
+        transfer: u64,
+        answer: TransferAnswer<C>,
+    ) {
         let is_asked = |sent: Sent<C>| sent.id == transfer && sent.leader == from;
         let place = self.open_transfers.iter().position(|open| open.sent.is_some_and(is_asked));
         let Some(place) = place else { return };
@@ -387,7 +396,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// `leader` leads in this term: whatever an earlier one was asked for has come to its end.
-    pub(super) fn conclude_transfers(&mut self, leader: C::NodeId) {
+    pub(in crate::engine) fn conclude_transfers(&mut self, leader: C::NodeId) {
         let term = self.term;
         let is_over = |open: &mut OpenTransfer<C>| open.sent.is_some_and(|sent| sent.term < term);
         for mut open in self.open_transfers.extract_if(.., is_over).collect::<Vec<_>>() {
@@ -411,7 +420,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// This node leads now: it does itself what it could not ask anybody for.
-    pub(super) fn take_up_transfers(&mut self, now: Instant) {
+    pub(in crate::engine) fn take_up_transfers(&mut self, now: Instant) {
         for open in std::mem::take(&mut self.open_transfers) {
             if let (Some(request), Some((leader, mut cx))) = (open.request, self.leading()) {
                 leader.take_transfer(&mut cx, now, Asker::Here(request), open.target);
@@ -420,7 +429,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Nobody can be asked any more.
-    pub(super) fn give_up_transfers(&mut self) {
+    pub(in crate::engine) fn give_up_transfers(&mut self) {
         std::mem::take(&mut self.open_transfers).iter().for_each(|open| self.give_up(open));
     }
 }

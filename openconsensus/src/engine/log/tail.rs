@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use crate::engine::{Fingerprint, fingerprint};
 use crate::entries::Entries;
 use crate::entry::Index;
 use crate::type_config::TypeConfig;
-
-use super::{Fingerprint, fingerprint};
 
 /// How many items at the end are looked at one by one, before the others are searched.
 const RECENT_ITEMS: usize = 8;
@@ -22,7 +21,7 @@ const MERGED_MARKS: usize = 24;
 ///
 /// Invariant: the chunks are consecutive, none is empty, and `bytes` is the sum of their sizes.
 #[derive(Clone, Debug)]
-pub(super) struct Tail<C: TypeConfig> {
+pub(in crate::engine) struct Tail<C: TypeConfig> {
     chunks: VecDeque<SizedChunk<C>>,
     /// The index behind the last entry.
     end: Index,
@@ -60,16 +59,16 @@ impl<C: TypeConfig> SizedChunk<C> {
 
 impl<C: TypeConfig> Tail<C> {
     /// An empty tail; the next entry has index `end`.
-    pub(super) fn new(end: Index) -> Self {
+    pub(in crate::engine) fn new(end: Index) -> Self {
         Self { chunks: VecDeque::new(), end, bytes: 0 }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::engine) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// The first index in memory, or the index of the next entry when there is none.
-    pub(super) fn start(&self) -> Index {
+    pub(in crate::engine) fn start(&self) -> Index {
         self.chunks.front().map_or(self.end, |chunk| chunk.start)
     }
 
@@ -79,7 +78,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Adds entries of so many bytes.
-    pub(super) fn push(&mut self, entries: Entries<C>, bytes: u64) {
+    pub(in crate::engine) fn push(&mut self, entries: Entries<C>, bytes: u64) {
         let chunk = SizedChunk::new(entries, bytes);
         assert_eq!(chunk.start, self.end, "entries must follow the tail");
         self.end = chunk.end;
@@ -88,7 +87,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Removes the entries at and after `from`.
-    pub(super) fn truncate(&mut self, from: Index) {
+    pub(in crate::engine) fn truncate(&mut self, from: Index) {
         while self.chunks.back().is_some_and(|chunk| from < chunk.end) {
             let Some(chunk) = self.chunks.pop_back() else { break };
             self.bytes -= chunk.bytes;
@@ -103,7 +102,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Lets go of the entries up to `upto`.
-    pub(super) fn evict_to(&mut self, upto: Index) {
+    pub(in crate::engine) fn evict_to(&mut self, upto: Index) {
         while let Some(chunk) = self.chunks.front_mut() {
             if upto < chunk.start {
                 break;
@@ -122,7 +121,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Lets go of whole chunks from the front while there are more than `bytes_max`, but of nothing behind `stable`.
-    pub(super) fn shrink(&mut self, bytes_max: u64, stable: Index) {
+    pub(in crate::engine) fn shrink(&mut self, bytes_max: u64, stable: Index) {
         while bytes_max < self.bytes {
             let Some(chunk) = self.chunks.front() else { break };
             if stable + 1 < chunk.end {
@@ -133,12 +132,12 @@ impl<C: TypeConfig> Tail<C> {
         }
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
+    pub(in crate::engine) fn shrink_to_fit(&mut self) {
         self.chunks.shrink_to_fit();
     }
 
     /// Entries from `from` on, as many as fit into `bytes_max`, at least one. `None` when `from` is not in memory.
-    pub(super) fn from(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
+    pub(in crate::engine) fn from(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         if from == self.end {
             return Some(Entries::empty());
         }
@@ -169,7 +168,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// The entries of `range` that are in memory.
-    pub(super) fn range(&self, range: Range<Index>) -> Entries<C> {
+    pub(in crate::engine) fn range(&self, range: Range<Index>) -> Entries<C> {
         if let Some(last) = self.chunks.back()
             && last.start <= range.start
         {
@@ -199,7 +198,7 @@ impl<C: TypeConfig> Tail<C> {
 ///
 /// Invariant: there is always a mark, and marks ascend, strictly in `index`. The last one is the end of the log.
 #[derive(Clone, Debug)]
-pub(super) struct Sizes {
+pub(in crate::engine) struct Sizes {
     marks: VecDeque<Mark>,
 }
 
@@ -212,12 +211,12 @@ struct Mark {
 
 impl Sizes {
     /// Nothing is known of the entries up to `last`.
-    pub(super) fn new(last: Index) -> Self {
+    pub(in crate::engine) fn new(last: Index) -> Self {
         Self { marks: VecDeque::from([Mark { index: last, total: 0 }]) }
     }
 
     /// Only differences matter, and only those behind `after`.
-    pub(super) fn fingerprint<C: TypeConfig>(&self, after: Index, to: &mut Fingerprint<'_, C>) {
+    pub(in crate::engine) fn fingerprint<C: TypeConfig>(&self, after: Index, to: &mut Fingerprint<'_, C>) {
         let Self { marks } = self;
         let base = self.total_at(after);
         for Mark { index, total } in marks.iter().filter(|mark| after < mark.index) {
@@ -227,7 +226,7 @@ impl Sizes {
 
     /// Entries of so many bytes have been appended, up to `last`.
     #[inline]
-    pub(super) fn append(&mut self, last: Index, bytes: u64) {
+    pub(in crate::engine) fn append(&mut self, last: Index, bytes: u64) {
         self.marks.push_back(Mark { index: last, total: self.end().total.saturating_add(bytes) });
         if MARKS_MAX < self.marks.len() {
             self.thin_out();
@@ -252,7 +251,7 @@ impl Sizes {
     }
 
     /// Removes the marks before `upto` except the first and the last of them. The sum at `kept` does not change.
-    pub(super) fn merge(&mut self, upto: Index, kept: Index) {
+    pub(in crate::engine) fn merge(&mut self, upto: Index, kept: Index) {
         let last = self.marks.partition_point(|mark| mark.index <= upto).saturating_sub(1);
         if 2 < last {
             let kept = Mark { index: kept, total: self.total_at(kept) };
@@ -264,18 +263,18 @@ impl Sizes {
     }
 
     #[inline]
-    pub(super) fn merge_if_many(&mut self, upto: Index, kept: Index) {
+    pub(in crate::engine) fn merge_if_many(&mut self, upto: Index, kept: Index) {
         if self.marks.get(MERGED_MARKS).is_some_and(|mark| mark.index <= upto) {
             self.merge(upto, kept);
         }
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
+    pub(in crate::engine) fn shrink_to_fit(&mut self) {
         self.marks.shrink_to_fit();
     }
 
     /// The entries behind `last` are gone.
-    pub(super) fn truncate_behind(&mut self, last: Index) {
+    pub(in crate::engine) fn truncate_behind(&mut self, last: Index) {
         if self.end().index <= last {
             return;
         }
@@ -287,7 +286,7 @@ impl Sizes {
     }
 
     /// The entries up to `upto` are gone. The log may begin anew behind it.
-    pub(super) fn purge(&mut self, upto: Index) {
+    pub(in crate::engine) fn purge(&mut self, upto: Index) {
         let start = Mark { index: upto, total: self.total_at(upto) };
         while self.marks.front().is_some_and(|mark| mark.index <= upto) {
             self.marks.pop_front();
@@ -297,17 +296,17 @@ impl Sizes {
 
     /// How many bytes all known entries have that are not gone.
     #[inline]
-    pub(super) fn all(&self) -> u64 {
+    pub(in crate::engine) fn all(&self) -> u64 {
         self.end().total - self.marks[0].total
     }
 
     /// How many bytes the known entries behind `after` and up to `upto` have.
-    pub(super) fn between(&self, after: Index, upto: Index) -> u64 {
+    pub(in crate::engine) fn between(&self, after: Index, upto: Index) -> u64 {
         self.total_at(upto).saturating_sub(self.total_at(after))
     }
 
     /// The smallest index behind which the entries up to `upto` have no more than `bytes`.
-    pub(super) fn start_of(&self, bytes: u64, upto: Index) -> Index {
+    pub(in crate::engine) fn start_of(&self, bytes: u64, upto: Index) -> Index {
         if self.all() <= bytes {
             return 0;
         }
@@ -316,7 +315,7 @@ impl Sizes {
 
     /// The last index up to which the entries behind `after` have no more than `bytes`.
     #[inline]
-    pub(super) fn end_of(&self, after: Index, bytes: u64) -> Index {
+    pub(in crate::engine) fn end_of(&self, after: Index, bytes: u64) -> Index {
         if self.all() <= bytes {
             return self.end().index;
         }

@@ -2,22 +2,21 @@
 
 use std::time::Instant;
 
+use crate::engine::fingerprint::fingerprint;
+use crate::engine::replication::leader::Asker;
+use crate::engine::replication::progress::Progress;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Reply, RequestId, Role, millis};
 use crate::entry::LogId;
 use crate::error::ChangeMembershipError;
 use crate::membership::MembershipChange;
 use crate::message::Body;
 use crate::type_config::TypeConfig;
 
-use super::fingerprint::fingerprint;
-use super::leader::Asker;
-use super::progress::Progress;
-use super::timer::Timer;
-use super::{Engine, Reply, RequestId, Role, millis};
-
 /// A change that has begun, and that a client of this node waits for. The change itself lives in the log alone: whoever leads
 /// finishes it.
 #[derive(Clone, Debug)]
-pub(super) struct PendingChange {
+pub(in crate::engine) struct PendingChange {
     request: RequestId,
     /// Its first entry.
     first: LogId,
@@ -29,7 +28,7 @@ fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
 /// A change that waits until the peers of a woken leader have responded or timed out.
 #[derive(Clone, Debug)]
-pub(super) struct DeferredChange<C: TypeConfig> {
+pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
     asker: Asker<C>,
     change: MembershipChange<C>,
     expected: Option<LogId>,
@@ -41,7 +40,7 @@ fingerprint!(DeferredChange<C> { part: asker; nothing: change, expected });
 impl<C: TypeConfig> Engine<C> {
     /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change that counts on a failed
     /// replica can lose the quorum for good.
-    pub(super) fn request_change(
+    pub(in crate::engine) fn request_change(
         &mut self,
         now: Instant,
         asker: Asker<C>,
@@ -58,7 +57,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     #[inline]
-    pub(super) fn resume_changes(&mut self, now: Instant) {
+    pub(in crate::engine) fn resume_changes(&mut self, now: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_unverified = |peer: &Progress| {
             let timeout_ms = self.config.election_timeout_ms_max();
@@ -72,13 +71,13 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn reject_changes(&mut self, changes: Vec<DeferredChange<C>>) {
+    pub(in crate::engine) fn reject_changes(&mut self, changes: Vec<DeferredChange<C>>) {
         for change in changes {
             self.answer_change(change.asker, Err(ChangeMembershipError::NotLeader { leader: None }));
         }
     }
 
-    pub(super) fn on_change_membership(
+    pub(in crate::engine) fn on_change_membership(
         &mut self,
         now: Instant,
         request: RequestId,
@@ -93,7 +92,7 @@ impl<C: TypeConfig> Engine<C> {
         self.send(leader, Body::ChangeRequest { process, number, change, expected });
     }
 
-    pub(super) fn on_change_response(
+    pub(in crate::engine) fn on_change_response(
         &mut self,
         number: u64,
         answer: Result<LogId, Box<ChangeMembershipError<C>>>,
@@ -104,7 +103,11 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Tells whoever wants a change by which entry it has begun, or why it has not.
-    pub(super) fn answer_change(&mut self, asker: Asker<C>, answer: Result<LogId, ChangeMembershipError<C>>) {
+    pub(in crate::engine) fn answer_change(
+        &mut self,
+        asker: Asker<C>,
+        answer: Result<LogId, ChangeMembershipError<C>>,
+    ) {
         match (asker, answer) {
             (Asker::Here(request), Ok(first)) => {
                 self.changes.push(PendingChange { request, first, deadline: None });
@@ -117,7 +120,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Answers those whose change has come to its end. A leader waits for that as long as it leads.
-    pub(super) fn conclude_changes(&mut self, now: Instant) {
+    pub(in crate::engine) fn conclude_changes(&mut self, now: Instant) {
         if self.changes.is_empty() {
             return;
         }
@@ -157,7 +160,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Nobody will learn here what becomes of them.
-    pub(super) fn give_up_changes(&mut self) {
+    pub(in crate::engine) fn give_up_changes(&mut self) {
         for change in std::mem::take(&mut self.changes) {
             self.reply(change.request, unknown(change.first));
         }

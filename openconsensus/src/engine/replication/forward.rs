@@ -3,32 +3,31 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use crate::engine::replication::follower::Heard;
+use crate::engine::timer::Timer;
+use crate::engine::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
 use crate::entries::Entries;
 use crate::entry::Term;
 use crate::message::{Body, Condition, WriteAnswer};
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
-use super::follower::Heard;
-use super::timer::Timer;
-use super::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
-
 /// What the leader of `term` was asked for.
 #[derive(Clone, Debug)]
-pub(super) struct Forwarded<C: TypeConfig> {
-    pub(super) request: RequestId,
+pub(in crate::engine) struct Forwarded<C: TypeConfig> {
+    pub(in crate::engine) request: RequestId,
     /// By this number the leader was asked.
     number: u64,
     term: Term,
     /// Then the request or its answer is taken for lost.
     deadline: Instant,
     /// The reply in that case.
-    pub(super) unanswered: Reply<C>,
+    pub(in crate::engine) unanswered: Reply<C>,
 }
 
 /// The number of the latest request that each process of a peer has passed on.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Received {
+pub(in crate::engine) struct Received {
     latest: BTreeMap<u64, u64>,
 }
 
@@ -39,7 +38,7 @@ fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; no
 impl<C: TypeConfig> Engine<C> {
     /// The leader that is to do what clients of this node want, if this node does not do it itself. One that was removed will not
     /// hear what became of it.
-    pub(super) fn requests_go_to(&self) -> Option<C::NodeId> {
+    pub(in crate::engine) fn requests_go_to(&self) -> Option<C::NodeId> {
         let Role::Follower(Some(Heard { leader, .. })) = self.role else { return None };
         let is_wanted = self.config.forward_writes && self.log.membership().is_member(self.id);
         is_wanted.then_some(leader)
@@ -47,7 +46,12 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Names a request that the leader is asked for. It is asked once: whether a request has arrived whose answer is missing, nobody
     /// here knows, and a second one could be carried out twice.
-    pub(super) fn forward(&mut self, now: Instant, request: RequestId, unanswered: Reply<C>) -> u64 {
+    pub(in crate::engine) fn forward(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        unanswered: Reply<C>,
+    ) -> u64 {
         let (number, deadline) = (self.number(), now + millis(self.config.tuning.read_timeout_ms));
         self.timers.set_earlier(Timer::Write, deadline);
         self.dirty = Dirty::All;
@@ -56,7 +60,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The request that the leader has answered, if it is still waited for.
-    pub(super) fn take_forwarded(&mut self, number: u64) -> Option<RequestId> {
+    pub(in crate::engine) fn take_forwarded(&mut self, number: u64) -> Option<RequestId> {
         let place = self.forwarded.iter().position(|forwarded| forwarded.number == number)?;
         Some(self.forwarded.remove(place).request)
     }
@@ -65,7 +69,7 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// The network may bring a request twice, or after a later one. Only one that is later than all before it is carried out. So nothing
     /// is done twice, and writes of one client keep their order.
-    pub(super) fn is_new_request(&mut self, from: C::NodeId, process: u64, number: u64) -> bool {
+    pub(in crate::engine) fn is_new_request(&mut self, from: C::NodeId, process: u64, number: u64) -> bool {
         // Says nothing if it does not lead: it may have led, and have carried it out.
         let Role::Leader(leader) = &mut self.role else { return false };
         let latest = leader.received.entry(from).or_default().latest.entry(process).or_default();
@@ -74,7 +78,7 @@ impl<C: TypeConfig> Engine<C> {
         is_new
     }
 
-    pub(super) fn forward_write(
+    pub(in crate::engine) fn forward_write(
         &mut self,
         now: Instant,
         request: RequestId,
@@ -86,7 +90,7 @@ impl<C: TypeConfig> Engine<C> {
         self.send(leader, Body::WriteRequest { process, number, condition, commands: commands.into() });
     }
 
-    pub(super) fn on_write_request(
+    pub(in crate::engine) fn on_write_request(
         &mut self,
         from: C::NodeId,
         process: u64,
@@ -109,7 +113,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn answer_write(&mut self, request: RequestId, answer: WriteAnswer) {
+    pub(in crate::engine) fn answer_write(&mut self, request: RequestId, answer: WriteAnswer) {
         let reply = match answer {
             WriteAnswer::Appended { first } => Reply::Appended { first },
             WriteAnswer::Busy { bytes, limit } => Reply::Busy { bytes, limit },
@@ -120,7 +124,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Gives up waiting for a leader whose term is over, and for answers that are late.
-    pub(super) fn give_up_forwarded(&mut self, now: Instant) {
+    pub(in crate::engine) fn give_up_forwarded(&mut self, now: Instant) {
         if self.forwarded.is_empty() {
             return;
         }
