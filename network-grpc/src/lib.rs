@@ -106,6 +106,7 @@
 
 mod backoff;
 mod calls;
+pub mod cluster;
 mod codec;
 mod config;
 mod connections;
