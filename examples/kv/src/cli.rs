@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
+use openconsensus::ClusterId;
+use openconsensus_network_grpc::cluster::parse_id;
 
 use crate::address::parse_address;
 use crate::client::{Client, ClientOptions};
@@ -121,6 +123,9 @@ pub struct ClientArgs {
     /// The cluster name in the nodes' certificates. Only used with TLS
     #[arg(long, env = "KV_CLUSTER", default_value = "kv")]
     cluster: String,
+    /// Use only nodes of the cluster with this id, which `kv status` prints. Restore and recovery change it
+    #[arg(long, env = "KV_CLUSTER_ID", value_name = "ID", value_parser = parse_id)]
+    cluster_id: Option<ClusterId>,
     #[command(flatten)]
     tls: TlsArgs,
 }
@@ -134,7 +139,8 @@ impl ClientArgs {
     pub fn client(&self) -> Result<Client> {
         let tls = self.tls.tls(&self.cluster, false)?;
         let options = ClientOptions { timeout: self.timeout, tls, ..ClientOptions::default() };
-        Ok(Client::new(self.endpoints.clone(), options))
+        let client = Client::new(self.endpoints.clone(), options);
+        Ok(self.cluster_id.map(|id| client.with_cluster_id(id)).unwrap_or(client))
     }
 
     /// The first node that was named.

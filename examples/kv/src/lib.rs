@@ -14,6 +14,7 @@ mod dashboard;
 pub mod demo;
 pub mod disk;
 pub mod export;
+pub mod grpc;
 pub mod http;
 pub mod import;
 mod legacy;

@@ -16,6 +16,9 @@ pub(crate) use codec::LimitedCodec;
 pub use codec::OPERATIONS_MAX;
 pub use generated::*;
 
+/// The schema as an encoded `FileDescriptorSet`.
+pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/kv.v1.binpb");
+
 /// An answer that may carry a [`Failure`] in place of what was asked for.
 pub trait Answer {
     /// Takes the failure out, if there is one.

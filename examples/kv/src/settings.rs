@@ -66,7 +66,7 @@ impl ConfigArgs {
             command_bytes_max: self.command_bytes,
             uncommitted_bytes_max: self.uncommitted_bytes,
             lease_clock_drift_ppm_max: self.lease_drift_ppm,
-            // The clients of kv find the leader themselves, and remember it.
+            // Clients find the leader, or ask a follower to proxy the whole call.
             forward_writes: false,
             tuning: Tuning {
                 heartbeat_interval_ms: self.heartbeat_interval_ms,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use comfy_table::{LineStyle, Table, TableStyle};
+use openconsensus_network_grpc::cluster::format_id;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -75,7 +76,7 @@ pub async fn cluster_status(client: &Client, patience: Duration) -> Result<Clust
 async fn ask(client: &Client, member: Member, cluster: Option<String>) -> MemberStatus {
     // One that belongs to no cluster may have lost its data.
     let is_ours = |theirs: &Option<String>| theirs.is_none() || *theirs == cluster;
-    match client.status(&member.address).await {
+    match client.member_status(&member).await {
         Ok(status) if status.id == member.id && is_ours(&status.cluster_id) => {
             MemberStatus { member, status: Some(status), error: None }
         }
@@ -100,10 +101,16 @@ pub async fn run(args: StatusArgs) -> Result<Exit> {
     let client = args.client.client()?;
     let patience = client.timeout().min(Duration::from_secs(2));
     let cluster = cluster_status(&client, patience).await?;
+    let cluster_id = client.cluster_id().map(format_id);
     if args.json {
-        say!("{}", crate::legacy::with_queue_keys(serde_json::json!(cluster)))?;
+        let mut json = crate::legacy::with_queue_keys(serde_json::json!(cluster));
+        json["cluster_id"] = cluster_id.into();
+        say!("{json}")?;
     } else {
         say!("{}", table(&cluster).trim_fmt())?;
+        if let Some(id) = cluster_id {
+            say!("\ncluster id: {id}")?;
+        }
         let leader = cluster.members.iter().find(|one| Some(one.member.id) == cluster.leader);
         if let Some(status) = leader.and_then(|one| one.status.as_ref()) {
             if !status.latencies.is_empty() {

@@ -2,11 +2,19 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 
 use super::call::{Safety, Target};
-use super::{Checksum, Client, ClientError, MemberChange, Membership, NodeStatus, SnapshotTaken, millis};
+use super::{
+    Checksum, Client, ClientError, FORWARD_KEY, Member, MemberChange, Membership, NodeStatus, SnapshotTaken,
+    millis,
+};
+use crate::address::for_clients;
 use crate::proto;
+
+/// How long a member may take to send its status before the client also asks through an endpoint.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 impl Client {
     /// What the node at `endpoint` knows of itself. Tried once, so that a node that is down is known quickly.
@@ -97,7 +105,8 @@ impl Client {
         if status.leader.is_none() {
             // It may have lost its data, or have been removed. Others may know more.
             let all = self.connections.endpoints().iter().map(|endpoint| self.status(endpoint));
-            let all = join_all(all).await.into_iter().flatten().chain([status]);
+            let all =
+                join_all(all).await.into_iter().flatten().filter(|other| self.is_ours(other)).chain([status]);
             let latest = |status: &NodeStatus| status.membership.as_ref().map(|membership| membership.index);
             status = all.max_by_key(|status| (status.leader.is_some(), latest(status))).unwrap_or_default();
         }
@@ -106,10 +115,46 @@ impl Client {
         let Some(leader) = members.into_iter().find(|member| Some(member.id) == leader) else {
             return Ok(status);
         };
-        match self.status(&leader.address).await {
-            Ok(leader) => Ok(leader),
-            Err(_) => Ok(status),
+        let found = self.member_status(leader).await.ok().filter(|found| self.is_member(found, leader));
+        Ok(found.unwrap_or(status))
+    }
+
+    /// The status of `member`, directly or proxied by an endpoint. If neither reaches it, the result of the direct call.
+    pub(crate) async fn member_status(&self, member: &Member) -> Result<NodeStatus, ClientError> {
+        let direct = self.status(&member.address).boxed().shared();
+        let proxied = async {
+            let _ = tokio::time::timeout(HEDGE_DELAY, direct.clone()).await;
+            self.proxied_status(member).await
+        };
+        let verified = |status: Option<NodeStatus>| status.filter(|status| self.is_member(status, member));
+        tokio::select! {
+            biased;
+            Some(status) = direct.clone().map(Result::ok).map(verified) => Ok(status),
+            Some(status) = proxied.map(verified) => Ok(status),
+            else => direct.clone().await,
         }
+    }
+
+    async fn proxied_status(&self, member: &Member) -> Option<NodeStatus> {
+        let endpoint = self.address_for(Target::Any).filter(|endpoint| *endpoint != member.address)?;
+        let address: tonic::metadata::AsciiMetadataValue = for_clients(&member.address).parse().ok()?;
+        let response = self.call(self.plan(Target::Once(&endpoint), Safety::Read), |mut node| {
+            let mut request = tonic::Request::new(proto::StatusRequest {});
+            request.metadata_mut().insert(FORWARD_KEY, address.clone());
+            async move { node.status(request).await }
+        });
+        response.await.ok()?.status
+    }
+
+    fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
+        status.id == member.id && self.is_ours(status)
+    }
+
+    /// A node without a cluster counts: it may be a member that has lost its data.
+    fn is_ours(&self, status: &NodeStatus) -> bool {
+        self.cluster_id()
+            .zip(status.cluster_id.as_ref())
+            .is_none_or(|(ours, theirs)| ours.to_string() == *theirs)
     }
 
     /// Adds a node that receives the log but does not vote. With `wait`, returns when it has caught up or that time

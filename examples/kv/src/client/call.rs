@@ -1,17 +1,19 @@
 //! One call: choosing a node, interpreting its response, and deciding whether to retry.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use openconsensus_network_grpc::cluster::id_in;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::connections::Stub;
 use super::{Client, ClientError, millis};
 use crate::proto::failure::Kind;
-use crate::proto::kv_client::KvClient;
 use crate::proto::{Answer, Failure};
 
 /// A retry is not begun when it would have less time than this (or a quarter of all, if that is less): a write that
@@ -64,7 +66,53 @@ enum Attempt<R> {
     },
     /// The node and the client do not trust each other. Another node may be the right one.
     Stranger(String),
+    /// The node belongs to another cluster.
+    WrongCluster(String),
+    /// The request reached no member.
+    NotSent(String),
     Ended(ClientError),
+}
+
+/// What the attempts of a call say about whether a retry can help.
+#[derive(Default)]
+struct Rejections {
+    /// The nodes that have rejected the client's certificate or cluster id since the last other outcome.
+    addresses: BTreeSet<String>,
+    wrong_cluster: Option<String>,
+    has_reached_member: bool,
+}
+
+impl Rejections {
+    fn record<R>(&mut self, address: &str, attempt: &Attempt<R>) {
+        if let Attempt::WrongCluster(reason) = attempt {
+            self.wrong_cluster = Some(format!("{address}: {reason}"));
+        }
+        self.has_reached_member |= matches!(attempt, Attempt::Again { .. });
+        if matches!(attempt, Attempt::Stranger(_) | Attempt::WrongCluster(_)) {
+            self.addresses.insert(address.to_owned());
+        } else {
+            self.addresses.clear();
+        }
+    }
+
+    /// Whether every node that the call may use has rejected it.
+    fn is_final(&self, target: Target<'_>, endpoints: &[String]) -> bool {
+        match target {
+            Target::Leader | Target::Any => endpoints.iter().all(|address| self.addresses.contains(address)),
+            Target::Only(address) => self.addresses.contains(address),
+            // `kv status` lists a member that rejects the certificate as unreachable.
+            Target::Once(address) => self.addresses.contains(address) && endpoints.len() <= 1,
+        }
+    }
+
+    fn into_error(self, waited: Duration, last: String) -> ClientError {
+        let last = match self.wrong_cluster {
+            Some(reason) if !self.has_reached_member => return ClientError::Refused(reason),
+            Some(reason) if reason != last => format!("{last}; {reason}"),
+            Some(_) | None => last,
+        };
+        ClientError::Unavailable { waited_ms: millis(waited), last }
+    }
 }
 
 impl Client {
@@ -80,7 +128,7 @@ impl Client {
     pub(super) async fn call<R, F, Fut>(&self, plan: Plan<'_>, send: F) -> Result<R, ClientError>
     where
         R: Answer,
-        F: Fn(KvClient<Channel>) -> Fut,
+        F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
         let mut open = None;
@@ -103,7 +151,7 @@ impl Client {
     ) -> Result<R, ClientError>
     where
         R: Answer,
-        F: Fn(KvClient<Channel>) -> Fut,
+        F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
         let started = Instant::now();
@@ -111,12 +159,14 @@ impl Client {
         let (mut patience, mut back_off) = (self.attempt_timeout(), self.options.back_off_min);
         // A node that names the leader is believed at once, but two that name each other are not.
         let mut may_hop = true;
-        let mut strangers = 0;
+        let mut rejections = Rejections::default();
+        self.check_endpoints(plan.target).boxed().await?;
         loop {
             let Some(address) = self.address_for(plan.target) else {
                 return Err(ClientError::Refused("no endpoint is given: name at least one host:port".into()));
             };
-            let attempt = self.attempt(&address, plan.safety, (deadline, patience), &send).await;
+            let attempt = self.attempt(&address, plan, (deadline, patience), &send).await;
+            rejections.record(&address, &attempt);
             let (reason, leader) = match attempt {
                 Attempt::Done(answer) => {
                     if matches!(plan.target, Target::Leader) {
@@ -130,16 +180,14 @@ impl Client {
                     }
                     return Err(error);
                 }
-                Attempt::Stranger(reason) => {
-                    strangers += 1;
-                    // If all say so, one after the other, then waiting does not help.
-                    if self.connections.endpoints().len() <= strangers {
+                Attempt::Stranger(reason) | Attempt::WrongCluster(reason) | Attempt::NotSent(reason) => {
+                    self.connections.mark_unreachable(&address);
+                    if rejections.is_final(plan.target, self.endpoints()) {
                         return Err(ClientError::Refused(format!("{address}: {reason}")));
                     }
                     (reason, None)
                 }
                 Attempt::Again { reason, leader, is_open } => {
-                    strangers = 0;
                     if is_open {
                         *open = Some(reason.clone());
                         self.unknown_attempts.fetch_add(1, Ordering::Relaxed);
@@ -155,8 +203,7 @@ impl Client {
             let once = matches!(plan.target, Target::Once(_));
             let least = RETRY_MIN.min(plan.timeout / 4);
             if once || (pause && deadline <= Instant::now() + wait + least) {
-                let waited_ms = millis(started.elapsed());
-                return Err(ClientError::Unavailable { waited_ms, last: format!("{address}: {reason}") });
+                return Err(rejections.into_error(started.elapsed(), format!("{address}: {reason}")));
             }
             if pause {
                 tokio::time::sleep(wait).await;
@@ -182,32 +229,49 @@ impl Client {
     async fn attempt<R, F, Fut>(
         &self,
         address: &str,
-        safety: Safety,
+        Plan { target, safety, .. }: Plan<'_>,
         (deadline, patience): (Instant, Duration),
         send: &F,
     ) -> Attempt<R>
     where
         R: Answer,
-        F: Fn(KvClient<Channel>) -> Fut,
+        F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
         let until = match safety {
             Safety::Write | Safety::LongRead => deadline,
             Safety::Read | Safety::Once => deadline.min(Instant::now() + patience),
         };
-        let node = match tokio::time::timeout_at(until, self.connections.node(address)).await {
-            Ok(Ok(node)) => node,
-            Ok(Err(status)) if is_refusal(&status) => return Attempt::Stranger(describe(&status)),
-            Ok(Err(status)) => return again(describe(&status), None),
-            Err(_) => return again("no connection in time".into(), None),
-        };
-        match tokio::time::timeout_at(until, send(node)).await {
-            Err(_) => open(
+        let pin = self.identity.pin_for(target);
+        let node =
+            match tokio::time::timeout_at(until, self.connections.node(address, pin.clone(), target)).await {
+                Ok(Ok(node)) => node,
+                Ok(Err(status)) if is_refusal(&status) => return Attempt::Stranger(describe(&status)),
+                Ok(Err(status)) => return Attempt::NotSent(describe(&status)),
+                Err(_) => return Attempt::NotSent("no connection in time".into()),
+            };
+        let Ok(response) = tokio::time::timeout_at(until, send(node)).await else {
+            return open(
                 safety,
                 format!("no response from {address} in time; `kv status` shows whether it has a leader"),
-            ),
-            Ok(Err(status)) => judge_status(address, safety, &status),
-            Ok(Ok(answer)) => {
+            );
+        };
+        let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);
+        if let Some(Err(wrong)) = id_in(metadata).map(|id| pin.observe(id)) {
+            // The node has served the request if that was sent before a concurrent call pinned the cluster.
+            let is_rejected = response.is_err_and(|status| status.code() == Code::FailedPrecondition);
+            return if is_rejected {
+                Attempt::WrongCluster(wrong.to_string())
+            } else {
+                open(safety, wrong.to_string())
+            };
+        }
+        match response {
+            Err(status) => {
+                self.connections.mark_unreachable(address);
+                judge_status(address, safety, &status)
+            }
+            Ok(answer) => {
                 let mut answer = answer.into_inner();
                 match answer.failure().map(Failure::kind) {
                     None | Some(Kind::SessionOver) => Attempt::Done(answer),
@@ -238,8 +302,8 @@ fn judge_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt<R>
     if is_refusal(status) {
         return Attempt::Stranger(reason);
     }
-    if is_not_sent(status) || status.code() == Code::Unimplemented {
-        return again(reason, None);
+    if is_not_sent(status) || matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) {
+        return Attempt::NotSent(reason);
     }
     // The server reads a request whole before it acts on it, and answers so when it is over the limit.
     if status.code() == Code::OutOfRange {
@@ -270,7 +334,7 @@ fn is_refusal(status: &Status) -> bool {
 }
 
 /// Whether the request cannot have reached a node.
-fn is_not_sent(status: &Status) -> bool {
+pub(crate) fn is_not_sent(status: &Status) -> bool {
     chain(status).any(|error| {
         // The connection could not even be made.
         error.is::<tonic::ConnectError>() || is_connect_timeout(error)
@@ -286,7 +350,7 @@ fn is_connect_timeout(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// A status in words, with the causes that its own text leaves out.
-pub(super) fn describe(status: &Status) -> String {
+pub(crate) fn describe(status: &Status) -> String {
     let mut text = if status.message().is_empty() {
         status.code().description().to_owned()
     } else {

@@ -5,18 +5,47 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus_network_grpc::Tls;
+use openconsensus_network_grpc::cluster::ClusterPin;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::codegen::InterceptedService;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 
 use super::ClientOptions;
+use super::call::Target;
 use crate::address::for_clients;
 use crate::proto::kv_client::KvClient;
 
+/// The metadata key that asks a node to proxy a call; see `kv.proto`.
+pub(crate) const FORWARD_KEY: &str = "kv-forward";
+
+/// How long calls for an unreachable leader are proxied before the client tries it again.
+const FORWARD_PERIOD: Duration = Duration::from_secs(60);
+
+/// The generated client, with metadata on each request.
+pub(super) type Stub = KvClient<InterceptedService<Channel, Metadata>>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Metadata {
+    pin: ClusterPin,
+    forward: Option<AsciiMetadataValue>,
+}
+
+impl Interceptor for Metadata {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(leader) = &self.forward {
+            request.metadata_mut().insert(FORWARD_KEY, leader.clone());
+        }
+        self.pin.call(request)
+    }
+}
+
 /// One connection per address, made when it is first needed and again when it broke.
 #[derive(Debug)]
-pub(super) struct Connections {
+pub(crate) struct Connections {
     endpoints: Vec<String>,
     connect_timeout: Duration,
     tls: Option<Tls>,
@@ -30,12 +59,14 @@ struct State {
     leader: Option<String>,
     /// Counts up; which of `endpoints` to ask when no leader is known.
     next: usize,
+    /// The last leader that the client could not reach, and when.
+    unreachable: Option<(AsciiMetadataValue, Instant)>,
 }
 
 /// A connection as soon as it is made, and since when it may have existed.
 #[derive(Debug)]
 struct Node {
-    client: OnceCell<KvClient<Channel>>,
+    channel: OnceCell<Channel>,
     since: Instant,
 }
 
@@ -43,6 +74,11 @@ impl Connections {
     pub(super) fn new(endpoints: Vec<String>, options: &ClientOptions) -> Self {
         let ClientOptions { connect_timeout, tls, .. } = options;
         Self { endpoints, connect_timeout: *connect_timeout, tls: tls.clone(), state: Mutex::default() }
+    }
+
+    /// For a node that calls the client ports of other nodes.
+    pub(crate) fn between_nodes(tls: Option<Tls>) -> Self {
+        Self::new(Vec::new(), &ClientOptions { tls, ..ClientOptions::default() })
     }
 
     /// Whether a connection that has existed `since` should get no further calls. Its node will close it when it is twice as old,
@@ -86,22 +122,49 @@ impl Connections {
         }
     }
 
-    /// The connection to `address`, which is made if there is none: so whoever gets no answer knows whether anything was asked. An
-    /// error when it cannot be made.
-    pub(super) async fn node(&self, address: &str) -> Result<KvClient<Channel>, Status> {
+    /// Records a failed connection or call. If `address` is the leader, other nodes are then asked to proxy.
+    pub(super) fn mark_unreachable(&self, address: &str) {
+        let mut state = self.state();
+        if state.leader.as_deref() == Some(address) {
+            state.unreachable = for_clients(address).parse().ok().map(|leader| (leader, Instant::now()));
+        }
+    }
+
+    /// A stub on the [`channel`](Self::channel) to `address`.
+    pub(super) async fn node(
+        &self,
+        address: &str,
+        pin: ClusterPin,
+        target: Target<'_>,
+    ) -> Result<Stub, Status> {
+        let channel = self.channel(address).await?;
+        let unreachable =
+            self.state().unreachable.clone().filter(|(_, since)| since.elapsed() < FORWARD_PERIOD);
+        let forward = unreachable.filter(|_| matches!(target, Target::Leader)).map(|(leader, _)| leader);
+        Ok(KvClient::with_interceptor(channel, Metadata { pin, forward })
+            .max_decoding_message_size(usize::MAX))
+    }
+
+    /// Makes the next call to `address` reconnect. Calls in flight continue.
+    pub(crate) fn disconnect(&self, address: &str) {
+        self.state().nodes.remove(address);
+    }
+
+    /// The connection to `address`. It is opened before any request, so after an error nothing was sent.
+    pub(crate) async fn channel(&self, address: &str) -> Result<Channel, Status> {
         let node = {
             let mut state = self.state();
             let known = state.nodes.get(address).filter(|node| !self.is_old(node.since)).cloned();
             known.unwrap_or_else(|| {
-                let node = Arc::new(Node { client: OnceCell::new(), since: Instant::now() });
+                let node = Arc::new(Node { channel: OnceCell::new(), since: Instant::now() });
                 state.nodes.insert(address.to_owned(), node.clone());
                 node
             })
         };
-        node.client.get_or_try_init(|| self.connect(address)).await.cloned()
+        node.channel.get_or_try_init(|| self.connect(address)).await.cloned()
     }
 
-    async fn connect(&self, address: &str) -> Result<KvClient<Channel>, Status> {
+    async fn connect(&self, address: &str) -> Result<Channel, Status> {
         let endpoint = Endpoint::from_shared(format!("http://{}", for_clients(address)))
             .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
             .connect_timeout(self.connect_timeout)
@@ -114,8 +177,7 @@ impl Connections {
             Some(tls) => tls.connect_client(&endpoint).await,
             None => endpoint.connect().await,
         };
-        let channel = connected.map_err(|error| Status::from_error(Box::new(error)))?;
-        Ok(KvClient::new(channel).max_decoding_message_size(usize::MAX))
+        connected.map_err(|error| Status::from_error(Box::new(error)))
     }
 
     /// Nothing that holds the lock can leave the state half changed, so a panic elsewhere does not matter.

@@ -221,9 +221,9 @@ impl<P: proto::Answer + Default> Parts<P> {
     pub(super) async fn begin(
         stream: tonic::Response<Streaming<P>>,
     ) -> Result<tonic::Response<Self>, Status> {
-        let mut rest = stream.into_inner();
+        let (metadata, mut rest, extensions) = stream.into_parts();
         let first = rest.message().await?.unwrap_or_default();
-        Ok(tonic::Response::new(Self { first: Some(first), rest }))
+        Ok(tonic::Response::from_parts(metadata, Self { first: Some(first), rest }, extensions))
     }
 
     pub(super) async fn next_part(&mut self) -> Result<Option<P>, ClientError> {

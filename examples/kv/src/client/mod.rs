@@ -9,6 +9,7 @@ mod call;
 mod connections;
 mod control;
 mod data;
+mod identity;
 mod session;
 mod watch;
 mod writer;
@@ -21,8 +22,10 @@ use openconsensus_network_grpc::Tls;
 
 pub use crate::proto::{Counters, Member, Membership, NodeStatus, PeerStatus};
 use call::{Plan, Safety, Target};
-use connections::Connections;
+pub(crate) use call::{describe, is_not_sent};
+pub(crate) use connections::{Connections, FORWARD_KEY};
 pub use data::{BackupParts, Parts, ScanPages};
+use identity::Identity;
 pub use openconsensus::Freshness;
 pub use openconsensus_memstore::kv::{Command, Response};
 use session::CurrentSession;
@@ -127,17 +130,20 @@ pub struct Checksum {
 #[derive(Clone, Debug)]
 pub struct Client {
     connections: Arc<Connections>,
+    identity: Arc<Identity>,
     session: Arc<CurrentSession>,
     unknown_attempts: Arc<AtomicU64>,
     options: ClientOptions,
 }
 
 impl Client {
-    /// A client that reaches the cluster through `endpoints`, each a `host:port`. One that works is enough: the leader
-    /// is found through it, even if it is not among them. Connects when the first call is made.
+    /// A client that reaches the cluster through `endpoints`, each a `host:port`. One reachable endpoint is enough: it
+    /// names the leader, and proxies calls if the client cannot connect there. The first call connects, and is `Refused`
+    /// if the endpoints belong to different clusters.
     pub fn new(endpoints: Vec<String>, options: ClientOptions) -> Self {
         Self {
             connections: Arc::new(Connections::new(endpoints, &options)),
+            identity: Arc::default(),
             session: Arc::default(),
             unknown_attempts: Arc::default(),
             options,
@@ -148,6 +154,7 @@ impl Client {
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             connections: self.connections.clone(),
+            identity: self.identity.clone(),
             session: self.session.clone(),
             unknown_attempts: self.unknown_attempts.clone(),
             options: ClientOptions { timeout, ..self.options.clone() },

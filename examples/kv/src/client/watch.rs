@@ -26,6 +26,9 @@ impl Client {
     /// Watches the keys from `start` up to, but excluding, `end`. Yields every change after the entry `after` once and in
     /// order, also across failovers. Without `after`, it starts from the state at the first call of
     /// [`next`](Watcher::next).
+    ///
+    /// An index is valid in one cluster only. To resume in another process, store [`cluster_id`](Self::cluster_id) with
+    /// it, and use [`with_cluster_id`](Self::with_cluster_id).
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
         let request = proto::WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), after };
         Watcher { client: self, request, answers: None, entries: VecDeque::new() }
@@ -38,6 +41,7 @@ impl Watcher<'_> {
     /// # Errors
     ///
     /// `Unavailable` if no node responds in time, or none retains changes that old: read the keys and watch from there.
+    /// Also if no reachable node can confirm with a quorum that it is current. `Refused` after a restore or recovery.
     pub async fn next(&mut self) -> Result<ChangedEntry, ClientError> {
         loop {
             if let Some(entry) = self.entries.pop_front() {
@@ -54,7 +58,12 @@ impl Watcher<'_> {
                     self.entries.extend(answer.entries);
                 }
                 // Another node goes on from there.
-                Ok(Ok(None) | Err(_)) | Err(_) => self.answers = None,
+                Ok(Ok(None) | Err(_)) | Err(_) => {
+                    self.answers = None;
+                    if let Some(address) = self.client.address_for(Target::Any) {
+                        self.client.connections.avoid(&address);
+                    }
+                }
             }
         }
     }

@@ -157,7 +157,8 @@ impl Task {
     async fn open(&self) -> Option<Open> {
         let address = self.client.address_for(Target::Leader)?;
         let opening = async {
-            let mut node = self.client.connections.node(&address).await.ok()?;
+            let pin = self.client.identity.pin_for(Target::Leader);
+            let mut node = self.client.connections.node(&address, pin, Target::Leader).await.ok()?;
             let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
             let answers = node.apply_stream(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
             Some((requests, answers))

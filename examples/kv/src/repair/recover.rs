@@ -4,14 +4,21 @@ use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use openconsensus::{ClusterId, Payload, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::Kv;
-use openconsensus_redb::{OpenError, Survivor};
+use openconsensus_redb::kv::KvApplication;
+use openconsensus_redb::{Identity, OpenError, Options, Survivor};
+use openconsensus_wal::WalOptions;
 
 use super::folder::{LOG_AND_STATE, NewFolder, STATE};
 use super::{Origin, found, say_next};
 use crate::address::parse_reachable;
 use crate::migrate;
 use crate::outcome::{Exit, Failure, Result, say};
+use crate::serve::fencing::Targets;
+use crate::serve::{Stores, open_stores};
+
+const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// `kv recover`.
 #[derive(Clone, Debug, Args)]
@@ -28,6 +35,9 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Do not stop the old cluster's nodes. Use this for a rehearsal on a copy of a live cluster's data
+    #[arg(long)]
+    no_fence: bool,
 }
 
 /// The new folder must not be in an old one.
@@ -81,6 +91,11 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
             (&STATE[..], Origin::State)
         }
     };
+    if !args.no_fence {
+        say!(
+            "Once started, the new cluster stops every old node that it reaches. For a rehearsal, pass --no-fence."
+        )?;
+    }
     if !args.yes {
         say!("Type yes to copy {} to {}:", folder.display(), args.data_dir.display())?;
         let mut answer = String::new();
@@ -91,10 +106,42 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
     }
     let new = NewFolder::create(&args.data_dir)?;
     new.copy(&folder, content)?;
-    found(new.path(), id, &identity.cluster, &args.address, origin).await?;
+    let cluster = found(new.path(), id, &identity.cluster, &args.address, origin).await?;
+    if !args.no_fence {
+        // The survivor may itself be fencing an even older cluster.
+        let mut targets = Targets::load(&folder)?;
+        let members = recent_members(new.path(), &identity).await?;
+        targets.nodes.extend(members.into_iter().filter(|(id, _)| *id != cluster && !id.is_none()));
+        targets.save_in(new.path())?;
+    }
     new.finish()?;
     say_next(&args.data_dir, id, &identity.cluster, &args.address)?;
     Ok(Exit::Done)
+}
+
+/// The cluster ids and addresses in the applied membership and in all later ones, committed or not.
+async fn recent_members(dir: &Path, identity: &Identity) -> Result<Vec<(ClusterId, String)>> {
+    let Stores { mut log, mut state_machine, .. } =
+        open_stores(dir, identity, KvApplication, None, &WalOptions::default(), &Options::default())?;
+    let (stored, applied) = (log.load().await?, state_machine.applied_state().await?);
+    let mut memberships = vec![applied.membership.membership];
+    let (mut reader, mut next) = (log.reader(), applied.last_applied.index.max(stored.purged.index) + 1);
+    loop {
+        let entries = reader.read(next..stored.last.index + 1, READ_BYTES_MAX).await?;
+        if entries.is_empty() {
+            break;
+        }
+        next = entries.range().end;
+        for entry in entries.iter() {
+            if let Payload::Membership(membership) = &entry.payload {
+                memberships.push(membership.clone());
+            }
+        }
+    }
+    let members = memberships
+        .iter()
+        .flat_map(|one| one.nodes().values().map(|address| (one.cluster(), address.clone())));
+    Ok(members.collect())
 }
 
 /// Says what each folder has, and returns those that are of use.

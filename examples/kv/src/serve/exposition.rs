@@ -1,7 +1,6 @@
 //! What Prometheus is told of a node, and whoever watches over it: whether it is well.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use hyper::StatusCode;
 use metrics_facade::with_local_recorder;
@@ -10,13 +9,11 @@ use openconsensus::export::MetricsExporter;
 use openconsensus_memstore::kv::Kv;
 use serde_json::json;
 
+use super::health::Health;
 use super::recording::Recording;
 use super::usage::Usage;
 use crate::http::{Pages, Reply, reply, text};
 use crate::service::DiskBytes;
-
-/// How long a read may take that shows whether the node serves reads. One is confirmed in a round trip, if at all.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
 
 const PLACES: &str = "the metrics are at /metrics, and at /health whether the node is well\n";
 
@@ -54,19 +51,9 @@ impl Exposition {
         page
     }
 
-    /// Good while the node can be of use to clients. It reads to find out, as a client would: a node that is cut off may go on
-    /// for a while to believe in its leader.
     async fn health(&self) -> Reply {
-        let read = tokio::time::timeout(READ_PATIENCE, self.raft.read()).await;
-        let serves_reads = matches!(read, Ok(Ok(_)));
-        let metrics = self.raft.metrics().latest();
-        let lives = metrics.fatal.is_none();
-        let has_leader = lives && metrics.leader.is_some();
-        let status = match lives && has_leader && serves_reads {
-            true => StatusCode::OK,
-            false => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        let body = json!({ "lives": lives, "has_leader": has_leader, "serves_reads": serves_reads });
-        reply(status, "application/json", format!("{body}\n"))
+        let health = Health::check(self.raft.clone()).await;
+        let status = if health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        reply(status, "application/json", format!("{}\n", json!(health)))
     }
 }

@@ -1,39 +1,48 @@
 //! `kv serve`: one node, from its files to its port and back.
 
 mod exposition;
+pub(crate) mod fencing;
 mod files;
 mod first;
+mod health;
 mod limits;
 mod log;
 mod plan;
 mod ports;
+mod proxy;
 mod recording;
 mod stop;
 mod stores;
 mod usage;
 
-use std::io::Write as _;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use openconsensus::{Fatal, Index, Raft, RaftMetrics, StartError, TokioRuntime};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use openconsensus::{ClusterId, Fatal, Index, Raft, RaftMetrics, StartError, TokioRuntime};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::Services;
+use openconsensus_network_grpc::cluster::ClusterGuard;
 use openconsensus_redb::Identity;
 use openconsensus_redb::kv::{KvReader, WatchedKv};
 
 use crate::address::NodeList;
 use crate::dashboard::{Dashboard, Timeline};
+use crate::grpc::with_health_and_reflection;
 use crate::http::{Port, Telling};
 use crate::legacy::FullResponses;
 use crate::outcome::{Exit, Failure, Result};
-use crate::proto::kv_server::KvServer;
+use crate::proto::DESCRIPTORS;
+use crate::proto::kv_server::{KvServer, SERVICE_NAME};
 use crate::service::{Changes, KvService, NodeInfo};
 use crate::via::Via;
 use exposition::Exposition;
+use health::Health;
 use plan::{Origin, Plan};
 use ports::{Ports, Serving};
+use proxy::Proxy;
 use usage::Usage;
 
 pub use plan::ServeArgs;
@@ -52,9 +61,15 @@ pub async fn run(args: ServeArgs) -> Result<Exit> {
     files::keep_private();
     let plan = Plan::new(args)?;
     let signals = stop::Signals::new()?;
+    fencing::check_not_fenced(&plan.data_dir)?;
+    let targets = fencing::Targets::load(&plan.data_dir)?;
     let node = Node::start(&plan).await?;
-    announce(&plan, &node)?;
-    node.run_until(signals).await
+    announce(&plan, &node);
+    let fencing = targets.fence(ClusterGuard::for_node(&node.raft), plan.tls.clone());
+    tokio::select! {
+        exit = node.run_until(&plan, signals) => exit,
+        never = fencing => match never {},
+    }
 }
 
 /// A node that serves.
@@ -68,6 +83,8 @@ struct Node {
     dashboard: Option<Telling>,
     /// The members of the cluster that this node is to begin with.
     first: Option<NodeList>,
+    /// Resolves to the successor when a recovered cluster fences this node.
+    fenced: BoxFuture<'static, ClusterId>,
 }
 
 impl Node {
@@ -120,10 +137,9 @@ impl Node {
             settings,
         );
         let outcomes = service.outcomes();
-        let service = KvServer::new(service).max_decoding_message_size(limits.request_bytes_max);
-        let services = Services::default().with(limits.intake().before(service));
+        let (services, fenced) = client_services(plan, &raft, service);
         let serving = ports.serve(&transport, network.service(raft.clone()), services);
-        let mut node = Self { raft, serving, address, metrics: None, dashboard: None, first: None };
+        let mut node = Self { raft, serving, address, metrics: None, dashboard: None, first: None, fenced };
         let usage = Usage::new(info, network, outcomes);
         match node.enter(plan).and_then(|()| node.tell(plan, (metrics, usage), dashboard)) {
             Ok(()) => Ok(node),
@@ -193,10 +209,11 @@ impl Node {
         }
     }
 
-    async fn run_until(self, mut signals: stop::Signals) -> Result<Exit> {
+    async fn run_until(mut self, plan: &Plan, mut signals: stop::Signals) -> Result<Exit> {
         let raft = self.raft.clone();
+        let first = self.first.take();
         let begin = async {
-            match &self.first {
+            match &first {
                 Some(list) => first::initialize(&raft, list).await,
                 None => Ok(()),
             }
@@ -216,6 +233,12 @@ impl Node {
             fatal = stopped(&raft) => {
                 self.stop().await;
                 return Err(Failure::fatal(format!("the node has stopped: {fatal}")));
+            }
+            successor = &mut self.fenced => {
+                let failure = fencing::mark_fenced(&plan.data_dir, successor);
+                // The process exits even if a stalled disk blocks the shutdown.
+                let _ = tokio::time::timeout(STOP_TIMEOUT, self.stop()).await;
+                return Err(failure);
             }
             signal = signals.next() => signal,
         };
@@ -241,6 +264,22 @@ impl Node {
     }
 }
 
+/// The services of the client port, and a future that resolves when the node is fenced.
+fn client_services(
+    plan: &Plan,
+    raft: &Raft<Kv>,
+    service: KvService,
+) -> (Services, BoxFuture<'static, ClusterId>) {
+    let service = KvServer::new(service).max_decoding_message_size(plan.limits.request_bytes_max);
+    let service = Proxy::new(plan.limits.intake().before(service), raft.clone(), plan);
+    let guard = ClusterGuard::for_node(raft);
+    let (fence_service, fenced) = guard.fence_service();
+    let services = Services::default().with(guard.protect(service)).with(fence_service);
+    let raft = raft.clone();
+    let is_ready = move || Health::check(raft.clone()).map(|health| health.is_ready()).boxed();
+    (with_health_and_reflection(services, SERVICE_NAME, DESCRIPTORS, is_ready), fenced.boxed())
+}
+
 /// Resolves when the node has stopped by itself.
 async fn stopped(raft: &Raft<Kv>) -> Fatal {
     let mut watch = raft.metrics();
@@ -261,7 +300,7 @@ fn start_failure(error: StartError) -> Failure {
 }
 
 /// The one line on standard output, for people and scripts that wait for it.
-fn announce(plan: &Plan, node: &Node) -> Result<()> {
+fn announce(plan: &Plan, node: &Node) {
     let listen = node.serving.address();
     let url = |telling: &Option<Telling>, path| Some(format!("http://{}{path}", telling.as_ref()?.address()));
     let (dashboard, metrics) = (url(&node.dashboard, "/"), url(&node.metrics, "/metrics"));
@@ -286,7 +325,5 @@ fn announce(plan: &Plan, node: &Node) -> Result<()> {
             metrics.map_or_else(String::new, |url| format!(", metrics at {url}"))
         )
     };
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{line}").and_then(|()| out.flush())?;
-    Ok(())
+    cli_common::outcome::announce(line);
 }

@@ -57,7 +57,7 @@ pub struct ServeArgs {
     /// Start empty and wait for `kv member add`. Ignored if the directory has data
     #[arg(long)]
     join: bool,
-    /// Reach these peers at other addresses than those in the membership: for tunnels, proxies and tests of the network
+    /// Override these peers' addresses in the membership: after all addresses have changed, or for tunnels and proxies
     #[arg(long, value_name = "2=HOST:PORT,...")]
     peer_via: Option<NodeList>,
     /// Threads for clients and peers; disk I/O has its own. Default: one per core, but one on two cores

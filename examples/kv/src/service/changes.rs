@@ -6,17 +6,17 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openconsensus::{Index, Raft};
+use openconsensus::{Freshness, Index, Raft, Standing};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KeyChanges;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::failures::not_ready;
+use super::failures::{IntoFailure, not_ready, refused};
 use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 use super::streams::stopped;
-use crate::proto::{ChangedEntry, ChangedKey, WatchAnswer, WatchRequest};
+use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
 /// Changes of so many bytes are remembered.
 const REMEMBERED_BYTES_MAX: usize = 32 << 20;
@@ -24,7 +24,10 @@ const REMEMBERED_BYTES_MAX: usize = 32 << 20;
 /// One answer has changes of about so many bytes.
 const ANSWER_BYTES: usize = 256 << 10;
 
-/// Whoever watches hears at least so often up to which entry it has seen everything.
+/// An upper bound on the protobuf framing of one change.
+const FRAMING_BYTES: usize = 32;
+
+/// The interval of progress responses, and of the check that the node is current.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// What the latest entries have changed. Every node remembers it for itself, from its start on.
@@ -47,8 +50,58 @@ struct Remembered {
 impl Changes {
     /// The state machine has applied everything up to `last`, and nothing of that is remembered here.
     pub fn begin_behind(&self, last: Index) {
-        *self.remembered() = Remembered { after: last, ..Remembered::default() };
+        self.reset(&mut self.remembered(), last);
+    }
+
+    /// `last` changes only under the lock, so a reader sees it together with the matching changes.
+    fn reset(&self, remembered: &mut Remembered, last: Index) {
+        *remembered = Remembered { after: last, ..Remembered::default() };
         self.last.send_replace(last);
+    }
+
+    /// Records that the state includes `applied`. Entries that were not added came in a snapshot.
+    fn observe_applied(&self, applied: Index) {
+        let mut remembered = self.remembered();
+        if *self.last.borrow() < applied {
+            self.reset(&mut remembered, applied);
+        }
+    }
+
+    /// Confirms with a quorum that this node is current, and returns its applied index.
+    async fn confirm(&self, raft: &Raft<Kv>, freshness: Freshness) -> Result<Index, Failure> {
+        let applied = raft.read_with(freshness).await.map_err(IntoFailure::into_failure)?;
+        self.observe_applied(applied);
+        Ok(applied)
+    }
+
+    /// Resolves when the node is partitioned or lags. Watchers share confirmations.
+    async fn stale(&self, raft: &Raft<Kv>) -> Failure {
+        loop {
+            tokio::time::sleep(SILENCE_MAX).await;
+            if let Err(failure) = self.confirm(raft, Freshness::Within(SILENCE_MAX)).await {
+                return failure;
+            }
+        }
+    }
+
+    /// The index after which a new watch starts.
+    pub(super) async fn start_index(&self, raft: &Raft<Kv>, after: Option<Index>) -> Result<Index, Failure> {
+        let oldest = self.remembered().after;
+        if let Some(after) = after.filter(|after| *after < oldest) {
+            return Err(forgotten(after, oldest));
+        }
+        let latest = self.confirm(raft, Freshness::Latest).await?;
+        if raft.metrics().latest().standing == Standing::Outsider {
+            // The response would carry no cluster id.
+            return Err(not_ready("this node is not a member yet"));
+        }
+        match after {
+            Some(after) if latest < after => Err(refused(format!(
+                "entry {after} is beyond the last committed entry, {latest}: the cluster may have been restored; \
+                 read the keys, and watch from there on"
+            ))),
+            Some(_) | None => Ok(after.unwrap_or(latest)),
+        }
     }
 
     fn remembered(&self) -> MutexGuard<'_, Remembered> {
@@ -57,12 +110,12 @@ impl Changes {
 
     /// These entries were applied, and this is what they have changed.
     pub fn add(&self, entries: &Range<Index>, changed: KeyChanges) {
+        let mut remembered = self.remembered();
         if entries.start != *self.last.borrow() + 1 {
             // A snapshot has taken the place of the entries between.
-            self.begin_behind(entries.start - 1);
+            self.reset(&mut remembered, entries.start - 1);
         }
         if changed.last().is_some() {
-            let mut remembered = self.remembered();
             remembered.bytes += changed.size_bytes();
             remembered.batches.push_back(changed);
             while REMEMBERED_BYTES_MAX < remembered.bytes
@@ -97,12 +150,19 @@ impl Changes {
                 answer.upto = index - 1;
                 break;
             }
-            bytes += key.len() + value.map_or(0, <[u8]>::len);
+            bytes += FRAMING_BYTES + key.len() + value.map_or(0, <[u8]>::len);
             let changed = ChangedKey { key: key.to_owned(), value: value.map(<[u8]>::to_vec) };
             match last {
                 Some(last) => last.keys.push(changed),
                 None => answer.entries.push(ChangedEntry { index, keys: vec![changed] }),
             }
+        }
+        // A large entry goes alone, so that the response fits gRPC's default limit.
+        if 2 * ANSWER_BYTES < bytes
+            && 1 < answer.entries.len()
+            && let Some(large) = answer.entries.pop()
+        {
+            answer.upto = large.index - 1;
         }
         Ok(answer)
     }
@@ -117,7 +177,10 @@ impl Changes {
         let (outgoing, answers) = Outgoing::new(1);
         let changes = self.clone();
         tokio::spawn(async move {
-            let end = changes.send_all(&request, after, raft, &outgoing).await;
+            let end = tokio::select! {
+                end = changes.send_all(&request, after, raft.clone(), &outgoing) => end,
+                failure = changes.stale(&raft) => Some(Ok(failed(failure))),
+            };
             if let Some(last) = end {
                 outgoing.end_with(last);
             }
@@ -140,7 +203,7 @@ impl Changes {
             last.borrow_and_update();
             let answer = match self.since(after, request) {
                 Ok(answer) => answer,
-                Err(oldest) => return Some(Ok(forgotten(after, oldest))),
+                Err(oldest) => return Some(Ok(failed(forgotten(after, oldest)))),
             };
             after = answer.upto;
             if answer.entries.is_empty() && Instant::now() < due {
@@ -165,11 +228,14 @@ impl Changes {
     }
 }
 
-fn forgotten(after: Index, oldest: Index) -> WatchAnswer {
-    let failure = not_ready(format!(
+fn forgotten(after: Index, oldest: Index) -> Failure {
+    not_ready(format!(
         "this node remembers the changes after entry {oldest}, and those after entry {after} are wanted: read the keys, and \
          watch from there on"
-    ));
+    ))
+}
+
+fn failed(failure: Failure) -> WatchAnswer {
     WatchAnswer { failure: Some(failure), ..WatchAnswer::default() }
 }
 
@@ -208,6 +274,16 @@ mod tests {
         assert_eq!(seen(&changes, 10, "b", None), Ok((vec![(11, 1)], 14)));
         assert_eq!(seen(&changes, 20, "", None), Ok((vec![], 20)), "this node has not come so far");
         assert_eq!(seen(&changes, 9, "", None), Err(10));
+    }
+
+    #[test]
+    fn a_snapshot_ends_a_watch_even_if_no_entry_follows() {
+        let changes = Changes::default();
+        changes.add(&(1..3), changed(&[(2, "a", Some("1"))]));
+        changes.observe_applied(2);
+        assert_eq!(seen(&changes, 0, "", None), Ok((vec![(2, 1)], 2)));
+        changes.observe_applied(9);
+        assert_eq!(seen(&changes, 2, "", None), Err(9));
     }
 
     #[test]

@@ -224,10 +224,7 @@ impl KvProtocol for KvService {
 
     async fn watch(&self, request: Request<proto::WatchRequest>) -> Answered<Self::WatchStream> {
         let request = request.into_inner();
-        let after = match request.after {
-            Some(after) => Ok(after),
-            None => self.confirm(Freshness::Latest).await,
-        };
+        let after = self.changes.start_index(&self.raft, request.after).await;
         let answer = proto::WatchAnswer { failure: after.as_ref().err().cloned(), ..Default::default() };
         self.outcomes.count("watch", &answer);
         Ok(Response::new(match after {

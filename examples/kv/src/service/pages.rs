@@ -134,7 +134,11 @@ async fn send_pages(
         let (read_view, page) =
             tokio::task::spawn_blocking(read).await.map_err(|error| End::Failed(not_ready(error)))?;
         view = read_view;
-        let page = page.map_err(|error| End::Failed(not_ready(error)))?;
+        let mut page = page.map_err(|error| End::Failed(not_ready(error)))?;
+        // A large pair gets its own page, which then fits gRPC's default limit.
+        if 1 < page.len() {
+            page.pop_if(|(key, value)| PAGE_BYTES < key.len() + value.len());
+        }
         let Some((last, _)) = page.last() else { return Ok(()) };
         let last = last.clone();
         left -= page.len() as u64;

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
-use crate::nodes::{Cluster, PATIENCE};
+use crate::nodes::{Cluster, PATIENCE, kv, until};
 
 /// A `kv watch` that runs, and the lines that it prints.
 struct Watching {
@@ -21,6 +21,10 @@ impl Watching {
         let out = BufReader::new(child.stdout.take().unwrap());
         std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Self { child, lines }
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        until("the watch to end", || self.child.try_wait().unwrap().ok_or("it runs".into())).code()
     }
 
     /// The next line.
@@ -99,4 +103,44 @@ fn changes_that_nobody_remembers_are_refused_with_what_to_do() {
     cluster
         .kv(&["watch", "k", "--after", "0", "--timeout", "2"])
         .fails(3, "read the keys, and watch from there on");
+}
+
+#[test]
+fn a_watch_and_its_positions_fail_after_a_restore() {
+    let mut cluster = Cluster::start(1, &[]);
+    let [backup, dir] = ["backup", "new"].map(|name| cluster.folder.path().join(name).display().to_string());
+    cluster.kv(&["backup", &backup]).ok();
+    cluster.kv(&["put", "k", "1"]).ok();
+    cluster.kv(&["put", "k", "2"]).ok();
+    let line = Watching::start(&cluster, &["k", "--after", "0", "--positions"]).next();
+    let position = line.strip_suffix("\tk\t1").unwrap();
+    assert_eq!(Watching::start(&cluster, &["k", "--after", position]).change(&mut 0), "k\t2");
+    let mut watching = Watching::start(&cluster, &["k", "--after", "0"]);
+    watching.next();
+
+    let node = &mut cluster.nodes[0];
+    kv(&["restore", &backup, "--id", "1", "--address", &node.address, "--data-dir", &dir]).ok();
+    node.kill();
+    node.dir = dir.into();
+    node.start(&[]);
+    assert_eq!(watching.exit_code(), Some(5));
+    node.kv(&["watch", "k", "--after", position]).fails(5, "wrong cluster");
+    node.kv(&["watch", "k", "--after", "1000"]).fails(5, "beyond the last committed entry");
+    node.kv(&["watch", "k", "--after", "3@abc"]).fails(2, "32 hexadecimal digits");
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_watch_on_an_isolated_node_fails_over_or_fails() {
+    let mut cluster = Cluster::start(3, &["--read-timeout-ms", "1000"]);
+    let mut watching = Watching::start(&cluster, &["started", "--after", "0", "--timeout", "8"]);
+    let mut entry = 0;
+    assert_eq!(watching.change(&mut entry), "started\tyes");
+    // The watched node keeps running, but receives no more entries.
+    cluster.transfer(&["2"]).ok();
+    cluster.kv(&["member", "remove", "1"]).ok();
+    cluster.kv(&["put", "started", "later"]).ok();
+    assert_eq!(watching.change(&mut entry), "started\tlater");
+    cluster.nodes[2].kill();
+    assert_eq!(watching.exit_code(), Some(3));
 }

@@ -1,0 +1,32 @@
+//! Readiness, for `/health` and the gRPC health service.
+
+use std::time::Duration;
+
+use openconsensus::Raft;
+use openconsensus_memstore::kv::Kv;
+use serde::Serialize;
+
+/// A healthy node confirms a read in one or two round trips.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The body of `/health`.
+#[derive(Serialize)]
+pub(super) struct Health {
+    has_leader: bool,
+    lives: bool,
+    serves_reads: bool,
+}
+
+impl Health {
+    /// Performs a linearizable read, because a partitioned node can still know a leader.
+    pub(super) async fn check(raft: Raft<Kv>) -> Self {
+        let read = tokio::time::timeout(READ_TIMEOUT, raft.read()).await;
+        let metrics = raft.metrics().latest();
+        let lives = metrics.fatal.is_none();
+        Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads: matches!(read, Ok(Ok(_))) }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.has_leader && self.serves_reads
+    }
+}
