@@ -1,19 +1,21 @@
-//! Every rule of `alerts.yml`, against real clusters in which that happens what it warns of.
+//! Causes each alert of `alerts.yml` on a real cluster, and has `promtool` evaluate the rule on the scraped samples.
+//! `alerts.test.yml` covers thresholds and durations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use crate::nodes::scrape::{Scrape, metrics_address};
 use crate::nodes::{Cluster, Node, until};
-use crate::promql::{Condition, Sample};
 
 /// A rule of the file.
 struct Rule {
     name: String,
-    condition: Condition,
+    expr: String,
 }
 
 /// Reads the file, of which it knows no more than is there: a change of its form fails here.
@@ -33,59 +35,89 @@ fn rules() -> Vec<Rule> {
             for wanted in ["for:", "severity:", "summary:", "description:"] {
                 field(wanted);
             }
-            Rule { name: name.to_owned(), condition: field("expr:").parse().unwrap() }
+            Rule { name: name.to_owned(), expr: field("expr:").to_owned() }
         })
         .collect()
 }
 
-/// What Prometheus knows of some nodes, by one rule.
+/// The scrapes of some nodes, for one rule.
 struct Watch {
     rule: Rule,
     nodes: Vec<String>,
-    samples: Vec<Sample>,
+    samples: Vec<BTreeMap<String, f64>>,
 }
 
 impl Watch {
-    /// Waits until the rule is content with these nodes.
+    /// Waits until the rule is inactive on these nodes.
     #[track_caller]
     fn new(rule: &str, nodes: &[&Node]) -> Self {
         let rule = rules().into_iter().find(|one| one.name == rule).expect("a rule of the file");
         let nodes = nodes.iter().map(|node| metrics_address(node)).collect();
         let mut watch = Self { rule, nodes, samples: Vec::new() };
-        until("a rule to be content", || match watch.firing() {
-            firing if firing.is_empty() => Ok(()),
-            firing => Err(format!("{firing:?}")),
-        });
+        until("a rule to be inactive", || watch.expect(INACTIVE));
         watch
     }
 
-    /// For which series it fires now.
-    fn firing(&mut self) -> BTreeMap<String, f64> {
-        let values = self.nodes.iter().flat_map(|address| Scrape::of(address).values).collect();
-        self.samples.push(Sample { at: Instant::now(), values });
-        self.rule.condition.holds_for(&self.samples)
+    fn scrape(&self) -> BTreeMap<String, f64> {
+        let all = self.nodes.iter().flat_map(|address| Scrape::of(address).values);
+        let used = all.filter(|(series, _)| self.rule.expr.contains(series.split('{').next().unwrap()));
+        // The clock of promtool starts at 0.
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() as f64;
+        let shift = |series: &str| if series.contains("_timestamp_") { now } else { 0.0 };
+        used.map(|(series, value)| (series.clone(), value - shift(&series))).collect()
+    }
+
+    /// Scrapes once more, and checks the rule's expression.
+    fn expect(&mut self, state: u8) -> Result<(), String> {
+        self.samples.push(self.scrape());
+        let names: BTreeSet<_> = self.samples.iter().flat_map(BTreeMap::keys).collect();
+        let series = names.into_iter().map(|name| {
+            let values =
+                self.samples.iter().map(|sample| sample.get(name).map_or("stale".into(), f64::to_string));
+            json!({ "series": name, "values": values.collect::<Vec<_>>().join(" ") })
+        });
+        let test = json!({ "tests": [{
+            "interval": "1s",
+            "input_series": series.collect::<Vec<_>>(),
+            "promql_expr_test": [{
+                "expr": format!("group({}) or vector(0)", self.rule.expr),
+                "eval_time": format!("{}s", self.samples.len() - 1),
+                "exp_samples": [{ "labels": "{}", "value": state }],
+            }],
+        }]});
+        // JSON is valid YAML.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, test.to_string()).unwrap();
+        let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output();
+        let output = output.expect("promtool is in PATH");
+        if output.status.success() { Ok(()) } else { Err(format!("{}: {output:?}\n{test}", self.rule.name)) }
     }
 
     #[track_caller]
     fn until_it_fires(&mut self) {
+        let mut checked = None;
         until("a rule to fire", || {
-            let firing = self.firing();
-            if firing.is_empty() {
-                Err(format!("{}: {}", self.rule.name, self.rule.condition))
-            } else {
-                Ok(())
+            // Starting promtool is much slower than a scrape.
+            let sample = self.scrape();
+            if let Some((_, error)) = checked.as_ref().filter(|(before, _)| *before == sample) {
+                return Err(String::clone(error));
             }
+            self.expect(FIRING)
+                .inspect_err(|error| checked = self.samples.last().cloned().zip(Some(error.clone())))
         });
     }
 }
 
+const INACTIVE: u8 = 0;
+const FIRING: u8 = 1;
+
 /// A test for each cause of a rule, and the list of all rules that have one.
 macro_rules! rules_fire {
-    ($($(#[$attribute:meta])* $test:ident: $rule:literal => $cause:expr;)*) => {
+    ($($test:ident: $rule:literal => $cause:expr;)*) => {
         const TRIED: &[&str] = &[$($rule),*];
         $(
             #[test]
-            $(#[$attribute])*
+            #[ignore = "needs promtool, and for the disk alerts permission to mount"]
             fn $test() {
                 let cause: fn(&str) = $cause;
                 cause($rule);
@@ -154,7 +186,6 @@ rules_fire! {
         let status = ours.kv(&["status"]).ok();
         assert!(status.contains("node 1 rejects node 1: it belongs to cluster \"other\""), "{status}");
     };
-    #[ignore = "needs permission to mount"]
     a_disk_with_little_room_is_noticed: "KvDiskNearlyFull" => |rule| {
         let large = single(None, &[]);
         let mut watch = Watch::new(rule, &[&large.nodes[0]]);
@@ -162,7 +193,6 @@ rules_fire! {
         watch.nodes = vec![metrics_address(&small.nodes[0])];
         watch.until_it_fires();
     };
-    #[ignore = "needs permission to mount"]
     a_disk_that_is_full_is_noticed: "KvDiskReserveInUse" => |rule| {
         let small = small_disk();
         let mut watch = Watch::new(rule, &[&small.nodes[0]]);
@@ -171,10 +201,9 @@ rules_fire! {
         until("the disk to be full", || {
             let key = watch.samples.len();
             small.kv_with_input(&["import", "-"], format!("{key}\t{value}\n").as_bytes());
-            if watch.firing().is_empty() { Err(format!("{key} values are stored")) } else { Ok(()) }
+            watch.expect(FIRING)
         });
     };
-    #[ignore = "needs a long run"]
     a_state_machine_that_falls_behind_is_noticed: "KvApplyLags" => |rule| {
         let cluster = single(None, &[]);
         let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
@@ -216,7 +245,6 @@ rules_fire! {
         });
         watch.until_it_fires();
     };
-    #[ignore = "needs a long run"]
     writes_with_an_unknown_outcome_are_noticed: "KvOutcomesUnknown" => |rule| {
         // On a busy machine all clients must have written before the leader gives up.
         let cluster = cluster(&["--election-timeout-ms", "10000"]);
@@ -258,16 +286,23 @@ fn every_rule_has_been_seen_to_fire() {
     let mut tried = TRIED.to_vec();
     tried.dedup();
     assert_eq!(names, tried, "each rule of alerts.yml needs a test here, in the order of the file");
+    for name in names {
+        assert!(
+            include_str!("../../alerts.test.yml").contains(&name),
+            "{name} needs a test in alerts.test.yml"
+        );
+    }
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn no_rule_fires_while_all_is_well() {
     let cluster = cluster(&["--lease-drift-ppm", "1000"]);
     let (leader, [one, _]) = cluster.roles();
     for rule in rules() {
         let mut watch = Watch::new(&rule.name, &[&cluster.nodes[leader], &cluster.nodes[one]]);
         cluster.kv(&["put", "k", "v"]).ok();
-        assert_eq!(watch.firing(), BTreeMap::new(), "{}", rule.name);
+        watch.expect(INACTIVE).unwrap();
     }
 }
 

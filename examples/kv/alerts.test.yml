@@ -1,0 +1,135 @@
+# Thresholds and durations of alerts.yml: promtool test rules alerts.test.yml
+# In each test node 1 triggers the alert, and node 2 does not.
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+tests:
+  - name: KvNoLeader
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_condition{node="1", condition="leaderless"}', values: 1 1 }
+      - { series: 'openconsensus_condition{node="2", condition="leaderless"}', values: 1 0 }
+    promql_expr_test:
+      - expr: &firing count by (alertname, severity, node) (ALERTS{alertstate="firing"})
+        eval_time: 0s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvNoLeader", severity="critical", node="1"}', value: 1 }
+  - name: KvMemberSilent
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_peer_active{node="1", peer="3"}', values: 0 0 0 }
+      - { series: 'openconsensus_peer_active{node="2", peer="3"}', values: 0 1 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvMemberSilent", severity="warning", node="1"}', value: 1 }
+  - name: KvMemberReplaced
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_peer_replaced{node="1", peer="3"}', values: 0 1 }
+      - { series: 'openconsensus_peer_replaced{node="2", peer="3"}', values: 0 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvMemberReplaced", severity="critical", node="1"}', value: 1 }
+  - name: KvStrangerSpeaks
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_messages_refused_total{node="1"}', values: 0 0 1+0x12 }
+      - { series: 'openconsensus_messages_refused_total{node="2"}', values: 7+0x14 }
+      - { series: 'kv_calls_refused_total{node="3"}', values: 0 0 1+0x12 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvStrangerSpeaks", severity="warning", node="1"}', value: 1 }
+          - { labels: '{alertname="KvStrangerSpeaks", severity="warning", node="3"}', value: 1 }
+      - { expr: *firing, eval_time: 7m, exp_samples: [] }
+  - name: KvDiskNearlyFull
+    interval: 30s
+    input_series:
+      - { series: 'kv_disk_free_bytes{node="1"}', values: 1.9e9+0x10 }
+      - { series: 'kv_disk_free_bytes{node="2"}', values: 2e9+0x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="KvDiskNearlyFull", severity="warning", node="1"}', value: 1 }
+  - name: KvDiskReserveInUse
+    interval: 30s
+    input_series:
+      - { series: 'kv_disk_reserve_in_use{node="1"}', values: 0 1 }
+      - { series: 'kv_disk_reserve_in_use{node="2"}', values: 0 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvDiskReserveInUse", severity="critical", node="1"}', value: 1 }
+  - name: KvApplyLags
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_queue_bytes{node="1", queue="apply"}', values: 17e6+0x4 }
+      - { series: 'openconsensus_queue_bytes{node="2", queue="apply"}', values: 16e6+0x4 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="KvApplyLags", severity="warning", node="1"}', value: 1 }
+  - name: KvWritesSlow
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_write_seconds_sum{node="1", stage="whole"}', values: 0+6x11 }
+      - { series: 'openconsensus_write_seconds_sum{node="2", stage="whole"}', values: 0+4x11 }
+      - { series: 'openconsensus_write_seconds_count{node="1", stage="whole"}', values: 0+10x11 }
+      - { series: 'openconsensus_write_seconds_count{node="2", stage="whole"}', values: 0+10x11 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m30s
+        exp_samples:
+          - { labels: '{alertname="KvWritesSlow", severity="warning", node="1"}', value: 1 }
+  - name: KvOutcomesUnknown
+    interval: 30s
+    input_series:
+      - { series: 'kv_requests_total{node="1", outcome="unknown"}', values: 0 0 11+0x12 }
+      - { series: 'kv_requests_total{node="2", outcome="unknown"}', values: 0 0 9+0x12 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvOutcomesUnknown", severity="warning", node="1"}', value: 1 }
+      - { expr: *firing, eval_time: 7m, exp_samples: [] }
+  - name: KvClockLeaps
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_clock_jumps_total{node="1"}', values: 0 0 1+0x22 }
+      - { series: 'openconsensus_clock_jumps_total{node="2"}', values: 3 3 0+0x22 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvClockLeaps", severity="warning", node="1"}', value: 1 }
+      - { expr: *firing, eval_time: 12m, exp_samples: [] }
+  - name: KvElectionsPaused
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_condition{node="1", condition="elections_paused"}', values: 1+0x30 }
+      - { series: 'openconsensus_condition{node="2", condition="elections_paused"}', values: 1+0x29 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="KvElectionsPaused", severity="warning", node="1"}', value: 1 }

@@ -1,0 +1,115 @@
+//! Clients use one cluster, through whichever endpoint they can reach.
+
+use std::fs;
+
+use openconsensus::ClusterId;
+use openconsensus_network_grpc::cluster::{fence, parse_id};
+use tonic::Code;
+use tonic::transport::Channel;
+
+use crate::nodes::{Cluster, Node, free_address, kv, until};
+
+fn id_of(node: &Node) -> String {
+    node.kv(&["status", "--json"]).json()["cluster_id"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn endpoints_of_two_clusters_are_an_error_unless_an_id_chooses() {
+    let (one, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let both = format!("{},{}", one.endpoints(), other.endpoints());
+    // On a busy machine an endpoint may respond too late for the check.
+    let rejected = until("both endpoints to respond", || {
+        let ended = kv(&["get", "started", "--endpoints", &both]);
+        if ended.code == Some(0) { Err(format!("{ended:?}")) } else { Ok(ended) }
+    });
+    let id = id_of(&other.nodes[0]);
+    rejected.fails(5, &format!("{} is in {id}", other.endpoints()));
+    kv(&["put", "k", "v", "--endpoints", &both, "--cluster-id", &id]).ok();
+    assert_eq!(other.kv(&["get", "k"]).ok(), "v\n");
+    for command in [&["put", "k", "v"][..], &["scan"], &["status"], &["elections", "pause"]] {
+        one.kv(&[command, &["--cluster-id", &id]].concat()).fails(5, "wrong cluster");
+    }
+    one.kv(&["get", "k"]).fails(1, "");
+}
+
+#[tokio::test]
+async fn a_node_is_fenced_only_under_its_own_cluster_id() {
+    let cluster = Cluster::start(1, &[]);
+    let (own, other) = (parse_id(&id_of(&cluster.nodes[0])).unwrap(), ClusterId::new(7));
+    let channel = Channel::from_shared(format!("http://{}", cluster.endpoints())).unwrap().connect_lazy();
+    for (old, successor, code) in [
+        (other, own, Code::FailedPrecondition),
+        (own, own, Code::InvalidArgument),
+        (ClusterId::NONE, other, Code::InvalidArgument),
+    ] {
+        assert_eq!(fence(channel.clone(), old, successor).await.unwrap_err().code(), code);
+    }
+    cluster.kv(&["put", "k", "v"]).ok();
+}
+
+#[test]
+fn a_recovered_cluster_fences_the_old_majority_when_it_returns() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.nodes[2].kv(&["get", "started"]).ok();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let (old, survivor) = cluster.nodes.split_at_mut(2);
+    let survivor = &mut survivor[0];
+    let recover = |name: &str, more: &[&str]| {
+        let dir = cluster.folder.path().join(name);
+        let (from, to) = (survivor.dir.to_str().unwrap(), dir.to_str().unwrap());
+        kv(&[&["recover", from, "--data-dir", to, "--address", &survivor.address, "--yes"], more].concat())
+            .ok();
+        dir
+    };
+    assert!(!recover("rehearsal", &["--no-fence"]).join("fence-targets").exists());
+    survivor.dir = recover("new", &[]);
+    survivor.start(&[]);
+    survivor.kv(&["put", "started", "again"]).ok();
+    old.iter_mut().for_each(|node| node.start(&[]));
+    for node in old {
+        assert_eq!(node.wait().code(), Some(5));
+    }
+    assert_eq!(cluster.kv(&["get", "started"]).ok(), "again\n");
+
+    // The fence outlasts the new cluster, and leaves the data intact.
+    cluster.nodes[2].kill();
+    for node in &mut cluster.nodes[..2] {
+        node.start_fails(&[]).fails(5, "this node is fenced");
+        fs::remove_file(node.dir.join("fenced")).unwrap();
+        node.start(&["--election-timeout-ms", "500"]);
+    }
+    assert_eq!(cluster.kv(&["get", "started"]).ok(), "yes\n");
+    fs::write(cluster.nodes[2].dir.join("fence-targets"), "typo\n").unwrap();
+    cluster.nodes[2].start_fails(&[]).fails(5, "expected CLUSTER_ID HOST:PORT");
+}
+
+/// As with a port-forward, the client cannot connect to the advertised addresses.
+#[test]
+fn one_reachable_follower_is_enough() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster { nodes: (1..=3).map(|id| Node::new(folder.path(), id)).collect(), folder };
+    let (real, advertised) = (cluster.list(), [(); 3].map(|()| free_address()));
+    let init = format!("--init=1={},2={}", advertised[0], advertised[1]);
+    for ((node, address), origin) in cluster.nodes.iter_mut().zip(&advertised).zip([&init, &init, "--join"]) {
+        node.start(&["--advertise", address, "--peer-via", &real, origin]);
+    }
+    cluster.elect_first();
+    cluster.transfer(&["1"]).ok();
+    let follower = &cluster.nodes[1];
+    follower.kv(&["put", "k", "v"]).ok();
+    follower.kv(&["member", "add", &format!("3={}", advertised[2]), "--wait", "60"]).ok();
+    until("the status of all members", || {
+        let ended = follower.kv(&["status"]);
+        let is_whole =
+            ended.code == Some(0) && ended.out.contains("learner") && !ended.out.contains("unreachable");
+        if is_whole { Ok(()) } else { Err(format!("{ended:?}")) }
+    });
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = kv::client::Client::new(vec![follower.address.clone()], Default::default());
+        let writer = client.with_timeout(crate::nodes::PATIENCE).writer();
+        for value in ["1", "2", "3"] {
+            writer.apply(kv::client::Command::Put { key: "k".into(), value: value.into() }).await.unwrap();
+        }
+    });
+    assert_eq!(follower.kv(&["get", "k"]).ok(), "3\n");
+}
