@@ -63,6 +63,7 @@ impl Machines {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let mut names: Vec<_> = (1..=4).map(|id| (format!("node{id}:7001"), free_address())).collect();
+        names.extend((1..=3).map(|id| (format!("new{id}:7001"), free_address())));
         for (page, here) in [("/var/lib/kv", "data"), ("/etc/kv", "certs"), ("/backup", "backup")] {
             fs::create_dir(path(here)).unwrap();
             names.push((page.into(), path(here)));
@@ -180,6 +181,9 @@ sections! {
     };
     a_node_is_removed: "Remove a node";
     a_node_moves: "Move a node to another address";
+    all_nodes_move: "All addresses have changed", |machines| {
+        (1..=3).for_each(|id| machines.node(id).kill());
+    };
     a_node_is_upgraded: "Upgrade";
     a_backup_is_made: "Back up";
     a_backup_is_restored: "Restore a backup", |machines| {
