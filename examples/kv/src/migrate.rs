@@ -6,6 +6,7 @@ use clap::Args;
 use openconsensus::ClusterId;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_migrate::{MigrateError, Options, is_interrupted, migrate, undo};
+use openconsensus_network_grpc::cluster::parse_id;
 use openconsensus_redb::OpenError;
 
 use crate::outcome::{Exit, Failure, Result, say};
@@ -16,18 +17,11 @@ pub(crate) struct MigrateArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// A UUID or 32 hexadecimal digits: generate it once, and use it for every member. Optional for a one-node cluster
-    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    #[arg(long, value_name = "ID", value_parser = parse_id)]
     cluster_id: Option<ClusterId>,
     /// Restore the old files, provided the node's term, vote and log have not changed since the migration
     #[arg(long, conflicts_with = "cluster_id")]
     undo: bool,
-}
-
-fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
-    let digits = text.replace('-', "");
-    let is_valid = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let bits = u128::from_str_radix(&digits, 16).ok().filter(|bits| is_valid && *bits != 0);
-    bits.map(ClusterId::new).ok_or("expected a UUID or 32 hexadecimal digits, not all zero")
 }
 
 pub(crate) fn run(args: &MigrateArgs) -> Result<Exit> {

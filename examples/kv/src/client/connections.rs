@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openconsensus_network_grpc::Tls;
 use openconsensus_network_grpc::cluster::ClusterPin;
+use openconsensus_network_grpc::{Dialer, Tls};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::codegen::InterceptedService;
@@ -49,6 +49,7 @@ pub(crate) struct Connections {
     endpoints: Vec<String>,
     connect_timeout: Duration,
     tls: Option<Tls>,
+    dialer: Dialer,
     state: Mutex<State>,
 }
 
@@ -73,7 +74,17 @@ struct Node {
 impl Connections {
     pub(super) fn new(endpoints: Vec<String>, options: &ClientOptions) -> Self {
         let ClientOptions { connect_timeout, tls, .. } = options;
-        Self { endpoints, connect_timeout: *connect_timeout, tls: tls.clone(), state: Mutex::default() }
+        let mut dialer = Dialer::default();
+        if let Some(tls) = tls {
+            dialer = dialer.with_tls(tls.clone());
+        }
+        Self {
+            endpoints,
+            connect_timeout: *connect_timeout,
+            tls: tls.clone(),
+            dialer,
+            state: Mutex::default(),
+        }
     }
 
     /// For a node that calls the client ports of other nodes.
@@ -81,8 +92,7 @@ impl Connections {
         Self::new(Vec::new(), &ClientOptions { tls, ..ClientOptions::default() })
     }
 
-    /// Whether a connection that has existed `since` should get no further calls. Its node will close it when it is twice as old,
-    /// and what is under way then would be of unknown outcome.
+    /// Whether to replace a connection that was opened at `since`, so that certificates are verified again.
     pub(super) fn is_old(&self, since: Instant) -> bool {
         let age_ms = self.tls.as_ref().map(|tls| tls.config().connection_age_ms_max / 2);
         age_ms.is_some_and(|age_ms| Duration::from_millis(age_ms) <= since.elapsed())
@@ -168,16 +178,9 @@ impl Connections {
         let endpoint = Endpoint::from_shared(format!("http://{}", for_clients(address)))
             .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
             .connect_timeout(self.connect_timeout)
-            .tcp_nodelay(true)
             .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(8 << 20)
-            .http2_keep_alive_interval(Duration::from_secs(5))
-            .keep_alive_timeout(Duration::from_secs(5));
-        let connected = match &self.tls {
-            Some(tls) => tls.connect_client(&endpoint).await,
-            None => endpoint.connect().await,
-        };
-        connected.map_err(|error| Status::from_error(Box::new(error)))
+            .initial_connection_window_size(8 << 20);
+        self.dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
     }
 
     /// Nothing that holds the lock can leave the state half changed, so a panic elsewhere does not matter.

@@ -8,6 +8,9 @@ use super::plan::Plan;
 use crate::address;
 use crate::outcome::{Failure, Result};
 
+/// The flow-control window on a port without peers. A connection buffers twice as much.
+const CLIENT_WINDOW_BYTES: u64 = 4 << 20;
+
 /// Ports that are taken, and on which nobody is served yet.
 pub(super) struct Ports {
     address: String,
@@ -47,7 +50,10 @@ impl Ports {
     pub(super) fn serve(self, config: &GrpcConfig, service: GrpcService<Kv>, services: Services) -> Serving {
         let servers = match self.clients {
             None => vec![self.peers.serve(service, Some(services))],
-            Some(clients) => vec![clients.serve_clients(config, services), self.peers.serve(service, None)],
+            Some(clients) => {
+                let config = GrpcConfig { stream_window_bytes: CLIENT_WINDOW_BYTES, ..config.clone() };
+                vec![clients.serve_clients(&config, services), self.peers.serve(service, None)]
+            }
         };
         Serving { address: self.address, servers }
     }
@@ -88,5 +94,7 @@ pub(super) fn network(plan: &Plan, config: GrpcConfig) -> Result<GrpcNetwork<Kv>
         Some(tls) => GrpcNetwork::with_connector(config, tls.clone(), plan.id),
         None => GrpcNetwork::new(config, plan.id),
     };
-    network.map_err(Failure::refused)
+    let overrides = plan.peer_via.0.clone();
+    let resolve = move |peer, _: &str| overrides.get(&peer).map(|via| address::split(via).0.to_owned());
+    Ok(network.map_err(Failure::refused)?.with_resolver(resolve))
 }
