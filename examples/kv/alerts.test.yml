@@ -133,3 +133,37 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="KvElectionsPaused", severity="warning", node="1"}', value: 1 }
+  # The clock starts at 0, and 14 days are 1209600 s.
+  - name: KvCertificateExpiring
+    interval: 30s
+    input_series:
+      - { series: 'kv_tls_certificate_expiry_timestamp_seconds{node="1"}', values: 1209610+0x1 }
+      - { series: 'kv_tls_certificate_expiry_timestamp_seconds{node="2"}', values: 1300000+0x1 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvCertificateExpiring", severity="warning", node="1"}', value: 1 }
+  - name: KvCaExpiring
+    interval: 30s
+    input_series:
+      - { series: 'kv_tls_ca_expiry_timestamp_seconds{node="1"}', values: 1209610+0x1 }
+      - { series: 'kv_tls_ca_expiry_timestamp_seconds{node="2"}', values: 1300000+0x1 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvCaExpiring", severity="warning", node="1"}', value: 1 }
+  - name: KvTlsReloadFailed
+    interval: 30s
+    input_series:
+      - { series: 'kv_tls_reload_failed{node="1"}', values: 1+0x20 }
+      - { series: 'kv_tls_reload_failed{node="2"}', values: 1+0x19 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="KvTlsReloadFailed", severity="warning", node="1"}', value: 1 }

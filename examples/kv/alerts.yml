@@ -95,3 +95,27 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} starts no elections
           description: An operator has paused them and may have forgotten it. `kv elections resume` ends that.
+      - alert: KvCertificateExpiring
+        expr: kv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}
+          description: Peers and clients will then reject the node. Replace its certificate and key; no restart is needed.
+      - alert: KvCaExpiring
+        expr: kv_tls_ca_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: The CA of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}
+          description: Add a new CA to every CA file, including those of clients. Then replace all certificates.
+      - alert: KvTlsReloadFailed
+        expr: kv_tls_reload_failed == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.node }} cannot use its TLS files
+          description: Its log has the reason. It may still be using its previous certificate, so fix the files before a restart.

@@ -7,11 +7,12 @@ use metrics_facade::with_local_recorder;
 use openconsensus::Raft;
 use openconsensus::export::MetricsExporter;
 use openconsensus_memstore::kv::Kv;
+use openconsensus_network_grpc::Tls;
 use serde_json::json;
 
 use super::health::Health;
 use super::recording::Recording;
-use super::usage::Usage;
+use super::usage::{Usage, write_tls};
 use crate::http::{Pages, Reply, reply, text};
 use crate::service::DiskBytes;
 
@@ -22,12 +23,19 @@ pub(super) struct Exposition {
     raft: Raft<Kv>,
     exporter: Mutex<MetricsExporter>,
     usage: Usage,
+    tls: Option<Tls>,
 }
 
 impl Pages for Exposition {
     async fn at(&self, path: &str) -> Reply {
         match path {
-            "/metrics" => text(StatusCode::OK, self.render(self.usage.disk().await)),
+            "/metrics" => {
+                let mut page = self.render(self.usage.disk().await);
+                if let Some(tls) = &self.tls {
+                    write_tls(self.raft.id(), &tls.status().await, &mut page);
+                }
+                text(StatusCode::OK, page)
+            }
             "/health" => self.health().await,
             "/" => text(StatusCode::OK, PLACES),
             _ => text(StatusCode::NOT_FOUND, PLACES),
@@ -36,8 +44,8 @@ impl Pages for Exposition {
 }
 
 impl Exposition {
-    pub(super) fn new(raft: Raft<Kv>, usage: Usage) -> Self {
-        Self { raft, exporter: Mutex::new(MetricsExporter::new()), usage }
+    pub(super) fn new(raft: Raft<Kv>, usage: Usage, tls: Option<Tls>) -> Self {
+        Self { raft, exporter: Mutex::new(MetricsExporter::new()), usage, tls }
     }
 
     /// Records when somebody asks, and not before: what is told is never older than the last publication.
@@ -52,7 +60,7 @@ impl Exposition {
     }
 
     async fn health(&self) -> Reply {
-        let health = Health::check(self.raft.clone()).await;
+        let health = Health::check(self.raft.clone(), self.tls.clone()).await;
         let status = if health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         reply(status, "application/json", format!("{}\n", json!(health)))
     }

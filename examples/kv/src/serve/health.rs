@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openconsensus::Raft;
 use openconsensus_memstore::kv::Kv;
+use openconsensus_network_grpc::Tls;
 use serde::Serialize;
 
 /// A healthy node confirms a read in one or two round trips.
@@ -15,18 +16,30 @@ pub(super) struct Health {
     has_leader: bool,
     lives: bool,
     serves_reads: bool,
+    /// Why new connections fail, although open ones may still serve reads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls_error: Option<String>,
 }
 
 impl Health {
     /// Performs a linearizable read, because a partitioned node can still know a leader.
-    pub(super) async fn check(raft: Raft<Kv>) -> Self {
+    pub(super) async fn check(raft: Raft<Kv>, tls: Option<Tls>) -> Self {
+        let tls_error = match tls {
+            Some(tls) => tls.status().await.error,
+            None => None,
+        };
         let read = tokio::time::timeout(READ_TIMEOUT, raft.read()).await;
         let metrics = raft.metrics().latest();
         let lives = metrics.fatal.is_none();
-        Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads: matches!(read, Ok(Ok(_))) }
+        Self {
+            has_leader: lives && metrics.leader.is_some(),
+            lives,
+            serves_reads: matches!(read, Ok(Ok(_))),
+            tls_error,
+        }
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.has_leader && self.serves_reads
+        self.has_leader && self.serves_reads && self.tls_error.is_none()
     }
 }

@@ -37,7 +37,6 @@ use crate::outcome::{Exit, Failure, Result};
 use crate::proto::DESCRIPTORS;
 use crate::proto::kv_server::{KvServer, SERVICE_NAME};
 use crate::service::{Changes, KvService, NodeInfo};
-use crate::via::Via;
 use exposition::Exposition;
 use health::Health;
 use plan::{Origin, Plan};
@@ -115,8 +114,7 @@ impl Node {
         let transport = plan.limits.transport(&plan.cluster);
         let network = ports::network(plan, transport.clone())?;
         let config = plan.config.clone();
-        let via = Via { network: network.clone(), detours: plan.peer_via.clone() };
-        let started = Raft::start(plan.id, config, TokioRuntime, via, log, state_machine).await;
+        let started = Raft::start(plan.id, config, TokioRuntime, network.clone(), log, state_machine).await;
         let raft = started.map_err(start_failure)?;
         let info = NodeInfo {
             cluster: plan.cluster.clone(),
@@ -158,7 +156,7 @@ impl Node {
         page: Option<Port>,
     ) -> Result<()> {
         if let Some(port) = metrics {
-            self.metrics = Some(port.serve(Exposition::new(self.raft.clone(), usage))?);
+            self.metrics = Some(port.serve(Exposition::new(self.raft.clone(), usage, plan.tls.clone()))?);
         }
         if let Some(port) = page {
             let timeline = Arc::new(Timeline::default());
@@ -275,8 +273,8 @@ fn client_services(
     let guard = ClusterGuard::for_node(raft);
     let (fence_service, fenced) = guard.fence_service();
     let services = Services::default().with(guard.protect(service)).with(fence_service);
-    let raft = raft.clone();
-    let is_ready = move || Health::check(raft.clone()).map(|health| health.is_ready()).boxed();
+    let (raft, tls) = (raft.clone(), plan.tls.clone());
+    let is_ready = move || Health::check(raft.clone(), tls.clone()).map(|health| health.is_ready()).boxed();
     (with_health_and_reflection(services, SERVICE_NAME, DESCRIPTORS, is_ready), fenced.boxed())
 }
 

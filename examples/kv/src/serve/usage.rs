@@ -2,9 +2,10 @@
 
 use std::fmt::{Display, Write as _};
 use std::fs;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use openconsensus_memstore::kv::Kv;
-use openconsensus_network_grpc::GrpcNetwork;
+use openconsensus_network_grpc::{GrpcNetwork, TlsStatus};
 use openconsensus_store_common::reserve::Room;
 
 use crate::service::{DiskBytes, NodeInfo, Outcomes};
@@ -69,6 +70,29 @@ impl Usage {
         );
         family(text, "kv_requests_total", "counter", "Requests of clients, by how they ended");
         self.outcomes.write(node, text);
+    }
+}
+
+/// Appends the gauges of a node with TLS.
+pub(super) fn write_tls(node: u64, status: &TlsStatus, text: &mut String) {
+    let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let has_failed = status.error.is_some() || status.reload_error.is_some();
+    for (name, help, value) in [
+        (
+            "kv_tls_certificate_expiry_timestamp_seconds",
+            "When the node's certificate expires",
+            Some(seconds(status.certificate_expires)),
+        ),
+        ("kv_tls_ca_expiry_timestamp_seconds", "When its CA expires", status.ca_expires.map(seconds)),
+        (
+            "kv_tls_reload_failed",
+            "1 while a TLS file is invalid, expired or revoked, else 0",
+            Some(has_failed.into()),
+        ),
+    ] {
+        let Some(value) = value else { continue };
+        family(text, name, "gauge", help);
+        text.push_str(&format!("{name}{{node=\"{node}\"}} {value}\n"));
     }
 }
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::nodes::scrape::{Scrape, metrics_address};
-use crate::nodes::{Cluster, Node, until};
+use crate::nodes::scrape::{Scrape, ask, metrics_address};
+use crate::nodes::{Cluster, Node, kv, until};
 
 /// A rule of the file.
 struct Rule {
@@ -45,6 +45,8 @@ struct Watch {
     rule: Rule,
     nodes: Vec<String>,
     samples: Vec<BTreeMap<String, f64>>,
+    /// Moves the time of evaluation into the future.
+    days_ahead: u64,
 }
 
 impl Watch {
@@ -53,7 +55,7 @@ impl Watch {
     fn new(rule: &str, nodes: &[&Node]) -> Self {
         let rule = rules().into_iter().find(|one| one.name == rule).expect("a rule of the file");
         let nodes = nodes.iter().map(|node| metrics_address(node)).collect();
-        let mut watch = Self { rule, nodes, samples: Vec::new() };
+        let mut watch = Self { rule, nodes, samples: Vec::new(), days_ahead: 0 };
         until("a rule to be inactive", || watch.expect(INACTIVE));
         watch
     }
@@ -62,7 +64,7 @@ impl Watch {
         let all = self.nodes.iter().flat_map(|address| Scrape::of(address).values);
         let used = all.filter(|(series, _)| self.rule.expr.contains(series.split('{').next().unwrap()));
         // The clock of promtool starts at 0.
-        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() as f64;
+        let now = (std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + self.days_ahead * 86_400) as f64;
         let shift = |series: &str| if series.contains("_timestamp_") { now } else { 0.0 };
         used.map(|(series, value)| (series.clone(), value - shift(&series))).collect()
     }
@@ -278,6 +280,43 @@ rules_fire! {
         cluster.kv(&["elections", "pause"]).ok();
         watch.until_it_fires();
     };
+    an_expiring_certificate_is_noticed: "KvCertificateExpiring" => |rule| fires_before_expiry(rule, 365);
+    an_expiring_ca_is_noticed: "KvCaExpiring" => |rule| fires_before_expiry(rule, 365 + 3650);
+    invalid_tls_files_are_noticed: "KvTlsReloadFailed" => |rule| {
+        let cluster = with_tls();
+        let address = metrics_address(&cluster.nodes[0]);
+        let until_health = |code: &str, text: &str| until("a health status", || {
+            let (status, _, body) = ask(&address, "GET /health HTTP/1.1\r\nhost: x\r\n\r\n");
+            if status.contains(code) && body.contains(text) { Ok(()) } else { Err(body) }
+        });
+        let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
+        std::fs::write(cluster.folder.path().join("node-1.pem"), "truncated").unwrap();
+        watch.until_it_fires();
+        // The node keeps its previous certificate, but it fails closed on an invalid CA file.
+        until_health("200", "serves_reads");
+        std::fs::write(cluster.folder.path().join("ca.pem"), "-----BEGIN X509 CRL-----").unwrap();
+        until_health("503", "tls_error");
+    };
+}
+
+fn fires_before_expiry(rule: &str, valid_days: u64) {
+    let cluster = with_tls();
+    let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
+    for (days_left, state) in [(15, INACTIVE), (13, FIRING)] {
+        watch.days_ahead = valid_days - days_left;
+        watch.expect(state).unwrap();
+    }
+}
+
+fn with_tls() -> Cluster {
+    let mut cluster = idle();
+    let dir = cluster.folder.path().to_str().unwrap();
+    kv(&["certs", dir, "1"]).ok();
+    let files = [("cert", "node-1"), ("key", "node-1-key"), ("ca", "ca")];
+    let [cert, key, ca] = files.map(|(flag, file)| format!("--tls-{flag}={dir}/{file}.pem"));
+    let list = cluster.list();
+    cluster.nodes[0].start(&[&METRICS[..], &["--init", &list, &cert, &key, &ca]].concat());
+    cluster
 }
 
 #[test]

@@ -360,8 +360,15 @@ fn sources(folder: &Path) -> String {
 #[test]
 fn the_errors_that_are_explained_are_those_of_the_programs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let crates =
-        ["openconsensus", "network-grpc", "stores/common", "stores/redb", "stores/wal", "examples/kv"];
+    let crates = [
+        "openconsensus",
+        "network-grpc",
+        "stores/common",
+        "stores/redb",
+        "stores/wal",
+        "examples/common",
+        "examples/kv",
+    ];
     let sources: String = crates.iter().map(|name| sources(&root.join(name).join("src"))).collect();
     let rows: Vec<&str> =
         PAGE.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
