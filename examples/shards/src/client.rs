@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use openconsensus::{AsyncRuntime, GroupId};
 
 use crate::command::{Answer, Command, Refused};
+use crate::limits::INVALID;
 use crate::protocol::{Failure, Reply, Request, Transport};
 use crate::region::Key;
 use crate::route::{Route, Routes};
@@ -15,8 +16,12 @@ use crate::transaction::{Refusal, Write};
 use crate::versions::{LATEST, Timestamp, Value};
 
 mod batch;
+mod commit;
+mod cursor;
+mod locks;
 mod transaction;
 
+pub use cursor::Cursor;
 pub use transaction::Transaction;
 
 /// How long a request may take, with all that is tried.
@@ -32,12 +37,19 @@ pub enum Error {
     /// The transaction conflicts with another write and was not applied. Start a new one.
     #[error("transaction conflict: {0}")]
     Conflict(Refusal),
-    /// The request timed out and was not applied.
-    #[error("unavailable: {0}")]
+    /// The request timed out or was [rejected](Self::rejection), and was not applied.
+    #[error("{}{}", if .0.starts_with(INVALID) { "" } else { "unavailable: " }, .0)]
     Unavailable(String),
     /// The request may have been applied, or may still be.
     #[error("outcome unknown: the request timed out and may have been applied")]
     Unknown,
+}
+
+impl Error {
+    /// The reason, if the request is invalid and a retry cannot succeed: a size over its limit, or a timestamp that is too old or was never issued.
+    pub fn rejection(&self) -> Option<&str> {
+        if let Self::Unavailable(reason) = self { reason.strip_prefix(INVALID) } else { None }
+    }
 }
 
 /// A client of the store. Cheap to clone; all clones are one.
@@ -201,7 +213,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         take: impl Fn(Reply) -> Result<V, Error>,
     ) -> Result<Result<V, Refused>, Error> {
         let mut attempts = self.attempts();
-        let (mut was_sent, mut last) = (false, String::new());
+        let (mut was_sent, mut last, mut resolved) = (false, String::new(), None);
         loop {
             if let Ok(Route { region, hosts }) = self.route(key).await
                 && let Some(host) = hosts.front()
@@ -213,7 +225,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         | Failure::Refused(Refused::Transaction(Refusal::Locked(locked))),
                     ) => {
                         last = format!("the key {} is locked", locked.key.escape_ascii());
-                        if self.settle(&locked).await {
+                        if self.settle(&locked, resolved == Some(locked.start)).await {
+                            resolved = Some(locked.start);
                             continue;
                         }
                     }
@@ -243,9 +256,12 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Refused(Refused::OldTerm | Refused::MembersChange)) => {}
                     Err(Failure::Refused(refused)) => return Ok(Err(refused)),
                     Err(Failure::Unknown) => {
-                        was_sent = true;
+                        was_sent = matches!(request(region.id), Request::Change { .. });
                         last = format!("no response from {host}");
                         lock(&self.inner.routes).turn(key, None);
+                    }
+                    Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
+                        return Err(if was_sent { Error::Unknown } else { Error::Unavailable(reason) });
                     }
                     Err(Failure::Unavailable(reason)) => last = reason,
                 }
@@ -319,36 +335,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         limit: usize,
         at: Timestamp,
     ) -> Result<Vec<(Key, Value)>, Error> {
-        let mut found: Vec<(Key, Value)> = Vec::new();
-        let mut from: Key = from.into();
-        while found.len() < limit && (to.is_empty() || from.as_slice() < to) {
-            let left = (limit - found.len()).min(1000);
-            let request =
-                |region| Request::Scan { region, from: from.clone(), to: to.into(), at, limit: left as u64 };
-            let take = |reply| {
-                if let Reply::Pairs(pairs, region) = reply {
-                    Ok((pairs, region))
-                } else {
-                    Err(unexpected(&reply))
-                }
-            };
-            let (pairs, region) = self.ask((&from, false), request, take).await?.map_err(refused)?;
-            let is_full = pairs.len() == left;
-            for (key, value) in pairs {
-                let value = match value {
-                    Ok(value) => Some(value),
-                    // It is settled when that returns.
-                    Err(_) => self.get_at(&key, at).await?,
-                };
-                from = key.iter().copied().chain([0]).collect();
-                found.extend(value.map(|value| (key, value)));
-            }
-            if !is_full {
-                if region.end.is_empty() {
-                    break;
-                }
-                from = region.end;
-            }
+        let (mut found, mut cursor) = (Vec::new(), Cursor::new(self.clone(), at, (from, to), limit));
+        while let Some(page) = cursor.next_page().await? {
+            found.extend(page);
         }
         Ok(found)
     }

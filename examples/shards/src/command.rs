@@ -169,12 +169,7 @@ impl Command {
 
     /// Its size, about.
     pub(crate) fn bytes(&self) -> u64 {
-        let of_writes = |writes: &[Write]| {
-            writes
-                .iter()
-                .map(|Write { key, value }| 32 + key.len() + value.as_ref().map_or(0, Vec::len))
-                .sum::<usize>()
-        };
+        let of_writes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
         let of_keys = |keys: &[Key]| keys.iter().map(|key| 24 + key.len()).sum::<usize>();
         let bytes = match self {
             Self::Write { writes, .. } => of_writes(writes),

@@ -21,6 +21,7 @@ pub mod directory;
 mod golden;
 pub mod grpc;
 mod heat;
+pub mod limits;
 pub mod load;
 mod merging;
 pub mod order;

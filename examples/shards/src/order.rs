@@ -140,11 +140,14 @@ impl Order {
             Self::Remove(_) | Self::Replace(..) => Ok(()),
             Self::Merge(behind, hosts) => merge(client, raft, *behind, hosts).await,
             Self::Split { version, key, group, number } => {
-                let view = store.read().map_err(|error| text(&error))?;
-                let replica =
-                    view.replica(region).map_err(|error| text(&error))?.ok_or("the replica was removed")?;
-                let border = view.border(&replica, key.as_ref()).map_err(|error| text(&error))?;
-                drop(view);
+                let key = key.clone();
+                let border = store.read_in_background(move |view| {
+                    let replica = view
+                        .replica(region)?
+                        .ok_or_else(|| std::io::Error::other("the replica was removed"))?;
+                    view.border(&replica, key.as_ref())
+                });
+                let border = border.await.map_err(|error| text(&error))?;
                 let (key, bytes) = border.ok_or("it has a single key")?;
                 let replicas: BTreeMap<u64, u64> =
                     members.nodes().keys().map(|id| (*id, split_replica(*number, id % HOSTS_MAX))).collect();

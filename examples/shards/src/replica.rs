@@ -15,6 +15,7 @@ use openconsensus::{
 use crate::Shard;
 use crate::command::{Answer, Command, Refused};
 use crate::directory::{self, DIRECTORY, Directory};
+use crate::region::Key;
 use crate::store::{Contents, Replica, Row, Store, Tables};
 use crate::transaction::Refusal;
 use crate::versions::{Timestamp, decode, encode};
@@ -49,6 +50,32 @@ pub struct RegionMachine {
     /// Only the group of the directory changes it.
     directory: Arc<RwLock<Directory>>,
     born: UnboundedSender<Born>,
+    swept: Swept,
+}
+
+/// The keys before `next` have no garbage at `before`, so the next GC command can start there.
+///
+/// It only saves work. A replica that has restarted, or runs an earlier release, scans from the start and removes the same rows.
+#[derive(Debug, Default)]
+struct Swept {
+    before: Timestamp,
+    next: Key,
+}
+
+impl Swept {
+    /// Starts over if the command may turn a version of a swept key into garbage.
+    fn prepare_for(&mut self, command: &Command) {
+        match command {
+            Command::Collect { before } if *before != self.before => {
+                *self = Self { before: *before, next: Key::new() }
+            }
+            Command::Write { commit, .. } | Command::Commit { commit, .. } if *commit <= self.before => {
+                self.next.clear()
+            }
+            Command::Begin(_) | Command::Join { .. } => self.next.clear(),
+            _ => {}
+        }
+    }
 }
 
 impl RegionMachine {
@@ -59,11 +86,11 @@ impl RegionMachine {
         born: UnboundedSender<Born>,
     ) -> io::Result<Self> {
         let view = store.read()?;
-        let applied = view.applied(group)?;
+        let applied = store.applied(group)?;
         if group == DIRECTORY {
             *directory.write().unwrap_or_else(PoisonError::into_inner) = view.directory()?;
         }
-        Ok(Self { group, store, applied, directory, born })
+        Ok(Self { group, store, applied, directory, born, swept: Swept::default() })
     }
 }
 
@@ -76,6 +103,7 @@ struct Applying<'a, 't> {
     membership: Membership<Shard>,
     directory: &'a RwLock<Directory>,
     born: Vec<Born>,
+    swept: Swept,
 }
 
 impl Applying<'_, '_> {
@@ -100,7 +128,7 @@ impl Applying<'_, '_> {
         if command.locks_for().is_some_and(|start| start < collected) {
             return Ok(Err(Refusal::GivenUp.into()));
         }
-        let (start, end) = (region.start.clone(), region.end.clone());
+        self.swept.prepare_for(command);
         let mut rows = self.tables.rows(space);
         let answer = match command {
             Command::Write { term, .. } if *term != entry.log_id.term => return Ok(Err(Refused::OldTerm)),
@@ -120,7 +148,8 @@ impl Applying<'_, '_> {
                 Ok(Answer::Became(rows.look_at(entry.time, *start, primary)?))
             }
             Command::Collect { before } => {
-                let count = rows.collect(&start, &end, *before, COLLECTED_MAX)?;
+                let count =
+                    rows.collect((&region.start, &region.end), &mut self.swept.next, *before, COLLECTED_MAX)?;
                 self.replica.collected = collected.max(*before);
                 Ok(Answer::Collected(count))
             }
@@ -218,27 +247,37 @@ impl RaftStateMachine<Shard> for RegionMachine {
 
     async fn apply(&mut self, batch: ApplyBatch<Shard>) -> io::Result<Vec<Response>> {
         let (group, directory) = (self.group, self.directory.clone());
+        let is_new_membership = self.applied.membership.log_id != batch.applied_state().membership.log_id;
+        let swept = std::mem::take(&mut self.swept);
         let membership =
             std::mem::replace(&mut self.applied, batch.applied_state().clone()).membership.membership;
         let work = move |tables: &mut Tables<'_>| {
             let replica =
                 tables.replica(group)?.ok_or_else(|| io::Error::other("the replica was removed"))?;
             let before = replica.clone();
-            let mut applying =
-                Applying { group, tables, replica, membership, directory: &directory, born: Vec::new() };
+            let mut applying = Applying {
+                group,
+                tables,
+                replica,
+                membership,
+                directory: &directory,
+                born: Vec::new(),
+                swept,
+            };
             let mut responses = Vec::with_capacity(batch.commands_len());
             for entry in batch.entries().iter() {
                 responses.extend(applying.apply(entry)?);
             }
-            let Applying { tables, mut replica, born, .. } = applying;
+            let Applying { tables, mut replica, born, swept, .. } = applying;
             replica.is_new = false;
             if replica != before {
                 tables.put_replica(group, &replica)?;
             }
-            tables.put_applied(group, batch.applied_state())?;
-            Ok((responses, born))
+            tables.advance_applied(group, batch.applied_state(), is_new_membership)?;
+            Ok((responses, born, swept))
         };
-        let (responses, born) = self.store.write(false, work).await?;
+        let (responses, born, swept) = self.store.apply(work).await?;
+        self.swept = swept;
         for born in born {
             // Nobody opens it any more when the host stops. It is found at the next start.
             let _ = self.born.unbounded_send(born);
@@ -254,7 +293,7 @@ impl RaftStateMachine<Shard> for RegionMachine {
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Shard>>> {
         let view = self.store.read()?;
-        let (applied, replica) = (view.applied(self.group)?, view.replica(self.group)?);
+        let (applied, replica) = (self.store.applied(self.group)?, view.replica(self.group)?);
         let Some(replica) = replica.filter(|_| applied != AppliedState::default()) else { return Ok(None) };
         let directory = if self.group == DIRECTORY { Some(Box::new(view.directory()?)) } else { None };
         let head = Contents { replica: replica.clone(), directory, rows: Vec::new() };
@@ -273,6 +312,7 @@ impl RaftStateMachine<Shard> for RegionMachine {
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<Shard>) -> io::Result<()> {
         let (group, applied) = (self.group, snapshot.meta.applied_state());
+        self.swept = Swept::default();
         let space = self.store.write(false, |tables| tables.new_space()).await?;
         let received = self.receive(space, snapshot).await;
         // The directory has no rows, so its first piece is the last one too.
@@ -340,5 +380,7 @@ impl Contents {
     }
 }
 
+#[cfg(test)]
+mod restart_tests;
 #[cfg(test)]
 mod tests;

@@ -2,37 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::channel::mpsc::{Sender, UnboundedReceiver, channel};
-use futures::channel::oneshot;
-use openconsensus::{
-    AsyncRuntime, Freshness, GroupId, Host, InitializeError, Raft, RaftMetrics, ReadError, RoleName,
-    WriteError,
-};
+use openconsensus::{AsyncRuntime, GroupId, Host, InitializeError, Raft, RaftMetrics, RoleName, WriteError};
 
 use crate::Shard;
 use crate::client::Client;
 use crate::clock::Clock;
-use crate::command::{Answer, Command, Refused};
+use crate::command::{Answer, Command};
 use crate::desk::Desk;
 use crate::directory::{DIRECTORY, HostInfo, replica_id};
 use crate::heat::Heat;
+use crate::limits::invalid;
 use crate::merging::close;
 use crate::protocol::{Failure, Reply, Request, Transport};
-use crate::region::{Key, Region};
+use crate::region::Region;
 use crate::replica::Born;
 use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
-use crate::store::KeyReader;
-use crate::transaction::Refusal;
-use crate::versions::{LATEST, Timestamp};
 
+mod data;
+mod gc;
+mod oracle;
+mod reads;
 mod reporting;
+mod writes;
 
+use data::DataPlane;
 use reporting::Led;
 
 /// The group of the first region, which has all keys.
@@ -68,8 +68,7 @@ struct Inner<R, L, T> {
     has_changed: AtomicBool,
     /// Whoever has something to tell the directory at once says so here.
     news: Sender<()>,
-    /// Those who want to know how late it is. Whoever comes first asks for all of them.
-    times: Mutex<Vec<oneshot::Sender<Result<Timestamp, Failure>>>>,
+    data: DataPlane,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -90,7 +89,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let client = Client::new(runtime.clone(), transport, directory);
         client.learn_directory(replicas.store().read().and_then(|view| view.hosts()).unwrap_or_default());
         let desk = Desk::new(replicas.directory(), goals);
-        let (clocks, led, times) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let (clocks, led) = (Mutex::default(), Mutex::default());
+        let (data, queues) = DataPlane::new(&goals);
         let (news, has_news) = channel(0);
         let inner = Inner {
             host,
@@ -108,9 +108,10 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             heat: Heat::default(),
             has_changed: AtomicBool::new(true),
             news,
-            times,
+            data,
         };
         let server = Self { inner: Arc::new(inner) };
+        queues.serve(&server);
         if let Some(born) = born {
             runtime.spawn(server.clone().open_born(born));
         }
@@ -165,28 +166,14 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// Why it was not done, see [`Failure`].
     pub async fn answer(&self, request: Request) -> Result<Reply, Failure> {
         match request {
-            Request::Get { region, key, at } => {
-                self.inner.heat.count(region, &key);
-                self.clock(region).read(at, &key, |other| other == key).await;
-                let read = self.read(region, (&key, at), |keys, _| keys.get(&key, at)).await?;
-                read.0.map(|(value, commit)| Reply::Value(value, commit)).map_err(Failure::Locked)
-            }
-            Request::Scan { region, from, to, at, limit } => {
-                self.inner.heat.count(region, &from);
-                let is_inside = |key: &[u8]| to.is_empty() || key < to.as_slice();
-                self.clock(region).read(at, &from, is_inside).await;
-                let scan = |keys: &KeyReader<'_>, region: &Region| {
-                    let end = if to.is_empty() || !region.is_before_end(&to) { &region.end } else { &to };
-                    keys.scan(&from, end, at, limit as usize)
-                };
-                let (pairs, region) = self.read(region, (&from, at), scan).await?;
-                Ok(Reply::Pairs(pairs, region))
-            }
+            Request::Get { region: DIRECTORY, .. } => self.read_local_oracle().await.map(Reply::Time),
+            Request::Get { region, key, at } => self.get(region, &key, at).await,
+            Request::Scan { region, from, to, at, limit } => self.scan(region, (&from, &to), at, limit).await,
             Request::Change { region, command } => self.change(region, command).await.map(Reply::Changed),
             Request::Close(region) => {
                 close(&self.raft(region).await?, region, self.inner.replicas.store()).await
             }
-            Request::Time => self.time().await.map(Reply::Time),
+            Request::Time => self.issue_timestamp().await.map(Reply::Time),
             Request::Locate(_) | Request::Map | Request::Report(_) | Request::Why(_) | Request::Wish(_) => {
                 let raft = self.directory()?;
                 self.inner.desk.answer(&raft, self.inner.runtime.now(), request).await
@@ -218,46 +205,6 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         lock(&self.inner.clocks).entry(region).or_default().clone()
     }
 
-    /// Reads a region as it was at a time. It contains everything that was acknowledged before.
-    async fn read<V>(
-        &self,
-        region: GroupId,
-        (key, at): (&Key, Timestamp),
-        read: impl FnOnce(&KeyReader<'_>, &Region) -> std::io::Result<V>,
-    ) -> Result<(V, Region), Failure> {
-        let raft = self.raft(region).await?;
-        // Only the leader knows which writes have begun that may take effect before that time.
-        let clock = self.clock(region);
-        if at != LATEST && clock.term().is_none() {
-            self.learn_term(region, &raft).await?;
-        }
-        let term = clock.term();
-        raft.read_with(Freshness::LatestByLease).await.map_err(|error| match error {
-            ReadError::NotConfirmed { leader } => Failure::NotLeader(leader.and_then(|leader| leader.node)),
-            error => Failure::Unavailable(error.to_string()),
-        })?;
-        if at != LATEST {
-            let metrics = raft.metrics().latest();
-            if metrics.role != RoleName::Leader || Some(metrics.term) != term {
-                term.iter().for_each(|term| clock.end(*term));
-                return Err(Failure::NotLeader(None));
-            }
-        }
-        let broken = |error: std::io::Error| Failure::Unavailable(error.to_string());
-        let view = self.inner.replicas.store().read().map_err(broken)?;
-        let replica = view.replica(region).map_err(broken)?.ok_or(Failure::NotHere)?;
-        if at < replica.collected {
-            return Err(Failure::Unavailable(
-                "the read timestamp is too old: its versions were garbage-collected".into(),
-            ));
-        }
-        if !replica.region.contains(key) {
-            return Err(Refused::OtherRegion(replica.region).into());
-        }
-        let value = view.keys(replica.space, |keys| read(keys, &replica.region)).map_err(broken)?;
-        Ok((value, replica.region))
-    }
-
     /// Finds out in which term this host leads a region, and how late it is.
     async fn learn_term(&self, region: GroupId, raft: &Raft<Shard>) -> Result<(), Failure> {
         let metrics = after_election(raft).await;
@@ -277,95 +224,6 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         };
         clock.begin(metrics.term, now);
         Ok(())
-    }
-
-    async fn change(&self, region: GroupId, command: Command) -> Result<Answer, Failure> {
-        let raft = self.raft(region).await?;
-        command.keys().for_each(|key| self.inner.heat.count(region, key));
-        // Long before anything about it may be forgotten.
-        let oldest = self.ago(self.inner.time.load(Ordering::Relaxed), 2);
-        if command.locks_for().is_some_and(|start| start < oldest) {
-            return Err(Refused::Transaction(Refusal::GivenUp).into());
-        }
-        let clock = self.clock(region);
-        if let Command::Commit { commit, .. } = &command {
-            clock.hear(*commit);
-        }
-        let Command::Write { writer, after, is_transaction, writes, .. } = command else {
-            return write(&raft, command).await;
-        };
-        let keys = || writes.iter().map(|write| write.key.clone());
-        // Without this, the clock of a region whose past nobody reads would fall behind the directory. Versions would be forgotten as soon as they are replaced.
-        let floor = after.max(self.inner.time.load(Ordering::Relaxed));
-        let writing = match clock.write(floor, keys()) {
-            Some(writing) => writing,
-            None => {
-                self.learn_term(region, &raft).await?;
-                clock.write(floor, keys()).ok_or(Failure::NotLeader(None))?
-            }
-        };
-        let (term, commit) = (writing.term, writing.commit);
-        let command = Command::Write { writer, after, is_transaction, commit, term, writes };
-        // Beside the client, which may go away: readers must wait for the write all the same.
-        let (answer, answered) = oneshot::channel();
-        self.inner.runtime.spawn(async move {
-            let result = write(&raft, command).await;
-            if matches!(
-                result,
-                Err(Failure::NotLeader(_) | Failure::Unknown | Failure::Refused(Refused::OldTerm))
-            ) {
-                clock.end(term);
-            }
-            if let Ok(Answer::Written(commit)) = &result {
-                // It may have taken effect later than it was to.
-                clock.hear(*commit);
-            }
-            drop(writing);
-            drop(answer.send(result));
-        });
-        match answered.await.unwrap_or(Err(Failure::Unknown)) {
-            Err(Failure::Refused(Refused::Transaction(Refusal::Conflict { .. }))) if !is_transaction => {
-                tracing::warn!(
-                    region,
-                    "a retried batch mixes written and unwritten keys; upgrade the client"
-                );
-                Err(Failure::Unknown)
-            }
-            result => result,
-        }
-    }
-
-    /// A time that nobody has had. All who ask at the same time are answered by one entry of the log.
-    async fn time(&self) -> Result<Timestamp, Failure> {
-        let raft = self.directory()?;
-        let (answer, answered) = oneshot::channel();
-        let is_first = {
-            let mut times = lock(&self.inner.times);
-            times.push(answer);
-            times.len() == 1
-        };
-        if is_first {
-            let server = self.clone();
-            self.inner.runtime.spawn(async move {
-                loop {
-                    let count = lock(&server.inner.times).len();
-                    let command = Command::Directory(crate::directory::Command::Times(count as u64));
-                    let first = match write(&raft, command).await {
-                        Ok(Answer::Directory(crate::directory::Answer::Times(first))) => Ok(first),
-                        Ok(_) => Err(Failure::Unknown),
-                        Err(failure) => Err(failure),
-                    };
-                    let mut times = lock(&server.inner.times);
-                    for (number, asker) in times.drain(..count).enumerate() {
-                        drop(asker.send(first.clone().map(|first| first + 2 * number as u64)));
-                    }
-                    if times.is_empty() {
-                        return;
-                    }
-                }
-            });
-        }
-        answered.await.unwrap_or(Err(Failure::Unknown))
     }
 
     /// Opens the replicas that splits make.
@@ -399,6 +257,7 @@ pub(crate) async fn write(raft: &Raft<Shard>, command: Command) -> Result<Answer
         }
         // A node that has stopped may have appended it before.
         Err(WriteError::Unknown { .. } | WriteError::Fatal(_)) => Err(Failure::Unknown),
+        Err(error @ WriteError::TooLarge { .. }) => Err(invalid(error)),
         // It certainly has not happened, and may be sent again.
         Err(WriteError::Dropped | WriteError::Transferring) => Err(Failure::NotLeader(None)),
         Err(error) => Err(Failure::Unavailable(error.to_string())),

@@ -9,13 +9,12 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use futures::channel::oneshot;
 use openconsensus::{AppliedState, GroupId};
-use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
@@ -28,10 +27,12 @@ use crate::versions::{
 mod fault;
 mod open;
 mod view;
+mod writer;
 
 use fault::Fault;
 pub(crate) use open::{CACHE_MIB, Checked};
-pub(crate) use view::{KeyReader, View};
+pub(crate) use view::View;
+use writer::{Answer, Job, Mode, Shared, begin, write_all};
 
 /// By group.
 const REPLICAS: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("replicas");
@@ -50,11 +51,6 @@ const FORMAT: &str = "format";
 
 /// The version of rows, snapshots and logged commands. Raise it when their bytes or the effect of a command change.
 pub(crate) const FORMAT_NOW: u64 = 2;
-
-/// The database is synced when nothing was written for so long, or after so many changes. Each sync writes every page that has changed, and all
-/// wait for it.
-const SYNC_IDLE: Duration = Duration::from_millis(200);
-const SYNC_CHANGES: usize = 100_000;
 
 /// What a host keeps of a region beside its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,14 +76,6 @@ pub struct Store {
     writer: Writer,
 }
 
-/// What the handles share with the writer thread.
-struct Shared {
-    /// The number of commits, and the view that readers share until the next one.
-    latest: Mutex<(u64, Option<View>)>,
-    database: Database,
-    fault: Fault,
-}
-
 #[derive(Clone)]
 enum Writer {
     /// A thread of its own.
@@ -95,14 +83,6 @@ enum Writer {
     /// Whoever writes, in a simulation.
     Here(Arc<Mutex<()>>),
 }
-
-/// A part of a transaction. It returns what to do with the outcome of the commit.
-struct Job {
-    work: Box<dyn FnOnce(&mut Tables<'_>) -> Answer + Send>,
-    is_durable: bool,
-}
-
-type Answer = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// All tables, in a transaction that writes.
 pub(crate) struct Tables<'t> {
@@ -113,6 +93,8 @@ pub(crate) struct Tables<'t> {
     applied: Table<'t, u64, &'static [u8]>,
     removed: Table<'t, (u64, u64), ()>,
     single: Table<'t, &'static str, &'static [u8]>,
+    /// Applied states to keep in memory, if the transaction allows it.
+    deferred: Option<Vec<(GroupId, AppliedState<Shard>)>>,
 }
 
 impl Store {
@@ -144,8 +126,7 @@ impl Store {
             .insert(FORMAT, encode(&FORMAT_NOW)?.as_slice())
             .map_err(io_error)?;
         transaction.commit().map_err(io::Error::other)?;
-        let shared = Shared { database, latest: Mutex::default(), fault: Fault::default() };
-        Ok(Self { shared: Arc::new(shared), writer })
+        Ok(Self { shared: Arc::new(Shared::new(database)), writer })
     }
 
     /// Waits until the store finds a corrupt page, or a write finds an undecodable row. All later reads and writes fail.
@@ -160,6 +141,44 @@ impl Store {
         is_durable: bool,
         work: impl FnOnce(&mut Tables<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        self.run(if is_durable { Mode::Durable } else { Mode::Complete }, work).await
+    }
+
+    /// Like an unsynced [`write`](Self::write), but [`Tables::advance_applied`] may leave its row for a later commit.
+    pub(crate) async fn apply<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Tables<'_>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.run(Mode::Deferred, work).await
+    }
+
+    /// The applied state of a replica that has no batch in flight. In a [`View`], only the membership is current.
+    pub(crate) fn applied(&self, group: GroupId) -> io::Result<AppliedState<Shard>> {
+        let deferred = self.shared.deferred().get(&group).cloned();
+        deferred.map_or_else(|| self.read()?.applied(group), Ok)
+    }
+
+    /// Runs a long read without blocking the async runtime.
+    pub(crate) async fn read_in_background<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let view = self.read()?;
+        if let Writer::Here(_) = self.writer {
+            return read(&view);
+        }
+        let (respond, response) = oneshot::channel();
+        std::thread::Builder::new()
+            .name("shards-read".into())
+            .spawn(move || drop(respond.send(read(&view))))?;
+        response.await.map_err(io::Error::other)?
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        mode: Mode,
+        work: impl FnOnce(&mut Tables<'_>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let fault = self.shared.fault.clone();
         fault.check()?;
         let (answer, answered) = oneshot::channel();
@@ -167,12 +186,12 @@ impl Store {
             let result = work(tables).inspect_err(|error| fault.report(error));
             Box::new(move |committed| drop(answer.send(committed.and(result))))
         };
-        let job = Job { work: Box::new(work), is_durable };
+        let job = Job { work: Box::new(work), mode };
         match &self.writer {
             Writer::Thread(jobs) => drop(jobs.send(job)),
             Writer::Here(lock) => {
                 let _lock = lock.lock().unwrap_or_else(PoisonError::into_inner);
-                carry_out(&self.shared, vec![job], is_durable);
+                self.shared.commit(vec![job], mode);
             }
         }
         answered.await.unwrap_or_else(|_| Err(io::Error::other("the database was closed")))
@@ -211,58 +230,6 @@ impl std::fmt::Debug for Store {
     }
 }
 
-/// Carries out jobs until nobody can send any more.
-fn write_all(shared: &Shared, queue: &Receiver<Job>) {
-    let mut changes = 0;
-    loop {
-        let first = match queue.recv_timeout(SYNC_IDLE) {
-            Ok(job) => Some(job),
-            Err(mpsc::RecvTimeoutError::Timeout) if changes == 0 => continue,
-            Err(mpsc::RecvTimeoutError::Timeout) => None,
-            Err(mpsc::RecvTimeoutError::Disconnected) => return,
-        };
-        let jobs: Vec<Job> = first.into_iter().chain(queue.try_iter()).collect();
-        changes += jobs.len();
-        let is_durable = jobs.is_empty() || jobs.iter().any(|job| job.is_durable) || SYNC_CHANGES <= changes;
-        if is_durable {
-            changes = 0;
-        }
-        carry_out(shared, jobs, is_durable);
-    }
-}
-
-fn begin(database: &Database, is_durable: bool) -> io::Result<WriteTransaction> {
-    let mut transaction = database.begin_write().map_err(io::Error::other)?;
-    if is_durable {
-        // Otherwise crash recovery takes a flipped bit in this commit for a torn write, and silently rolls it back.
-        transaction.set_two_phase_commit(true);
-    } else {
-        transaction.set_durability(Durability::None).map_err(io::Error::other)?;
-    }
-    Ok(transaction)
-}
-
-/// One transaction for all of them.
-fn carry_out(Shared { database, latest, fault }: &Shared, jobs: Vec<Job>, is_durable: bool) {
-    let mut answers = Vec::new();
-    let committed = (|| {
-        let transaction = begin(database, is_durable)?;
-        let mut tables = Tables::open(&transaction)?;
-        answers.extend(jobs.into_iter().map(|job| (job.work)(&mut tables)));
-        drop(tables);
-        // A job that failed halfway must not be committed.
-        fault.check()?;
-        transaction.commit().map_err(io::Error::other)
-    })();
-    {
-        let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
-        *latest = (latest.0 + 1, None);
-    }
-    for answer in answers {
-        answer(committed.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
-    }
-}
-
 impl<'t> Tables<'t> {
     fn open(transaction: &'t WriteTransaction) -> io::Result<Self> {
         let opened = (|| {
@@ -274,6 +241,7 @@ impl<'t> Tables<'t> {
                 applied: transaction.open_table(APPLIED)?,
                 removed: transaction.open_table(REMOVED)?,
                 single: transaction.open_table(SINGLE)?,
+                deferred: None,
             })
         })();
         opened.map_err(io::Error::other)
@@ -296,6 +264,22 @@ impl<'t> Tables<'t> {
 
     pub(crate) fn put_applied(&mut self, group: GroupId, applied: &AppliedState<Shard>) -> io::Result<()> {
         self.applied.insert(group, encode(applied)?.as_slice()).map(drop).map_err(io_error)
+    }
+
+    /// Records the applied state after a batch. Unless it `is_urgent`, the row may wait for the next durable commit.
+    pub(crate) fn advance_applied(
+        &mut self,
+        group: GroupId,
+        applied: &AppliedState<Shard>,
+        is_urgent: bool,
+    ) -> io::Result<()> {
+        if let Some(deferred) = &mut self.deferred {
+            deferred.push((group, applied.clone()));
+            if !is_urgent {
+                return Ok(());
+            }
+        }
+        self.put_applied(group, applied)
     }
 
     /// Removes a replica and its keys, and remembers that it was here.

@@ -32,6 +32,13 @@ pub struct Write {
     pub value: Option<Value>,
 }
 
+impl Write {
+    /// What it counts with in the size of a command.
+    pub(crate) fn bytes(&self) -> usize {
+        32 + self.key.len() + self.value.as_ref().map_or(0, Vec::len)
+    }
+}
+
 /// Why a transaction, or a part of it, was refused. Nothing of it has happened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
@@ -87,7 +94,8 @@ impl Rows<'_, '_> {
         writes: &[Write],
     ) -> Decided<Timestamp> {
         let Some(first) = writes.first() else { return Ok(Ok(commit)) };
-        if let Some(commit) = self.reader().outcome(&first.key, writer, after)? {
+        let (latest_of_first, earlier) = self.reader().history(&first.key, writer, after)?;
+        if let Some(commit) = earlier {
             // The primary key alone decides a transaction.
             let others = if is_transaction { &[] } else { &writes[1..] };
             for Write { key, .. } in others {
@@ -105,7 +113,12 @@ impl Rows<'_, '_> {
             if let Some(lock) = self.reader().lock(key)? {
                 return Ok(Err(Refusal::Locked(lock.of(key))));
             }
-            let Some((latest, _)) = self.reader().version(key, LATEST)? else { continue };
+            let latest = if *key == first.key {
+                latest_of_first
+            } else {
+                self.reader().history(key, writer, LATEST)?.0
+            };
+            let Some(latest) = latest else { continue };
             if is_transaction && after < latest {
                 return Ok(Err(Refusal::Conflict { key: key.clone(), commit: latest }));
             }

@@ -1,13 +1,15 @@
 //! What is stored of each key: its versions, its lock, and marks of transactions that were given up.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::ops::Bound::{self, Excluded, Included};
 
 use openconsensus::LogTime;
 use redb::{ReadableTable, StorageError, Table, TableDefinition};
 use serde::{Deserialize, Serialize};
 
 use crate::region::Key;
+
+mod scan;
 
 /// A value: any bytes.
 pub type Value = Vec<u8>;
@@ -89,12 +91,18 @@ impl Version {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (writer, value) = Self::parse(bytes)?;
+        Ok(Self { writer, value: value.map(Value::from) })
+    }
+
+    /// The writer and the value, without a copy.
+    fn parse(bytes: &[u8]) -> io::Result<(u64, Option<&[u8]>)> {
         let (writer, value) = match bytes.split_first_chunk() {
             Some((writer, [0])) => (writer, None),
-            Some((writer, [1, value @ ..])) => (writer, Some(value.into())),
+            Some((writer, [1, value @ ..])) => (writer, Some(value)),
             _ => return Err(undecodable("an unknown kind of MVCC version")),
         };
-        Ok(Self { writer: u64::from_le_bytes(*writer), value })
+        Ok((u64::from_le_bytes(*writer), value))
     }
 }
 
@@ -129,6 +137,24 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> io::Result<T> {
     }
 }
 
+type Bounds<T> = (Bound<T>, Bound<T>);
+
+/// The versions or marks of the keys `from..to`. An empty `to` is no end.
+fn version_range<'a>(space: u64, from: &'a [u8], to: &'a [u8]) -> Bounds<(u64, &'a [u8], u64)> {
+    let end = if to.is_empty() {
+        Included((space, LAST_KEY, u64::MAX))
+    } else {
+        Excluded((space, to.max(from), 0))
+    };
+    (Included((space, from, 0)), end)
+}
+
+/// Likewise for locks.
+fn lock_range<'a>(space: u64, from: &'a [u8], to: &'a [u8]) -> Bounds<(u64, &'a [u8])> {
+    let end = if to.is_empty() { Included((space, LAST_KEY)) } else { Excluded((space, to.max(from))) };
+    (Included((space, from)), end)
+}
+
 /// Reads the keys of a space, which is where a region keeps them on a host.
 pub(crate) struct Reader<'a, V, L> {
     pub(crate) space: u64,
@@ -148,32 +174,39 @@ where
 
     /// The latest version that was committed at or before `at`, with the time of its commit.
     pub(crate) fn version(&self, key: &[u8], at: Timestamp) -> io::Result<Option<(Timestamp, Version)>> {
-        self.versions_of(key, at, |_, _| true)
+        let mut rows =
+            self.versions.range((self.space, key, !at)..=(self.space, key, u64::MAX)).map_err(io_error)?;
+        let row = rows.next().transpose().map_err(io_error)?;
+        row.map(|(place, version)| Ok((!place.value().2, Version::decode(version.value())?))).transpose()
     }
 
     /// When `writer` has committed to this key, if it has. It has not done so at or before `after`.
     pub(crate) fn outcome(&self, key: &[u8], writer: u64, after: Timestamp) -> io::Result<Option<Timestamp>> {
-        let found =
-            self.versions_of(key, LATEST, |commit, version| commit <= after || version.writer == writer)?;
-        Ok(found.filter(|(commit, _)| after < *commit).map(|(commit, _)| commit))
+        Ok(self.history(key, writer, after)?.1)
     }
 
-    fn versions_of(
+    /// The latest commit to a key, and the [`outcome`](Self::outcome) of `writer`, in one lookup.
+    pub(crate) fn history(
         &self,
         key: &[u8],
-        at: Timestamp,
-        is_wanted: impl Fn(Timestamp, &Version) -> bool,
-    ) -> io::Result<Option<(Timestamp, Version)>> {
+        writer: u64,
+        after: Timestamp,
+    ) -> io::Result<(Option<Timestamp>, Option<Timestamp>)> {
+        let mut latest = None;
         for row in
-            self.versions.range((self.space, key, !at)..=(self.space, key, u64::MAX)).map_err(io_error)?
+            self.versions.range((self.space, key, 0)..=(self.space, key, u64::MAX)).map_err(io_error)?
         {
             let (place, version) = row.map_err(io_error)?;
-            let (commit, version) = (!place.value().2, Version::decode(version.value())?);
-            if is_wanted(commit, &version) {
-                return Ok(Some((commit, version)));
+            let (commit, (author, _)) = (!place.value().2, Version::parse(version.value())?);
+            latest = latest.or(Some(commit));
+            if commit <= after {
+                break;
+            }
+            if author == writer {
+                return Ok((latest, Some(commit)));
             }
         }
-        Ok(None)
+        Ok((latest, None))
     }
 
     /// The locks of keys from `from` on and before `to`.
@@ -201,47 +234,6 @@ where
         }
         let version = self.version(key, at)?;
         Ok(Ok(version.map_or((None, 0), |(commit, version)| (version.value, commit))))
-    }
-
-    /// The first `limit` pairs from `from` on and before `to`, as a reader at this time gets them. A locked key is an error of its pair.
-    pub(crate) fn scan(&self, from: &[u8], to: &[u8], at: Timestamp, limit: usize) -> io::Result<Vec<Pair>> {
-        let mut pairs: BTreeMap<Key, Result<Value, Locked>> = BTreeMap::new();
-        let mut done: Option<Key> = None;
-        let is_inside = |key: &[u8]| to.is_empty() || key < to;
-        if limit == 0 {
-            return Ok(Vec::new());
-        }
-        for row in
-            self.versions.range((self.space, from, 0)..=(self.space, LAST_KEY, u64::MAX)).map_err(io_error)?
-        {
-            let (place, version) = row.map_err(io_error)?;
-            let (_, key, commit) = place.value();
-            if !is_inside(key) || pairs.len() == limit {
-                break;
-            }
-            if done.as_deref() == Some(key) || at < !commit {
-                continue;
-            }
-            done = Some(key.into());
-            if let Some(value) = Version::decode(version.value())?.value {
-                pairs.insert(key.into(), Ok(value));
-            }
-        }
-        // Where the limit was reached, nothing is known of what comes behind.
-        let last =
-            (pairs.len() == limit).then(|| pairs.last_key_value().map(|(key, _)| key.clone())).flatten();
-        for row in self.locks.range((self.space, from)..=(self.space, LAST_KEY)).map_err(io_error)? {
-            let (place, lock) = row.map_err(io_error)?;
-            let (_, key) = place.value();
-            if !is_inside(key) || last.as_deref().is_some_and(|last| last < key) {
-                break;
-            }
-            let lock: Lock = decode(lock.value())?;
-            if lock.start <= at {
-                pairs.insert(key.into(), Err(lock.of(key)));
-            }
-        }
-        Ok(pairs.into_iter().take(limit).collect())
     }
 }
 
@@ -306,19 +298,18 @@ impl<'t> Rows<'_, 't> {
 
     /// Removes all that is stored of the keys from `from` on and before `to`.
     pub(crate) fn clear(&mut self, from: &[u8], to: &[u8]) -> io::Result<()> {
-        let space = self.space;
-        let stays = |key: &[u8]| !to.is_empty() && to <= key;
-        let range = (space, from, 0)..=(space, LAST_KEY, u64::MAX);
-        self.versions.retain_in(range.clone(), |(_, key, _), _| stays(key)).map_err(io_error)?;
-        self.marks.retain_in(range, |(_, key, _), ()| stays(key)).map_err(io_error)?;
-        self.locks.retain_in((space, from)..=(space, LAST_KEY), |(_, key), _| stays(key)).map_err(io_error)
+        let range = version_range(self.space, from, to);
+        self.versions.retain_in(range, |_, _| false).map_err(io_error)?;
+        self.marks.retain_in(range, |_, ()| false).map_err(io_error)?;
+        self.locks.retain_in(lock_range(self.space, from, to), |_, _| false).map_err(io_error)
     }
 
-    /// Removes versions that nobody reads any more who reads at `before` or later: `limit` of them, about. Returns how many.
+    /// Removes about `limit` versions that no snapshot at `before` or later needs, and returns how many. Skips the keys before `next`, which
+    /// must have no such versions, and advances it.
     pub(crate) fn collect(
         &mut self,
-        from: &[u8],
-        to: &[u8],
+        (from, to): (&[u8], &[u8]),
+        next: &mut Key,
         before: Timestamp,
         limit: usize,
     ) -> io::Result<u64> {
@@ -327,11 +318,11 @@ impl<'t> Rows<'_, 't> {
         // It goes behind all that it hides.
         let mut deletion: Option<(Key, u64)> = None;
         for row in
-            self.versions.range((self.space, from, 0)..=(self.space, LAST_KEY, u64::MAX)).map_err(io_error)?
+            self.versions.range(version_range(self.space, from.max(next.as_slice()), to)).map_err(io_error)?
         {
             let (place, version) = row.map_err(io_error)?;
             let (_, key, place) = place.value();
-            if !to.is_empty() && to <= key || limit <= useless.len() {
+            if limit <= useless.len() {
                 break;
             }
             if before < !place {
@@ -344,9 +335,12 @@ impl<'t> Rows<'_, 't> {
             }
             seen = Some(key.into());
             useless.extend(deletion.take());
-            if Version::decode(version.value())?.value.is_none() {
+            if Version::parse(version.value())?.1.is_none() {
                 deletion = Some((key.into(), place));
             }
+        }
+        if let Some(last) = seen {
+            *next = last;
         }
         if useless.len() < limit {
             useless.extend(deletion);
@@ -355,9 +349,9 @@ impl<'t> Rows<'_, 't> {
             let removed = self.versions.remove((self.space, key.as_slice(), *place)).map_err(io_error)?;
             self.grown -= removed.map_or(0, |version| row_bytes(key, version.value()));
         }
-        let range = (self.space, from, 0)..=(self.space, LAST_KEY, u64::MAX);
+        let range = version_range(self.space, from, to);
         let stays = |(_, key, start): (u64, &[u8], u64), ()| {
-            let stays = before <= start || !to.is_empty() && to <= key;
+            let stays = before <= start;
             self.grown -= if stays { 0 } else { row_bytes(key, &[]) };
             stays
         };

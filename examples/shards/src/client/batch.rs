@@ -14,6 +14,7 @@ use openconsensus::AsyncRuntime;
 
 use super::{Client, Error, lock, refused, write_command};
 use crate::command::{Command, Refused};
+use crate::limits::{INVALID, PAGE_BYTES, check_pair};
 use crate::protocol::Transport;
 use crate::region::Key;
 use crate::transaction::Write;
@@ -21,6 +22,14 @@ use crate::versions::Value;
 
 /// Writes that are sent as one command. Sorted by key, never empty.
 type Part = Vec<Write>;
+
+/// How many bytes of a batch are in flight at a time.
+const IN_FLIGHT_BYTES: usize = 4 * PAGE_BYTES;
+
+pub(super) fn check_sizes(writes: &[Write]) -> Result<(), Error> {
+    let checked = writes.iter().try_for_each(|write| check_pair(&write.key, write.value.as_deref()));
+    checked.map_err(|reason| Error::Unavailable(format!("{INVALID}{reason}")))
+}
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     /// Sets or deletes many keys, each exactly once. The batch is not atomic. If a key occurs twice, the later value wins.
@@ -31,20 +40,26 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     pub async fn put_all(&self, writes: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
         let mut latest = BTreeMap::new();
         latest.extend(writes);
-        let writes = latest.into_iter().map(|(key, value)| Write { key, value }).collect();
+        let writes: Vec<_> = latest.into_iter().map(|(key, value)| Write { key, value }).collect();
+        check_sizes(&writes)?;
         // Odd, because the start timestamps that identify transactions are even.
         let writer = lock(&self.inner.random).u64(..) | 1;
         let after = self.inner.latest.load(Ordering::Relaxed);
         self.for_each_part(writes, |part| write_command((writer, false), after, part)).await
     }
 
-    /// Divides sorted writes at the known region boundaries, keeping their order.
+    /// Divides sorted writes at the known region boundaries and by size, keeping their order.
     pub(super) async fn parts(&self, writes: Vec<Write>) -> Result<Vec<Part>, Error> {
         let (mut parts, mut writes) = (Vec::new(), writes.into_iter().peekable());
         while let Some(first) = writes.next() {
             let region = self.route(&first.key).await?.region;
-            let mut part = vec![first];
-            part.extend(std::iter::from_fn(|| writes.next_if(|write| region.has(&write.key))));
+            let (mut bytes, mut part) = (first.bytes(), vec![first]);
+            while let Some(write) =
+                writes.next_if(|write| region.has(&write.key) && bytes + write.bytes() <= PAGE_BYTES)
+            {
+                bytes += write.bytes();
+                part.push(write);
+            }
             parts.push(part);
         }
         Ok(parts)
@@ -59,7 +74,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let may_be_applied = AtomicBool::new(false);
         let mut pending = self.parts(writes).await?;
         while !pending.is_empty() {
-            let parts = std::mem::take(&mut pending).into_iter();
+            let (mut count, mut bytes) = (0, 0);
+            while count < pending.len() && bytes < IN_FLIGHT_BYTES {
+                bytes += pending[count].iter().map(Write::bytes).sum::<usize>();
+                count += 1;
+            }
+            let later = pending.split_off(count);
+            let parts = std::mem::replace(&mut pending, later).into_iter();
             for result in join_all(parts.map(|part| self.send_part(part, &command, &may_be_applied))).await {
                 match result {
                     Err(Error::Unavailable(reason)) if may_be_applied.load(Ordering::Relaxed) => {

@@ -3,24 +3,28 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 
-use openconsensus::{AsyncRuntime, BoxFuture};
+use openconsensus::AsyncRuntime;
 
-use super::{Client, Error, refused, write_command};
-use crate::command::{Answer, Command, Refused};
+use super::commit::Decision;
+use super::{Client, Cursor, Error};
 use crate::protocol::Transport;
 use crate::region::Key;
-use crate::transaction::{Outcome, Refusal, Write};
-use crate::versions::{Locked, Timestamp, Value};
+use crate::transaction::Write;
+use crate::versions::{Timestamp, Value};
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// Begins a transaction. It sees everything that was committed before, and no transaction that is committed later. A single `put` that comes a moment
-    /// later it may see, together with all that the client of that had seen.
+    /// Begins a transaction. Its snapshot has every write that completed before the call, and none that starts after it returns.
     ///
     /// # Errors
     ///
     /// The request timed out.
     pub async fn begin(&self) -> Result<Transaction<R, T>, Error> {
-        Ok(Transaction { start: self.time().await?, client: self.clone(), writes: BTreeMap::new() })
+        Ok(Transaction {
+            start: self.time().await?,
+            client: self.clone(),
+            writes: BTreeMap::new(),
+            is_resumed: false,
+        })
     }
 
     /// Runs a transaction, and restarts it after each conflict. `work` may be called many times.
@@ -49,23 +53,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// Finds out what has become of the transaction that has locked a key, and settles the key. Returns whether the key is free: its client may still
-    /// be at work.
-    pub(crate) fn settle<'a>(&'a self, Locked { key, start, primary }: &'a Locked) -> BoxFuture<'a, bool> {
-        Box::pin(async move {
-            let look = || Command::LookAt { start: *start, primary: primary.clone() };
-            let keys = || vec![key.clone()];
-            let settled = match self.change(primary, look).await {
-                Ok(Ok(Answer::Became(Outcome::Committed(commit)))) => {
-                    self.change(key, || Command::Commit { start: *start, commit, keys: keys() }).await
-                }
-                Ok(Ok(Answer::Became(Outcome::GivenUp))) => {
-                    self.change(key, || Command::GiveUp { start: *start, keys: keys() }).await
-                }
-                _ => return false,
-            };
-            matches!(settled, Ok(Ok(_)))
-        })
+    /// Continues a transaction that another process began, and may already have tried to commit.
+    pub(crate) fn resume(&self, start: Timestamp) -> Transaction<R, T> {
+        Transaction { start, client: self.clone(), writes: BTreeMap::new(), is_resumed: true }
     }
 }
 
@@ -74,6 +64,7 @@ pub struct Transaction<R, T> {
     client: Client<R, T>,
     start: Timestamp,
     writes: BTreeMap<Key, Option<Value>>,
+    is_resumed: bool,
 }
 
 impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
@@ -103,6 +94,11 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         self.client.scan_at(from, to, limit, self.start).await
     }
 
+    /// Like [`scan`](Self::scan), but page by page. The cursor may outlive the transaction.
+    pub fn cursor(&self, from: &[u8], to: &[u8], limit: usize) -> Cursor<R, T> {
+        Cursor::new(self.client.clone(), self.start, (from, to), limit)
+    }
+
     /// Sets a key, or deletes it, when the transaction is committed.
     pub fn put(&mut self, key: &[u8], value: Option<Value>) {
         self.writes.insert(key.into(), value);
@@ -112,65 +108,32 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::Conflict`] if one of the keys was written since the start: nothing was applied. [`Error::Unknown`] after a
+    /// [`Error::Conflict`] if one of the keys was written since the start, or the transaction is too old: nothing was applied. [`Error::Unknown`] after a
     /// timeout: either all writes were applied or none.
     pub async fn commit(self) -> Result<Timestamp, Error> {
-        let Self { client, start, writes } = self;
-        let writes: Vec<Write> = writes.into_iter().map(|(key, value)| Write { key, value }).collect();
-        let Some(Write { key: primary, .. }) = writes.first().cloned() else { return Ok(start) };
-        let may_be_done = client.parts(writes.clone()).await?.len() == 1;
-        if may_be_done {
-            match client.change(&primary, || write_command((start, true), start, &writes)).await? {
-                Ok(Answer::Written(commit)) => return Ok(commit),
-                // The region has been split meanwhile.
-                Ok(_) | Err(Refused::OtherRegion(_)) => {}
-                Err(refused) => return Err(self::refused(refused)),
-            }
+        let (client, start) = (self.client.clone(), self.start);
+        let Decision { result, locked } = self.decide().await?;
+        if !locked.is_empty() {
+            let (runtime, commit) = (client.inner.runtime.clone(), result.clone().ok());
+            runtime.spawn(async move { drop(client.unlock(start, commit, locked).await) });
         }
-        let lock = |part: &[Write]| Command::Lock { start, primary: primary.clone(), writes: part.to_vec() };
-        let locked = client.for_each_part(writes.clone(), lock).await;
-        // Without a commit of its primary key nothing has happened. But before the region was split, one message could do all of it.
-        let undecided = |error| match error {
-            // So it is also called if it is so old that nobody remembers what became of it.
-            Error::Conflict(Refusal::GivenUp) | Error::Unavailable(_) | Error::Unknown if may_be_done => {
-                Error::Unknown
-            }
-            Error::Conflict(_) => error,
-            Error::Unavailable(_) | Error::Unknown => {
-                Error::Unavailable("not all keys could be locked".into())
-            }
-        };
-        let keys = |part: &[Write]| part.iter().map(|write| write.key.clone()).collect();
-        if let Err(error) = locked {
-            // So that nobody has to wait until its time is over.
-            let others = client.clone();
-            client.inner.runtime.spawn(async move {
-                drop(others.for_each_part(writes, |part| Command::GiveUp { start, keys: keys(part) }).await);
-            });
-            return Err(undecided(error));
-        }
-        let commit = client.time().await.map_err(undecided)?;
-        let first = || Command::Commit { start, commit, keys: vec![primary.clone()] };
-        match client.change(&primary, first).await.and_then(|response| response.map_err(refused)) {
-            Err(Error::Unavailable(_)) if may_be_done => return Err(Error::Unknown),
-            result => result?,
-        };
-        // It is decided. Whoever meets the locks that are left finds that out.
-        let others = client.clone();
-        client.inner.runtime.spawn(async move {
-            drop(
-                others
-                    .for_each_part(writes, |part| Command::Commit { start, commit, keys: keys(part) })
-                    .await,
-            );
-        });
-        // The one-phase attempt may have committed it earlier. If this request fails, `commit` is still an upper bound.
-        let status = || Command::LookAt { start, primary: primary.clone() };
-        if may_be_done
-            && let Ok(Ok(Answer::Became(Outcome::Committed(actual)))) = client.change(&primary, status).await
-        {
-            return Ok(actual);
-        }
-        Ok(commit)
+        result
+    }
+
+    /// Like [`commit`](Self::commit), but releases the locks before it returns. A process that exits earlier leaves that to the next reader.
+    ///
+    /// # Errors
+    ///
+    /// As for [`commit`](Self::commit).
+    pub async fn commit_and_unlock(self) -> Result<Timestamp, Error> {
+        let (client, start) = (self.client.clone(), self.start);
+        let Decision { result, locked } = self.decide().await?;
+        drop(client.unlock(start, result.clone().ok(), locked).await);
+        result
+    }
+
+    async fn decide(self) -> Result<Decision, Error> {
+        let writes = self.writes.into_iter().map(|(key, value)| Write { key, value }).collect();
+        self.client.decide(self.start, writes, self.is_resumed).await
     }
 }

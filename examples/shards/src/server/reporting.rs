@@ -9,8 +9,7 @@ use futures::channel::mpsc::Receiver;
 use futures::future::select;
 use openconsensus::{AsyncRuntime, GroupId, MembershipAt, RoleName, Standing};
 
-use super::{Inner, Server, lock, write};
-use crate::command::{Answer, Command};
+use super::{Inner, Server, lock};
 use crate::directory::Placed;
 use crate::order::Order;
 use crate::protocol::{Reply, Report, Request, Transport};
@@ -154,24 +153,24 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             // What it has led is not known any more.
             return are_all;
         }
-        for locked in old_locks {
-            // Its client is gone, and nobody has met it since.
+        if !old_locks.is_empty() {
+            // Their clients are gone, and no reader has resolved them.
             let client = client.clone();
             runtime.spawn(async move {
-                client.settle(&locked).await;
+                client.resolve(&old_locks).await;
             });
         }
         let reply = client.ask_directory(|| Request::Report(report.clone())).await;
         let Ok(Reply::Orders { orders, directory, wants_all, over, time, collect_before }) = reply else {
             return true;
         };
-        self.inner.time.store(time, Ordering::Relaxed);
+        self.inner.time.fetch_max(time, Ordering::Relaxed);
         if let Some(known) = client.learn_directory(directory) {
             // For the next start: those that it has joined may be gone by then. If it fails, they are learned again.
             drop(self.inner.replicas.store().write(false, move |tables| tables.put_hosts(&known)).await);
         }
         self.has_reported(report);
-        self.collect(collect_before);
+        self.collect(self.safe_point(collect_before));
         over.into_iter().for_each(|(group, id)| self.remove(group, id));
         orders.into_iter().for_each(|(group, order)| self.carry_out(group, order));
         wants_all
@@ -270,7 +269,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             are_all: false,
             lost: Vec::new(),
             doubtful: Vec::new(),
-            time: surveyed.load(Ordering::Relaxed),
+            time: self.held_back(surveyed.load(Ordering::Relaxed)),
         }
     }
 
@@ -330,9 +329,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             let Some((_, last)) = led.changed.filter(|(first, _)| *first < before) else { continue };
             led.changed = (before <= last).then_some((last, last));
             let Some(raft) = host.get(*group) else { continue };
-            runtime.spawn(async move {
-                while let Ok(Answer::Collected(1..)) = write(&raft, Command::Collect { before }).await {}
-            });
+            runtime.spawn(self.clone().collect_region(*group, raft, before));
         }
     }
 }

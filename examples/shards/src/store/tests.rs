@@ -95,3 +95,10 @@ fn a_write_that_finds_an_undecodable_row_commits_nothing_and_stops_the_store() {
     assert!(store.read().is_err());
     assert!(View::new(store.shared.database.begin_read().unwrap()).unwrap().hosts().unwrap().is_empty());
 }
+
+impl Store {
+    /// A store in a file that syncs only on request, and closes as soon as it is dropped.
+    pub(crate) fn without_thread(file: &Path) -> Self {
+        Self::with(Database::create(file).unwrap(), Writer::Here(Arc::default())).unwrap()
+    }
+}

@@ -59,7 +59,13 @@ fn scan(rows: &Rows<'_, '_>, from: &str, to: &str, at: Timestamp, limit: usize) 
         );
         format!("{}={value}", String::from_utf8(key).unwrap())
     };
-    rows.reader().scan(from.as_bytes(), to.as_bytes(), at, limit).unwrap().into_iter().map(show).collect()
+    rows.reader()
+        .scan(from.as_bytes(), to.as_bytes(), at, limit)
+        .unwrap()
+        .pairs
+        .into_iter()
+        .map(show)
+        .collect()
 }
 
 #[test]
@@ -292,7 +298,8 @@ fn versions_that_nobody_reads_any_more_are_removed_and_no_deleted_key_comes_back
         transact(rows, 60, 62, &[delete("b")]);
         transact(rows, 80, 82, &[put("a", "80")]);
         rows.give_up(20, &keys(&["a"])).unwrap().unwrap();
-        while 0 < rows.collect(b"", b"", 70, 1).unwrap() {
+        let mut next = Key::new();
+        while 0 < rows.collect((b"", b""), &mut next, 70, 1).unwrap() {
             assert_eq!(
                 [get(rows, "a", 70), get(rows, "b", 70), get(rows, "a", 82)],
                 [some("50"), Ok(None), some("80")]
@@ -317,5 +324,39 @@ fn the_data_of_a_region_is_removed_and_nothing_of_its_neighbours() {
         assert_eq!(rows.locks.iter().unwrap().count(), 2);
         rows.clear(b"b", b"").unwrap();
         assert_eq!(scan(rows, "", "", 99, 9), ["a=1"]);
+    });
+}
+
+#[test]
+fn each_step_writes_only_its_own_table_under_its_key_and_timestamp() {
+    with_rows(|rows| {
+        let tables = |rows: &Rows<'_, '_>| {
+            let versions =
+                rows.versions.iter().unwrap().map(|row| format!("version {:?}", row.unwrap().0.value()));
+            let locks = rows.locks.iter().unwrap().map(|row| format!("lock {:?}", row.unwrap().0.value()));
+            let marks = rows.marks.iter().unwrap().map(|row| format!("mark {:?}", row.unwrap().0.value()));
+            versions.chain(locks).chain(marks).collect::<Vec<_>>()
+        };
+        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
+        assert_eq!(tables(rows), ["lock (7, [97])"]);
+        rows.commit(10, 12, &keys(&["a"])).unwrap().unwrap();
+        let version = format!("version (7, [97], {})", !12_u64);
+        assert_eq!(tables(rows), [version.as_str()]);
+        rows.lock_all(NOW, 20, &b"b".into(), &[delete("b")]).unwrap().unwrap();
+        rows.give_up(20, &keys(&["b"])).unwrap().unwrap();
+        assert_eq!(tables(rows), [version.as_str(), "mark (7, [98], 20)"]);
+    });
+}
+
+#[test]
+fn gc_continues_at_the_key_where_it_stopped() {
+    with_rows(|rows| {
+        for start in [10, 20] {
+            transact(rows, start, start + 2, &[put("a", "1"), put("b", "1"), put("c", "1")]);
+        }
+        let mut next = b"b".to_vec();
+        let counts = [(); 3].map(|()| rows.collect((b"", b""), &mut next, 70, 1).unwrap());
+        assert_eq!((counts, next), ([1, 1, 0], b"c".into()));
+        assert_eq!(get(rows, "a", 12), some("1"));
     });
 }

@@ -3,6 +3,7 @@
 mod bank;
 mod data_dir;
 mod histories;
+mod isolation;
 mod oracle;
 mod page;
 mod retries;

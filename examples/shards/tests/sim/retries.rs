@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::lock::Mutex;
-use openconsensus::{BoxFuture, GroupId};
+use openconsensus::{BoxFuture, GroupId, Host};
 use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
+use shards::Shard;
 use shards::client::{Client, Error};
 use shards::command::{Answer, Command};
 use shards::directory::replica_id;
 use shards::protocol::{Failure, Reply, Request, Transport};
 use shards::region::Region;
+use shards::replica::Response;
 use shards::scheduler::Goals;
 use shards::transaction::Write;
 use shards::versions::LATEST;
@@ -24,6 +26,7 @@ const KEYS: &[u8] = b"abcdef";
 
 /// A single host whose regions the test splits and merges directly, so that it controls the timing.
 struct Cluster {
+    host: Host<Shard>,
     links: Links,
     runtime: SimRuntime,
     /// In key order, each with the id of its replica.
@@ -35,7 +38,13 @@ impl Cluster {
     async fn start(sim: &Sim) -> (World, Self) {
         let world = World::start(sim, 1, Goals::default()).await;
         let regions = vec![(Region::of_all_keys(1), replica_id(2, 1))];
-        let cluster = Self { links: world.links.clone(), runtime: sim.world(), regions, next_id: 10_000 };
+        let cluster = Self {
+            host: world.hosts.host(1),
+            links: world.links.clone(),
+            runtime: sim.world(),
+            regions,
+            next_id: 10_000,
+        };
         (world, cluster)
     }
 
@@ -49,6 +58,13 @@ impl Cluster {
             }
         }
         panic!("no leader for {request:?}");
+    }
+
+    /// Logs a command that hosts do not accept from clients.
+    async fn log(&self, region: GroupId, command: Command) -> Response {
+        // This waits for the region's leader.
+        drop(self.send(&Request::Get { region, key: Vec::new(), at: 0 }).await);
+        self.host.get(region).unwrap().write(command).await.unwrap()
     }
 
     fn position(&self, key: u8) -> usize {
@@ -68,16 +84,16 @@ impl Cluster {
             let Ok(Reply::Time(now)) = self.send(&Request::Time).await else { panic!() };
             let left = &mut self.regions[position - 1].0;
             *left = left.joined(&region.closed().unwrap()).unwrap();
-            let join = Request::Change { region: left.id, command: Command::Join { now, right } };
+            let left = left.id;
             // The scheduler may have completed the merge first.
-            assert!(matches!(self.send(&join).await, Ok(_) | Err(Failure::Refused(_))));
+            drop(self.log(left, Command::Join { now, right }).await);
         } else {
             self.next_id += 1;
             let (group, replica) = (self.next_id, replica_id(2 * self.next_id + 1, 1));
             let (version, replicas) = (region.version, [(leader, replica)].into());
             let command = Command::Split { version, key: vec![key], bytes: 0, group, replicas, leader };
-            let response = self.send(&Request::Change { region: region.id, command }).await;
-            let Ok(Reply::Changed(Answer::Split(left, right))) = response else { panic!("{response:?}") };
+            let response = self.log(region.id, command).await;
+            let Ok(Answer::Split(left, right)) = response else { panic!("{response:?}") };
             self.regions.splice(position..position, [(left, leader), (right, replica)]);
         }
     }

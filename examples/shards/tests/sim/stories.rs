@@ -34,7 +34,7 @@ async fn leader(client: &SimClient, region: GroupId) -> Option<u64> {
 }
 
 /// Waits until a host leads a region, or any but that one.
-async fn until_led(world: &World, region: GroupId, host: u64, is_wanted: bool) -> u64 {
+pub(crate) async fn until_led(world: &World, region: GroupId, host: u64, is_wanted: bool) -> u64 {
     let client = world.client();
     for _ in 0..300 {
         if let Some(leads) = leader(&client, region).await.filter(|leads| (*leads == host) == is_wanted) {
@@ -46,7 +46,7 @@ async fn until_led(world: &World, region: GroupId, host: u64, is_wanted: bool) -
 }
 
 /// Waits until the directory is as it should be.
-async fn until(world: &World, what: &str, condition: impl Fn(&Directory) -> bool) -> Directory {
+pub(crate) async fn until(world: &World, what: &str, condition: impl Fn(&Directory) -> bool) -> Directory {
     let client = world.client();
     for _ in 0..300 {
         let directory = directory(&client).await;
@@ -523,11 +523,11 @@ fn a_region_is_split_only_by_an_order_for_what_it_is_now() {
             let (key, leader) = (b"key005".to_vec(), raft.id());
             let replicas = [(leader, replica_id(501, 1))].into();
             let command = Command::Split { version, key, bytes: 0, group: 500, replicas, leader };
-            world.links.ask("host-1", Request::Change { region: 1, command }).await
+            raft.write(command).await.unwrap()
         };
         for (version, is_done) in [(0, false), (2, false), (1, true), (1, false), (2, false)] {
             let answer = split(version).await;
-            let is_refused = matches!(&answer, Err(Failure::Refused(Refused::OtherRegion(_))));
+            let is_refused = matches!(&answer, Err(Refused::OtherRegion(_)));
             assert_eq!((answer.is_ok(), is_refused), (is_done, !is_done), "{version}: {answer:?}");
         }
         assert_eq!(client.scan(b"", b"", 100).await.unwrap().len(), 10);

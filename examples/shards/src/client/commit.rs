@@ -1,0 +1,104 @@
+//! Commits a transaction: in one phase if it fits one log entry, otherwise in two.
+
+use openconsensus::AsyncRuntime;
+
+use super::batch::check_sizes;
+use super::{Client, Error, refused, write_command};
+use crate::command::{Answer, Command, Refused};
+use crate::limits::TOO_OLD_TO_COMMIT;
+use crate::protocol::Transport;
+use crate::region::Key;
+use crate::transaction::{Outcome, Refusal, Write};
+use crate::versions::Timestamp;
+
+/// The result of a commit, and the keys that are still to be committed or rolled back accordingly.
+pub(super) struct Decision {
+    pub(super) result: Result<Timestamp, Error>,
+    pub(super) locked: Vec<Key>,
+}
+
+impl<R: AsyncRuntime, T: Transport> Client<R, T> {
+    /// Decides a transaction with sorted writes. With `may_be_retry`, another attempt may have committed it, or may be doing so.
+    ///
+    /// After an error, readers resolve any remaining locks.
+    pub(super) async fn decide(
+        &self,
+        start: Timestamp,
+        writes: Vec<Write>,
+        may_be_retry: bool,
+    ) -> Result<Decision, Error> {
+        let committed = |commit| Ok(Decision { result: Ok(commit), locked: Vec::new() });
+        check_sizes(&writes)?;
+        let Some(first) = writes.first() else { return committed(start) };
+        let is_one_part = self.parts(writes.clone()).await?.len() == 1;
+        if is_one_part {
+            match self.change(&first.key, || write_command((start, true), start, &writes)).await {
+                Ok(Ok(Answer::Written(commit))) => return committed(commit),
+                // The region has split.
+                Ok(Ok(_) | Err(Refused::OtherRegion(_))) => {}
+                Ok(Err(rejection)) => return Err(refused(rejection)),
+                Err(error) if error.rejection() == Some(TOO_OLD_TO_COMMIT) && !may_be_retry => {
+                    return Err(Error::Conflict(Refusal::GivenUp));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.decide_in_two_phases(start, writes, may_be_retry || is_one_part).await
+    }
+
+    async fn decide_in_two_phases(
+        &self,
+        start: Timestamp,
+        writes: Vec<Write>,
+        may_be_retry: bool,
+    ) -> Result<Decision, Error> {
+        let locked: Vec<Key> = writes.iter().map(|write| write.key.clone()).collect();
+        let primary = locked[0].clone();
+        let lock = |part: &[Write]| Command::Lock { start, primary: primary.clone(), writes: part.to_vec() };
+        let prepared = async {
+            self.for_each_part(writes, lock).await?;
+            self.time().await
+        };
+        let commit = match prepared.await {
+            Ok(commit) => commit,
+            Err(error) => {
+                let error = match error {
+                    Error::Unknown => Error::Unavailable("not all keys could be locked".into()),
+                    error => error,
+                };
+                let result =
+                    if may_be_retry { self.roll_back(start, &primary, error).await? } else { Err(error) };
+                return Ok(Decision { result, locked });
+            }
+        };
+        let command = || Command::Commit { start, commit, keys: vec![primary.clone()] };
+        match self.change(&primary, command).await.and_then(|response| response.map_err(refused)) {
+            Err(Error::Unavailable(_)) if may_be_retry => return Err(Error::Unknown),
+            result => result?,
+        };
+        if !may_be_retry {
+            return Ok(Decision { result: Ok(commit), locked });
+        }
+        // All keys need the primary's timestamp, which another attempt may have chosen. `commit` is an upper bound.
+        Ok(match self.outcome(start, &primary).await {
+            Some(Outcome::Committed(actual)) => Decision { result: Ok(actual), locked },
+            _ => Decision { result: Ok(commit), locked: Vec::new() },
+        })
+    }
+
+    /// Rolls back the primary key and returns `cause`, or returns the timestamp at which another attempt committed it.
+    async fn roll_back(
+        &self,
+        start: Timestamp,
+        primary: &[u8],
+        cause: Error,
+    ) -> Result<Result<Timestamp, Error>, Error> {
+        match self.change(primary, || Command::GiveUp { start, keys: vec![primary.into()] }).await {
+            Ok(Err(Refused::Transaction(Refusal::Committed(commit)))) => Ok(Ok(commit)),
+            // GC may have removed the record of an old commit, but not while the transaction's snapshot is readable.
+            Ok(Ok(_)) if self.scan_page(primary, &[], start, 0).await.is_ok() => Ok(Err(cause)),
+            Err(error) if error.rejection().is_some() => Err(error),
+            _ => Err(Error::Unknown),
+        }
+    }
+}
