@@ -257,15 +257,18 @@ impl<C: TypeConfig> ApplyBatch<C> {
     ///
     /// Batch boundaries differ between nodes, so use each command's timestamp, never the batch's.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (Stamp, &C::Command)> {
-        let skipped = self.judged.iter().flat_map(|judged| judged.skipped.iter());
-        let mut skipped = skipped.map(|(index, _)| *index).peekable();
-        let mut commands = self.entries.iter().filter_map(move |entry| {
-            let command = entry.payload.command()?;
-            let is_skipped = skipped.next_if_eq(&entry.log_id.index).is_some();
-            (!is_skipped).then(|| (entry.stamp(), command))
-        });
-        // Whoever collects the responses knows how many there will be.
-        (0..self.commands).map(move |_| commands.next().expect("they were counted"))
+        let mut skipped = self.judged.as_ref().map_or(&[][..], |judged| &judged.skipped);
+        let mut entries = self.entries.iter();
+        (0..self.commands).map(move |_| {
+            loop {
+                let entry = entries.next().expect("the commands were counted");
+                match (entry.payload.command(), skipped) {
+                    (Some(_), [(index, _), rest @ ..]) if *index == entry.log_id.index => skipped = rest,
+                    (Some(command), _) => break (entry.stamp(), command),
+                    (None, _) => {}
+                }
+            }
+        })
     }
 
     /// The number of [`commands`](Self::commands).
@@ -306,8 +309,13 @@ impl<C: TypeConfig> ApplyBatch<C> {
         self.judged.as_deref()
     }
 
-    pub(crate) fn into_applied_state(self) -> AppliedState<C> {
-        self.applied_state
+    /// Moves `before` to the end of this batch. Shared memberships are cloned only when they change.
+    pub(crate) fn advance(&self, before: &mut AppliedState<C>) {
+        let AppliedState { last_applied, time, membership } = &self.applied_state;
+        (before.last_applied, before.time) = (*last_applied, *time);
+        if before.membership.log_id != membership.log_id {
+            before.membership = membership.clone();
+        }
     }
 }
 

@@ -29,16 +29,22 @@ pub struct Histogram {
 
 impl Histogram {
     /// Counts `value`.
+    #[inline]
     pub fn record(&mut self, value: u64) {
         self.record_many(value, 1);
     }
 
     /// Counts `value` as if it had occurred `times` times.
+    #[inline]
     pub fn record_many(&mut self, value: u64, times: u64) {
         if times == 0 {
             return;
         }
-        *self.count_of(bucket_of(value)) += times;
+        let bucket = bucket_of(value);
+        match self.counts.get_mut(bucket.wrapping_sub(self.first)) {
+            Some(count) => *count += times,
+            None => *self.count_of(bucket) += times,
+        }
         self.count += times;
         self.sum = self.sum.saturating_add(value.saturating_mul(times));
         self.max = self.max.max(value);
@@ -153,6 +159,7 @@ impl Histogram {
 }
 
 /// The bucket that a value is counted in.
+#[inline]
 fn bucket_of(value: u64) -> usize {
     let value = value.min((1 << VALUE_BITS) - 1);
     if value < STEPS {

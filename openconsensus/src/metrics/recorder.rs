@@ -51,6 +51,7 @@ impl Recorder {
 }
 
 /// Records the time from `from` to `to`, or zero if two tasks read the clock in the opposite order.
+#[inline]
 pub(crate) fn record(histogram: &mut Histogram, from: Instant, to: Instant, times: u64) {
     if from < to { histogram.record_time(to - from, times) } else { histogram.record_many(0, times) }
 }

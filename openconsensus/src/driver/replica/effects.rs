@@ -49,24 +49,27 @@ impl<C: TypeConfig> Replica<C> {
         if !round.effects.leadership.is_empty() {
             self.shared.leadership.tell(std::mem::take(&mut round.effects.leadership));
         }
-        if std::mem::take(&mut round.effects.state_changed) {
-            self.publisher.is_stale = true;
-            self.orphan_writes(round.now, self.engine.leading_term());
-            self.peers.update(self.engine.membership_at());
-        }
+        self.publisher.is_stale |= round.effects.state_changed;
     }
 
     fn send_messages(&self, round: &mut Round<C>) {
-        for (peer, mut message) in round.effects.messages.drain(..) {
+        for (peer, message) in &mut round.effects.messages {
             if let Body::ChangeResponse { answer: Err(error), .. } = &mut message.body
                 && let ChangeMembershipError::Join(error) = &mut **error
             {
                 explain(error, &*round.environment);
             }
             if let Some((place, _)) = &self.hosted {
-                place.address(peer, &mut message);
+                place.address(*peer, message);
             }
-            self.peers.send(&mut round.outbox, round.now, &self.engine, peer, message);
+        }
+        // Messages are large, so each is moved only once.
+        let mut messages = round.effects.messages.drain(..);
+        while let Some((peer, message)) = messages.as_slice().first() {
+            let batch = self.peers.route(&mut round.outbox, round.now, &self.engine, *peer, message);
+            if let Some((_, message)) = messages.next() {
+                batch.push(message);
+            }
         }
     }
 
@@ -100,7 +103,7 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Starts the outcome timeout for writes that this node appended in another term than `leading`.
     #[inline]
-    fn orphan_writes(&mut self, now: Instant, leading: Option<Term>) {
+    pub(super) fn orphan_writes(&mut self, now: Instant, leading: Option<Term>) {
         if self.pending.has_other_than(leading) {
             let timeout = Duration::from_millis(self.engine.config().tuning.write_outcome_timeout_ms);
             self.pending.keep_only(leading, now + timeout);

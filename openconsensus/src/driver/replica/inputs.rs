@@ -9,7 +9,6 @@ use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
-use crate::message::Message;
 use crate::metrics::record;
 use crate::sync::Reasons;
 use crate::type_config::TypeConfig;
@@ -30,7 +29,7 @@ impl<C: TypeConfig> Replica<C> {
         round: &mut Round<C>,
         reasons: Reasons,
         is_due: bool,
-        messages: impl Iterator<Item = (C::NodeId, Message<C>)>,
+        messages: impl Iterator<Item = Input<C>>,
     ) -> Result<(), Box<Fatal>> {
         if reasons.contains(Reasons::INBOX) {
             self.shared.inbox.take_now(&mut round.items);
@@ -52,8 +51,8 @@ impl<C: TypeConfig> Replica<C> {
             self.completed(round, durable, applied);
         }
         let reads = (!round.items.is_empty()).then(|| self.accept_items(round));
-        for (from, message) in messages {
-            self.engine.step(now, Input::Receive { from, message });
+        for message in messages {
+            self.engine.step(now, message);
         }
         // After the messages, one of which may be the leader's heartbeat.
         if is_due {
@@ -78,9 +77,11 @@ impl<C: TypeConfig> Replica<C> {
             applied =
                 self.machine.start(&self.waker, round.now, self.engine.config().tuning.apply_entries_max)?;
         }
-        if durable.is_some() || applied.is_some() {
+        if durable.is_some() {
             self.engine.lend_buffers(&mut round.effects);
-            self.completed(round, durable, applied);
+        }
+        self.completed(round, durable, applied);
+        if durable.is_some() || self.engine.has_effects() {
             self.execute_effects(round);
         }
         Ok(())
@@ -94,6 +95,7 @@ impl<C: TypeConfig> Replica<C> {
         if let Some(Applied { last, began }) = applied {
             record(&mut times.apply_call, began, now, 1);
             times.apply_entries.record(last.index - self.engine.applied().index);
+            self.publisher.is_stale = true;
             self.stages.applied(times, now, last);
             self.engine.step(now, Input::Applied { last });
             self.requests.applied(now, last.index, times);

@@ -30,7 +30,6 @@ use crate::driver::stores::machine::Machine;
 use crate::driver::write::pending::Pending;
 use crate::engine::{Effects, Engine, Input, SnapshotId};
 use crate::error::Fatal;
-use crate::message::Message;
 use crate::sync::{Reasons, TaskGuard};
 use crate::type_config::{GroupId, TypeConfig};
 
@@ -137,7 +136,7 @@ impl<C: TypeConfig> Replica<C> {
         &mut self,
         round: &mut Round<C>,
         is_signalled: bool,
-        messages: impl Iterator<Item = (C::NodeId, Message<C>)>,
+        messages: impl Iterator<Item = Input<C>>,
     ) -> Result<Option<Instant>, Box<Fatal>> {
         let _span = self.is_traced.then(|| self.shared.span.clone().entered());
         let reasons = if is_signalled { self.shared.signal.take() } else { Reasons::NONE };
@@ -159,6 +158,8 @@ impl<C: TypeConfig> Replica<C> {
             passes += 1;
             self.start_store_calls(round)?;
         }
+        self.orphan_writes(round.now, self.engine.leading_term());
+        self.peers.update(self.engine.membership_at());
         if is_due {
             self.pending.expire(round.now);
             self.requests.expire(round.now, &mut round.times);

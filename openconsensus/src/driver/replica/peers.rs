@@ -29,21 +29,22 @@ impl<C: TypeConfig> Peers<C> {
         Self { known, removed: BTreeMap::new(), unreachable: BTreeMap::new() }
     }
 
+    /// The batch that `message` belongs in.
     #[inline]
-    pub(super) fn send(
+    pub(super) fn route<'a>(
         &self,
-        outbox: &mut Outbox<C>,
+        outbox: &'a mut Outbox<C>,
         now: Instant,
         engine: &Engine<C>,
         peer: C::NodeId,
-        message: Message<C>,
-    ) {
+        message: &Message<C>,
+    ) -> &'a mut Vec<Message<C>> {
         let node = self.address(engine, peer).filter(|_| !message.goes_back());
         // Node 1 has moved while node 3 is down. Node 2's vote must reach it, or no leader can record the new address.
         if node.is_some() && self.unreachable.get(&peer).is_some_and(|until| now < *until) {
             outbox.batch(C::host(peer), None).push(message.clone());
         }
-        outbox.batch(C::host(peer), node).push(message);
+        outbox.batch(C::host(peer), node)
     }
 
     pub(super) fn unreachable(&mut self, now: Instant, peer: C::NodeId) {
@@ -55,6 +56,7 @@ impl<C: TypeConfig> Peers<C> {
         engine.address(peer).or_else(|| self.known.membership.node(peer)).or_else(|| self.removed.get(&peer))
     }
 
+    #[inline]
     pub(super) fn update(&mut self, at: &MembershipAt<C>) {
         if self.known.log_id != at.log_id {
             let before = std::mem::replace(&mut self.known, at.clone()).membership;

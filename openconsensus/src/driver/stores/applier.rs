@@ -223,8 +223,11 @@ where
                 "the command of entry {entry} belongs to a session, and the state machine of this node keeps none"
             )))
         })?;
-        let commands = batch.commands_len();
-        let responses = self.state_machine.apply(batch.clone()).await.map_err(|error| {
+        let (commands, version) = (batch.commands_len(), batch.schema_version());
+        // An error stops the node, so this need not wait for the call.
+        batch.advance(&mut self.applied);
+        let kept = (batch.has_sessions() || !waiting.is_empty()).then(|| batch.clone());
+        let responses = self.state_machine.apply(batch).await.map_err(|error| {
             let what = format!("applying entries {}..{}", range.start, range.end);
             Fatal::StateMachine(AnyError::new(&error).add_context(|| what))
         })?;
@@ -237,9 +240,12 @@ where
                 range.end
             ))).into());
         }
-        self.shared.admission.applied(batch.schema_version());
-        self.answer(&batch, responses, waiting);
-        self.applied = batch.into_applied_state();
+        if 1 < version {
+            self.shared.admission.applied(version);
+        }
+        if let Some(batch) = &kept {
+            self.answer(batch, responses, waiting);
+        }
         Ok(self.applied.last_applied)
     }
 

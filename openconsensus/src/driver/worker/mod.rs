@@ -1,6 +1,7 @@
 //! The one loop of the driver. Each round takes all input, visits every replica that has some, and sends one batch to each peer host.
 
 mod alarm;
+mod group_map;
 mod pacing;
 mod slots;
 

@@ -1,14 +1,17 @@
 //! A worker's slab of replicas, and the schedule of visits to them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::driver::replica::{Replica, earliest};
 use crate::driver::round::Round;
 use crate::driver::state::task::guarded;
+use crate::engine::Input;
 use crate::error::Fatal;
 use crate::message::Message;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::type_config::TypeConfig;
+
+use super::group_map::GroupMap;
 
 /// A replica is [settled](Replica::settle) once it has gone a whole such interval without a visit.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +23,7 @@ const KEPT_MESSAGES_MAX: usize = 64;
 pub(super) struct Slots<C: TypeConfig> {
     slots: Vec<Slot<C>>,
     free: Vec<usize>,
-    groups: BTreeMap<GroupId, Address<C>>,
+    groups: GroupMap<Address<C>>,
     /// The slots to visit in this round.
     due: VecDeque<usize>,
     /// This round's messages, linked into one list per slot.
@@ -50,7 +53,7 @@ struct Slot<C: TypeConfig> {
 type Address<C> = (<C as TypeConfig>::NodeId, usize);
 
 struct Envelope<C: TypeConfig> {
-    content: Option<(C::NodeId, Message<C>)>,
+    content: Option<Input<C>>,
     next: Option<u32>,
 }
 
@@ -98,7 +101,8 @@ impl<C: TypeConfig> Slots<C> {
         let found = self.groups.get(&message.recipient.group);
         let Some(&(_, index)) = found.filter(|(id, _)| *id == between.to) else { return };
         let at = u32::try_from(self.mail.len()).expect("a round has fewer than 2^32 messages");
-        self.mail.push(Envelope { content: Some((between.from, message)), next: None });
+        self.mail
+            .push(Envelope { content: Some(Input::Receive { from: between.from, message }), next: None });
         let (_, last) = self.schedule(index).mail.get_or_insert((at, at));
         let previous = std::mem::replace(last, at);
         if previous != at {
