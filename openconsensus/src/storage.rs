@@ -383,7 +383,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
 
     /// Whether polling [`apply`](Self::apply) may hold its thread for long: by blocking I/O, a contended lock or heavy computation.
     ///
-    /// With the default, `true`, each call runs in a task of its own, and delays neither elections nor other groups. Return `false` if
+    /// With the default, `true`, it runs in a task of the node's own, and delays neither elections nor other groups. Return `false` if
     /// `apply` only makes short changes in memory, or awaits another thread. The worker then polls it directly, which is faster.
     fn apply_may_block(&self) -> bool {
         true

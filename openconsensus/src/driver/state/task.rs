@@ -3,12 +3,13 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use futures::FutureExt;
 use tracing::Instrument;
 
 use crate::error::Fatal;
-use crate::runtime::{AsyncRuntime, MaybeSend};
+use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::sync::TaskGuard;
 use crate::type_config::TypeConfig;
 
@@ -55,13 +56,21 @@ impl<C: TypeConfig> Drop for Running<C> {
 }
 
 /// Not an `async fn`, whose state would hold the task twice.
-pub(crate) fn without_panic<T>(task: impl Future<Output = T>) -> impl Future<Output = Result<T, Fatal>> {
+fn without_panic<T>(task: impl Future<Output = T>) -> impl Future<Output = Result<T, Fatal>> {
     AssertUnwindSafe(task).catch_unwind().map(|end| end.map_err(|panic| Fatal::Panicked(panic_text(&*panic))))
 }
 
 #[inline]
 pub(crate) fn guarded<T>(call: impl FnOnce() -> T) -> Result<T, Box<Fatal>> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| Box::new(Fatal::Panicked(panic_text(&*panic))))
+}
+
+#[inline]
+pub(crate) fn poll_guarded<T>(
+    future: &mut BoxFuture<'_, T>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<T, Box<Fatal>>> {
+    guarded(|| future.poll_unpin(cx).map(Ok)).unwrap_or_else(|panic| Poll::Ready(Err(panic)))
 }
 
 pub(crate) fn panic_text(panic: &dyn Any) -> String {

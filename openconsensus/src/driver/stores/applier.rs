@@ -15,7 +15,7 @@ use crate::driver::snapshot;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::item::{Item, Recall, SnapshotReader};
 use crate::driver::state::shared::Shared;
-use crate::driver::state::task::{spawn, without_panic};
+use crate::driver::state::task::spawn;
 use crate::driver::write::answers::{Waiting, answer};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
@@ -66,16 +66,14 @@ pub(super) struct Done<C: TypeConfig> {
     pub(super) rest: Option<Box<Committed<C>>>,
 }
 
-/// A call in flight.
-pub(super) enum Call<C: TypeConfig> {
-    /// The worker polls it.
-    Inline(BoxFuture<'static, Done<C>>),
-    /// A task of its own polls it, and may block.
-    Spawned(oneshot::Receiver<Result<Done<C>, Box<Fatal>>>),
-}
+pub(super) type Call<C> = BoxFuture<'static, Done<C>>;
 
 /// An [`Applier`] without its type parameters.
 pub(super) trait AnyApplier<C: TypeConfig>: MaybeSend {
+    fn may_block(&self) -> bool;
+
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
     /// Applies the first `entries_max` entries, or fewer.
     fn start_apply(self: Box<Self>, committed: Committed<C>, entries_max: u64) -> Call<C>;
 
@@ -99,40 +97,28 @@ where
     D: RaftLogReader<C>,
     S: RaftStateMachine<C>,
 {
+    fn may_block(&self) -> bool {
+        self.state_machine.apply_may_block()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(task.instrument(self.shared.span.clone()));
+    }
+
     fn start_apply(mut self: Box<Self>, mut committed: Committed<C>, entries_max: u64) -> Call<C> {
-        // A log reader may block too.
-        let may_block = self.state_machine.apply_may_block() || committed.apply.entries.is_empty();
-        let task = may_block.then(|| (self.runtime.clone(), self.shared.span.clone()));
-        let call = Box::pin(async move {
+        Box::pin(async move {
             let result = self.apply_prefix(&mut committed, entries_max).await.map(Some);
             let rest = (!committed.apply.range.is_empty()).then(|| Box::new(committed));
             Done { applier: self, result, rest }
-        });
-        match task {
-            Some((runtime, span)) => spawned(&runtime, span, call),
-            None => Call::Inline(call),
-        }
+        })
     }
 
     fn start_work(mut self: Box<Self>, work: Work<C>) -> Call<C> {
-        let (runtime, span) = (self.runtime.clone(), self.shared.span.clone());
-        let call = Box::pin(async move {
+        Box::pin(async move {
             let result = self.work(work).await.map(|()| None).map_err(Box::new);
             Done { applier: self, result, rest: None }
-        });
-        spawned(&runtime, span, call)
+        })
     }
-}
-
-fn spawned<C: TypeConfig>(
-    runtime: &impl AsyncRuntime,
-    span: tracing::Span,
-    call: BoxFuture<'static, Done<C>>,
-) -> Call<C> {
-    let (sender, receiver) = oneshot::channel();
-    // The receiver is gone only if the executor has dropped the worker.
-    runtime.spawn(without_panic(call).map(|done| drop(sender.send(done.map_err(Box::new)))).instrument(span));
-    Call::Spawned(receiver)
 }
 
 impl<C, R, D, S> Applier<C, R, D, S>

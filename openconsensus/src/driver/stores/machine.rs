@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyerror::AnyError;
 use futures::FutureExt;
 
-use crate::driver::state::task::guarded;
+use crate::driver::state::task::poll_guarded;
 use crate::entries::Entries;
 use crate::entry::LogId;
 use crate::error::Fatal;
@@ -18,6 +18,7 @@ use crate::storage::{RaftLogReader, RaftStateMachine};
 use crate::type_config::TypeConfig;
 
 use super::applier::{AnyApplier, Applier, Call, Committed, Done, Work};
+use super::offload::Offload;
 
 enum Queued<C: TypeConfig> {
     Entries(Committed<C>),
@@ -33,8 +34,12 @@ pub(crate) struct Applied {
 pub(crate) struct Machine<C: TypeConfig> {
     /// `None` during a call, and after a panic.
     applier: Option<Box<dyn AnyApplier<C>>>,
-    /// With the time at which it began.
-    in_flight: Option<(Call<C>, Instant)>,
+    /// When the call in flight began.
+    in_flight: Option<Instant>,
+    /// That call, if the worker polls it.
+    inline: Option<Call<C>>,
+    /// Runs all other calls. An idle node has none.
+    offload: Option<Offload<Done<C>>>,
     queued: VecDeque<Queued<C>>,
     /// [`RaftStateMachine::failed`].
     failed: BoxFuture<'static, io::Error>,
@@ -45,7 +50,14 @@ impl<C: TypeConfig> Machine<C> {
         mut applier: Applier<C, impl AsyncRuntime, impl RaftLogReader<C>, impl RaftStateMachine<C>>,
     ) -> Self {
         let failed = applier.state_machine.failed();
-        Self { applier: Some(Box::new(applier)), in_flight: None, queued: VecDeque::new(), failed }
+        Self {
+            applier: Some(Box::new(applier)),
+            in_flight: None,
+            inline: None,
+            offload: None,
+            queued: VecDeque::new(),
+            failed,
+        }
     }
 
     pub(crate) fn push_entries(&mut self, committed: Committed<C>) {
@@ -58,14 +70,14 @@ impl<C: TypeConfig> Machine<C> {
 
     /// When the call in flight began.
     pub(crate) fn busy_since(&self) -> Option<Instant> {
-        self.in_flight.as_ref().map(|(_, began)| *began)
+        self.in_flight
     }
 
     pub(crate) fn can_start(&self) -> bool {
         self.applier.is_some() && !self.queued.is_empty()
     }
 
-    /// Starts the next call and polls it once. Requires [`can_start`](Self::can_start).
+    /// Starts the next call, which may complete at once. Requires [`can_start`](Self::can_start).
     pub(crate) fn start(
         &mut self,
         waker: &Waker,
@@ -73,7 +85,16 @@ impl<C: TypeConfig> Machine<C> {
         entries_max: u64,
     ) -> Result<Option<Applied>, Box<Fatal>> {
         let applier = self.applier.take().expect("no call is in flight");
-        let call = match self.queued.pop_front().expect("a call is queued") {
+        let next = self.queued.pop_front().expect("a call is queued");
+        // Entries that are not in memory need the log reader, which may block too.
+        let is_in_memory = matches!(&next, Queued::Entries(committed) if !committed.apply.entries.is_empty());
+        let may_block = !is_in_memory || applier.may_block();
+        if may_block && self.offload.is_none() {
+            let (offload, task) = Offload::new();
+            applier.spawn(task);
+            self.offload = Some(offload);
+        }
+        let call = match next {
             Queued::Entries(mut committed) => {
                 if !self.queued.is_empty() {
                     self.merge_next(&mut committed, entries_max);
@@ -82,7 +103,12 @@ impl<C: TypeConfig> Machine<C> {
             }
             Queued::Work(work) => applier.start_work(*work),
         };
-        self.in_flight = Some((call, now));
+        self.in_flight = Some(now);
+        if may_block && let Some(offload) = &self.offload {
+            offload.start(call, waker);
+            return Ok(None);
+        }
+        self.inline = Some(call);
         self.poll_call(waker)
     }
 
@@ -115,19 +141,13 @@ impl<C: TypeConfig> Machine<C> {
     }
 
     fn poll_call(&mut self, waker: &Waker) -> Result<Option<Applied>, Box<Fatal>> {
-        let Some((call, began)) = &mut self.in_flight else { return Ok(None) };
-        let (cx, began) = (&mut Context::from_waker(waker), *began);
-        let polled = match call {
-            Call::Inline(call) => {
-                guarded(|| call.poll_unpin(cx).map(Ok)).unwrap_or_else(|panic| Poll::Ready(Err(panic)))
-            }
-            // The sender is lost if the executor drops its task.
-            Call::Spawned(end) => {
-                end.poll_unpin(cx).map(|end| end.unwrap_or_else(|_| Err(Fatal::Stopped.into())))
-            }
+        let Some(began) = self.in_flight else { return Ok(None) };
+        let polled = match &mut self.inline {
+            Some(call) => poll_guarded(call, &mut Context::from_waker(waker)),
+            None => self.offload.as_ref().expect("it runs the call").poll(waker),
         };
         let Poll::Ready(end) = polled else { return Ok(None) };
-        self.in_flight = None;
+        (self.in_flight, self.inline) = (None, None);
         let Done { applier, result, rest } = end?;
         self.applier = Some(applier);
         let last = result?;
@@ -139,6 +159,9 @@ impl<C: TypeConfig> Machine<C> {
 
     pub(crate) fn shrink(&mut self) {
         self.queued.shrink_to_fit();
+        if self.in_flight.is_none() {
+            self.offload = None;
+        }
     }
 
     /// Drops the queued calls, whose clients learn that the outcome is unknown. Then waits for the call in flight, which is never

@@ -4,3 +4,4 @@ pub(super) mod applier;
 pub(super) mod catch_up;
 pub(super) mod log;
 pub(super) mod machine;
+mod offload;

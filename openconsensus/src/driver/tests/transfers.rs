@@ -323,6 +323,8 @@ fn a_snapshot_travels_no_faster_than_the_limit() {
     let tuning =
         Tuning { snapshots_max: 1, snapshot_bytes_per_second_max: Some(500_000), ..Tuning::default() };
     let world = World::with(tuning, &[], None);
+    // The sender sends no heartbeats.
+    world.receiver.raft.pause_elections(true).unwrap();
     let (installed, took) = world.end();
     assert_eq!(installed, Some(world.last.index));
     assert!(Duration::from_millis(1900) < took && took < Duration::from_millis(2200), "{took:?}");

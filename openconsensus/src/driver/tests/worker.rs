@@ -78,11 +78,11 @@ impl World {
 }
 
 #[test]
-fn a_host_has_a_task_for_each_worker_and_none_for_a_group() {
+fn a_host_has_a_task_for_each_worker_and_none_for_an_idle_group() {
     for workers in [1, 3] {
         let world = World::new(workers, false);
         assert!(world.write_all().iter().all(|response| *response == Ok(1)));
-        world.pass(10);
+        world.pass(3000);
         assert_eq!(world.runtime.tasks(), workers + 1, "the workers and the heartbeats");
         let World { runtime, host, .. } = world;
         drop(host);
