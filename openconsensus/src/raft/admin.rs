@@ -274,7 +274,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 }
 
-/// A request that the core loop gives a name.
+/// A request that the worker gives a name.
 pub(super) const UNNAMED: RequestId = RequestId(0);
 
 pub(super) fn unexpected<C: TypeConfig>(reply: &Reply<C>) -> ! {

@@ -1,6 +1,5 @@
 //! The single writer of a node's log. Writes that queue up during a call share the next one (group commit).
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll, Waker};
@@ -17,6 +16,8 @@ use crate::metrics::{Histogram, Recorder, record};
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::storage::RaftLogStorage;
 use crate::type_config::TypeConfig;
+
+use super::fifo::Fifo;
 
 /// One call of the storage.
 enum Call<C: TypeConfig> {
@@ -66,7 +67,7 @@ pub(crate) struct LogWriter<C: TypeConfig> {
     store: Option<Box<dyn Store<C>>>,
     in_flight: Option<InFlight<C>>,
     /// Each with the last write that it completes.
-    queued: VecDeque<(Call<C>, WriteId)>,
+    queued: Fifo<(Call<C>, WriteId)>,
     pushed: WriteId,
     durable: WriteId,
     reported: WriteId,
@@ -78,7 +79,7 @@ impl<C: TypeConfig> LogWriter<C> {
         Self {
             store: Some(Box::new(log)),
             in_flight: None,
-            queued: VecDeque::new(),
+            queued: Fifo::new(),
             pushed: WriteId::default(),
             durable: WriteId::default(),
             reported: WriteId::default(),

@@ -1,6 +1,5 @@
 //! The queue in front of a state machine. All calls share it, so that no snapshot overtakes the entries before it.
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll, Waker};
@@ -18,6 +17,7 @@ use crate::storage::{RaftLogReader, RaftStateMachine};
 use crate::type_config::TypeConfig;
 
 use super::applier::{AnyApplier, Applier, Call, Committed, Done, Work};
+use super::fifo::Fifo;
 use super::offload::Offload;
 
 enum Queued<C: TypeConfig> {
@@ -40,7 +40,7 @@ pub(crate) struct Machine<C: TypeConfig> {
     inline: Option<Call<C>>,
     /// Runs all other calls. An idle node has none.
     offload: Option<Offload<Done<C>>>,
-    queued: VecDeque<Queued<C>>,
+    queued: Fifo<Queued<C>>,
     /// [`RaftStateMachine::failed`].
     failed: BoxFuture<'static, io::Error>,
 }
@@ -55,7 +55,7 @@ impl<C: TypeConfig> Machine<C> {
             in_flight: None,
             inline: None,
             offload: None,
-            queued: VecDeque::new(),
+            queued: Fifo::new(),
             failed,
         }
     }
@@ -167,7 +167,7 @@ impl<C: TypeConfig> Machine<C> {
     /// Drops the queued calls, whose clients learn that the outcome is unknown. Then waits for the call in flight, which is never
     /// cancelled, and drops the state machine.
     pub(crate) async fn close(mut self) {
-        self.queued.clear();
+        self.queued = Fifo::new();
         poll_fn(|cx| {
             // The node has stopped already, and keeps its first reason.
             drop(self.poll_call(cx.waker()));

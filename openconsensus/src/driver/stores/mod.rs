@@ -2,6 +2,7 @@
 
 pub(super) mod applier;
 pub(super) mod catch_up;
+mod fifo;
 pub(super) mod log;
 pub(super) mod machine;
 mod offload;

@@ -1,5 +1,6 @@
 //! Tests of a state machine's queue and calls, with stores in memory.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

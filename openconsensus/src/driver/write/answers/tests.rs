@@ -69,7 +69,7 @@ fn those_of_a_lost_leadership_stay_beside_those_of_the_next_one() {
     assert_eq!(answers(&mut a), [dropped(), dropped(), None]);
     assert_eq!(answers(&mut b), [Some(Ok(60)), None, None], "the response goes to whom it belongs");
     assert_eq!(pending.next_deadline(), Some(later));
-    // What the apply loop has found out decides those that it was not given.
+    // What the applier has found out decides those that it was not given.
     pending.superseded(LogId::new(1, 5));
     assert_eq!(answers(&mut a[2..]), [dropped()]);
     assert_eq!(pending.next_deadline(), None);
