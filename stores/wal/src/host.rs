@@ -31,7 +31,8 @@ pub(crate) const ONLY_GROUP: u64 = 0;
 /// A group that retains old entries does not pin old segments: they are relocated once the log exceeds both three
 /// segments and three times its live size.
 ///
-/// Each segment starts with about 100 bytes of state per group.
+/// Each segment starts with about 100 bytes of state per group. In memory, a group takes under 1 KiB, plus about 8 bytes for each
+/// unpurged append that lies 64 KiB or more after the last indexed one.
 ///
 /// Cheap to clone. The log is closed when all clones and all groups have been dropped.
 ///
@@ -230,11 +231,11 @@ impl View {
     }
 
     /// Queues a call at once; the future is the answer.
-    pub(crate) fn call(&self, what: Call) -> Done {
+    pub(crate) fn call(&self, what: Call) -> Done<'_> {
         let (group, progress) = (self.group.clone(), self.progress.clone());
         let call = progress.issue();
         self.running.queue.push(Request { group, progress, call, what });
-        Done::new(self.progress.clone(), call)
+        Done::new(&self.progress, call)
     }
 }
 

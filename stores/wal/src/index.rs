@@ -1,11 +1,14 @@
 //! What is known of one group in memory: cursors, and where its entries are.
 
+mod runs;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use openconsensus::{Index, LogId, Term};
 
 use crate::frame::{Cursors, Hard};
+use crate::index::runs::Runs;
 use crate::records::Summary;
 
 /// A run ends when it has become so long, so that the index stays small and a read does not begin far before its entry.
@@ -81,7 +84,7 @@ impl Needed {
 #[derive(Debug, Default)]
 pub(crate) struct GroupState {
     cursors: Cursors,
-    runs: VecDeque<Run>,
+    runs: Runs,
     term_starts: VecDeque<LogId>,
     memberships: VecDeque<Index>,
     /// The next entries begin a run: there are others where they would continue the last one.
@@ -118,7 +121,7 @@ impl GroupState {
     pub(crate) fn missing(&self) -> Option<Range<Index>> {
         let live = self.live();
         let mut next = live.start;
-        for run in &self.runs {
+        for run in self.runs.iter_from(0) {
             if next < run.first {
                 return Some(next..run.first);
             }
@@ -132,8 +135,7 @@ impl GroupState {
         if index == self.cursors.purged.index {
             return self.cursors.purged.term;
         }
-        let run = self.runs.get(self.runs.partition_point(|run| run.end <= index));
-        if run.is_none_or(|run| index < run.first) {
+        if !self.runs.contains(index) {
             return 0;
         }
         let place = self.term_starts.partition_point(|start| start.index <= index);
@@ -154,10 +156,10 @@ impl GroupState {
 
     /// Entries stand in a frame. They follow the last one.
     pub(crate) fn append(&mut self, place: Place, entries: &Summary, commit: Index, needed: &mut Needed) {
-        let (first, end) = (entries.first().index, entries.last().index + 1);
+        let (first, end) = (entries.first.index, entries.last().index + 1);
         needed.add(place);
         let is_cut = std::mem::take(&mut self.is_cut);
-        match self.runs.back_mut() {
+        match self.runs.last_mut() {
             Some(Run { end: last_end, place: last, .. })
                 if !is_cut
                     && *last_end == first
@@ -167,7 +169,7 @@ impl GroupState {
                 *last_end = end;
                 last.bytes += place.bytes;
             }
-            _ => self.runs.push_back(Run { first, end, place }),
+            _ => self.runs.push(Run { first, end, place }),
         }
         self.note(entries);
         self.cursors.last = entries.last();
@@ -176,7 +178,7 @@ impl GroupState {
 
     /// Why entries that are there cannot have been written once more, if they cannot.
     pub(crate) fn check_moved(&self, entries: &Summary) -> Result<(), String> {
-        let (first, last) = (entries.first(), entries.last());
+        let (first, last) = (entries.first, entries.last());
         let live = self.live();
         let is_known = [first, last].iter().all(|id| [0, id.term].contains(&self.term_at(id.index)));
         if !live.contains(&first.index) || !live.contains(&last.index) || !is_known {
@@ -188,17 +190,8 @@ impl GroupState {
 
     /// Entries that are there already are to be read in another frame.
     pub(crate) fn relocate(&mut self, place: Place, entries: &Summary, needed: &mut Needed) {
-        let (first, end) = (entries.first().index, entries.last().index + 1);
-        let from = self.runs.partition_point(|run| run.end <= first);
-        let to = self.runs.partition_point(|run| run.first < end);
-        let old: Vec<Run> = self.runs.drain(from..to).collect();
-        let before = old.first().and_then(|run| run.part(0..first));
-        let behind = old.last().and_then(|run| run.part(end..Index::MAX));
-        for run in [behind, Some(Run { first, end, place }), before].into_iter().flatten() {
-            needed.add(run.place);
-            self.runs.insert(from, run);
-        }
-        old.iter().for_each(|run| needed.remove(run.place));
+        let (first, end) = (entries.first.index, entries.last().index + 1);
+        self.runs.replace(first..end, Some(place), needed);
         self.note(entries);
         let last = self.cursors.last;
         if last.term == 0 {
@@ -209,7 +202,7 @@ impl GroupState {
     /// Remembers the terms and the memberships of entries. Terms never fall from one entry to the next, so all entries between
     /// two of the same term are of that term.
     fn note(&mut self, entries: &Summary) {
-        for start in &entries.term_starts {
+        for start in std::iter::once(&entries.first).chain(&entries.term_changes) {
             let place = self.term_starts.partition_point(|known| known.index < start.index);
             if place.checked_sub(1).is_some_and(|before| self.term_starts[before].term == start.term) {
                 continue;
@@ -229,14 +222,7 @@ impl GroupState {
     /// Removes the entries at and after `from`, which is above the purged one and not behind the end.
     pub(crate) fn truncate(&mut self, from: Index, needed: &mut Needed) {
         let last = LogId::new(self.term_at(from - 1), from - 1);
-        while let Some(run) = self.runs.back().copied().filter(|run| from < run.end) {
-            self.runs.pop_back();
-            needed.remove(run.place);
-            if let Some(left) = run.part(0..from) {
-                needed.add(left.place);
-                self.runs.push_back(left);
-            }
-        }
+        self.runs.replace(from..Index::MAX, None, needed);
         while self.term_starts.back().is_some_and(|start| from <= start.index) {
             self.term_starts.pop_back();
         }
@@ -253,20 +239,13 @@ impl GroupState {
         self.cursors.purged = upto;
         if self.cursors.last.index <= upto.index {
             self.cursors.last = upto;
-            self.runs.drain(..).for_each(|run| needed.remove(run.place));
+            self.runs.replace(0..Index::MAX, None, needed);
             self.term_starts.clear();
             self.memberships.clear();
             return;
         }
         let next = upto.index + 1;
-        while let Some(run) = self.runs.front().copied().filter(|run| run.first < next) {
-            self.runs.pop_front();
-            needed.remove(run.place);
-            if let Some(left) = run.part(next..Index::MAX) {
-                needed.add(left.place);
-                self.runs.push_front(left);
-            }
-        }
+        self.runs.replace(0..next, None, needed);
         while self.term_starts.get(1).is_some_and(|start| start.index <= next) {
             self.term_starts.pop_front();
         }
@@ -277,7 +256,7 @@ impl GroupState {
 
     /// Removes everything.
     pub(crate) fn clear(&mut self, needed: &mut Needed) {
-        self.runs.drain(..).for_each(|run| needed.remove(run.place));
+        self.runs.replace(0..Index::MAX, None, needed);
         *self = Self { truncations: self.truncations + 1, ..Self::default() };
     }
 
@@ -290,14 +269,12 @@ impl GroupState {
 
     /// The runs in which the entries from `index` on are; at most `count_max`.
     pub(crate) fn runs_from(&self, index: Index, count_max: usize) -> Vec<Run> {
-        let from = self.runs.partition_point(|run| run.end <= index);
-        self.runs.range(from..).copied().take(count_max).collect()
+        self.runs.iter_from(index).take(count_max).collect()
     }
 
     /// The first run of entries from `index` on that is in this segment.
     pub(crate) fn run_in(&self, segment: u64, index: Index) -> Option<Run> {
-        let from = self.runs.partition_point(|run| run.end <= index);
-        self.runs.range(from..).find(|run| run.place.segment == segment).copied()
+        self.runs.first_in(segment, index)
     }
 }
 
@@ -309,7 +286,8 @@ mod tests {
         let count = (range.end - range.start) as u32;
         Summary {
             count,
-            term_starts: vec![LogId::new(term, range.start)],
+            first: LogId::new(term, range.start),
+            term_changes: vec![],
             last_term: term,
             memberships: vec![],
         }
@@ -440,11 +418,7 @@ mod tests {
         // Its last entry is known by its index alone.
         known.truncate(21);
         assert_eq!(known.state.cursors().last, LogId::new(0, 20));
-        let rest = Summary {
-            term_starts: vec![LogId::new(1, 11), LogId::new(2, 15)],
-            last_term: 2,
-            ..entries(1, 11..21)
-        };
+        let rest = Summary { term_changes: vec![LogId::new(2, 15)], last_term: 2, ..entries(1, 11..21) };
         known.relocate(6, 4096, &rest);
         assert_eq!(known.state.cursors().last, LogId::new(2, 20));
         assert_eq!((known.terms([1, 14, 15, 20]), known.state.missing()), ([1, 1, 2, 2], None));

@@ -283,7 +283,7 @@ impl<'a> Content<'a> {
             Said::Entries { first, commit, count, records, is_moved } => {
                 let summary = summarize(records, first, count)?;
                 Self::Entries {
-                    first: summary.first(),
+                    first: summary.first,
                     last: summary.last(),
                     commit,
                     is_moved,

@@ -25,7 +25,7 @@
 //!
 //! # In memory
 //!
-//! A sparse index holds one position per 64 KiB, the terms, and the indexes of membership entries: about 1 MiB for ten
+//! A sparse index holds one position per 64 KiB, the terms, and the indexes of membership entries: under 1 MiB for ten
 //! million entries of 256 bytes. The core caches recent entries; older ones are read from the files.
 //!
 #![doc = include_str!("../FORMAT.md")]

@@ -41,12 +41,12 @@ impl Parts {
         }
     }
 
-    pub(crate) fn share(&mut self, bytes: &Bytes) {
-        if bytes.len() < SHARED_BYTES_MIN {
-            self.copy(bytes);
+    pub(crate) fn share(&mut self, buffer: &Bytes, range: Range<usize>) {
+        if range.len() < SHARED_BYTES_MIN {
+            self.copy(&buffer[range]);
         } else {
-            self.parts.push(Part::Shared(bytes.clone()));
-            self.bytes += bytes.len() as u64;
+            self.bytes += range.len() as u64;
+            self.parts.push(Part::Shared(buffer.slice(range)));
         }
     }
 

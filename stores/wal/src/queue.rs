@@ -38,8 +38,13 @@ impl<R> Queue<R> {
     }
 
     pub(crate) fn push(&self, request: R) {
-        lock(&self.waiting).push(request);
-        self.rouse();
+        let mut waiting = lock(&self.waiting);
+        waiting.push(request);
+        // The thread takes all requests at once, so only the first must wake it.
+        if waiting.len() == 1 {
+            drop(waiting);
+            self.rouse();
+        }
     }
 
     /// No more will come; what is waiting is still taken.
@@ -234,18 +239,18 @@ impl Progress {
 
 /// The outcome of one call. Calls of one view are waited for one at a time.
 #[must_use = "the outcome may be an error"]
-pub(crate) struct Done {
-    progress: Arc<Progress>,
+pub(crate) struct Done<'a> {
+    progress: &'a Progress,
     call: u64,
 }
 
-impl Done {
-    pub(crate) fn new(progress: Arc<Progress>, call: u64) -> Self {
+impl<'a> Done<'a> {
+    pub(crate) fn new(progress: &'a Progress, call: u64) -> Self {
         Self { progress, call }
     }
 }
 
-impl Future for Done {
+impl Future for Done<'_> {
     type Output = io::Result<()>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -302,17 +307,18 @@ mod tests {
 
     #[test]
     fn a_call_is_answered_when_it_is_done_and_all_others_when_none_will_be() {
-        let progress = Arc::new(Progress::default());
+        let progress = Progress::default();
         let calls = [progress.issue(), progress.issue()];
-        let [first, second] = calls.map(|call| Done::new(progress.clone(), call));
-        let waiting = std::thread::spawn(move || block_on(first));
-        progress.complete(1);
-        waiting.join().unwrap().unwrap();
+        let [first, second] = calls.map(|call| Done::new(&progress, call));
+        std::thread::scope(|scope| {
+            scope.spawn(|| block_on(first).unwrap());
+            progress.complete(1);
+        });
         progress.fail(Failure::new(io::ErrorKind::StorageFull, "full"));
         progress.fail(Failure::new(io::ErrorKind::Other, "later"));
         let error = block_on(second).unwrap_err();
         assert_eq!((error.kind(), error.to_string()), (io::ErrorKind::StorageFull, "full".into()));
-        block_on(Done::new(progress, 1)).unwrap();
+        block_on(Done::new(&progress, 1)).unwrap();
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The records of entries, as `EncodedEntries` lays them out: looked at without decoding a command.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use openconsensus::{Index, LogId, Term};
 
@@ -14,29 +16,27 @@ const KIND_MAX: u8 = 3;
 pub(crate) struct Summary {
     /// How many there are.
     pub(crate) count: u32,
-    /// The first one, and each one whose term is not that of the one before it.
-    pub(crate) term_starts: Vec<LogId>,
+    pub(crate) first: LogId,
+    /// Each later entry whose term differs from that of its predecessor.
+    pub(crate) term_changes: Vec<LogId>,
     pub(crate) last_term: Term,
     /// Those that carry a membership.
     pub(crate) memberships: Vec<Index>,
 }
 
 impl Summary {
-    /// The first one. There must be some.
-    pub(crate) fn first(&self) -> LogId {
-        self.term_starts[0]
-    }
-
     /// The last one. There must be some.
     pub(crate) fn last(&self) -> LogId {
-        LogId::new(self.last_term, self.first().index + u64::from(self.count) - 1)
+        LogId::new(self.last_term, self.first.index + u64::from(self.count) - 1)
     }
 
     fn note(&mut self, index: Index, record: &Record) {
-        if self.count == 0 || record.term != self.last_term {
-            self.term_starts.push(LogId::new(record.term, index));
-            self.last_term = record.term;
+        if self.count == 0 {
+            self.first = LogId::new(record.term, index);
+        } else if record.term != self.last_term {
+            self.term_changes.push(LogId::new(record.term, index));
         }
+        self.last_term = record.term;
         if record.is_membership {
             self.memberships.push(index);
         }
@@ -83,6 +83,31 @@ fn take(records: &[u8], first: Index, bytes_max: u64, summary: &mut Summary) -> 
     Some(at)
 }
 
+/// The records of one frame: a byte range that may span several buffers.
+#[derive(Clone, Copy)]
+pub(crate) struct Span<'a> {
+    parts: &'a [Bytes],
+    /// The start within the first part.
+    offset: usize,
+    pub(crate) bytes: usize,
+}
+
+impl<'a> Span<'a> {
+    pub(crate) const EMPTY: Self = Self { parts: &[], offset: 0, bytes: 0 };
+
+    /// Each buffer with its share of the range.
+    pub(crate) fn pieces(mut self) -> impl Iterator<Item = (&'a Bytes, Range<usize>)> {
+        self.parts.iter().map_while(move |part| {
+            (0 < self.bytes).then(|| {
+                let start = std::mem::take(&mut self.offset);
+                let range = start..part.len().min(start + self.bytes);
+                self.bytes -= range.len();
+                (part, range)
+            })
+        })
+    }
+}
+
 /// Records that are still to be put into frames.
 pub(crate) struct Rest<'a> {
     parts: &'a [Bytes],
@@ -101,17 +126,15 @@ impl<'a> Rest<'a> {
         &mut self,
         first: Index,
         bytes_max: u64,
-    ) -> Result<Option<(Vec<Bytes>, Summary)>, String> {
+    ) -> Result<Option<(Span<'a>, Summary)>, String> {
         let mut summary = Summary::default();
-        let mut slices = Vec::new();
+        let mut span = Span { parts: self.parts, offset: self.offset, bytes: 0 };
         let mut left = bytes_max;
         while let Some(part) = self.parts.first() {
             let taken = take(&part[self.offset..], first, left, &mut summary);
             let taken =
                 taken.ok_or_else(|| format!("the records of entries from {first} on are malformed"))?;
-            if taken > 0 {
-                slices.push(part.slice(self.offset..self.offset + taken));
-            }
+            span.bytes += taken;
             self.offset += taken;
             left = left.saturating_sub(taken as u64);
             if self.offset < part.len() {
@@ -120,7 +143,7 @@ impl<'a> Rest<'a> {
             self.parts = &self.parts[1..];
             self.offset = 0;
         }
-        Ok((0 < summary.count).then_some((slices, summary)))
+        Ok((0 < summary.count).then_some((span, summary)))
     }
 }
 
@@ -158,7 +181,8 @@ mod tests {
         ]);
         let expected = Summary {
             count: 5,
-            term_starts: vec![LogId::new(1, 5), LogId::new(3, 7), LogId::new(4, 8)],
+            first: LogId::new(1, 5),
+            term_changes: vec![LogId::new(3, 7), LogId::new(4, 8)],
             last_term: 4,
             memberships: vec![7, 9],
         };
@@ -179,6 +203,22 @@ mod tests {
             let mut summary = Summary::default();
             assert_eq!(take(&bytes, 1, limit, &mut summary), Some(21 * count as usize), "{limit}");
             assert_eq!(summary.count, count);
+        }
+    }
+
+    #[test]
+    fn frames_cover_the_records_wherever_their_buffers_end() {
+        let blanks =
+            |range: Range<Index>| records(range.map(|index| entry(1, index, Payload::Blank)).collect());
+        let parts = [1..4, 4..5, 5..10].map(|range| Bytes::from(blanks(range)));
+        for count in 1..=9 {
+            let mut rest = Rest::new(&parts);
+            for first in (1..10).step_by(count as usize) {
+                let (span, _) = rest.take(first, 21 * count).unwrap().unwrap();
+                let pieces: Vec<_> = span.pieces().map(|(part, range)| &part[range]).collect();
+                assert_eq!(pieces.concat(), blanks(first..10.min(first + count)));
+            }
+            assert!(rest.take(10, 21).unwrap().is_none());
         }
     }
 

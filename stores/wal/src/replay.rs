@@ -24,7 +24,7 @@ pub(crate) fn replay(
                 state.check_moved(&entries)?;
                 state.relocate(place, &entries, needed);
             } else {
-                GroupState::check_append(last, entries.first())?;
+                GroupState::check_append(last, entries.first)?;
                 state.append(place, &entries, *commit, needed);
             }
         }

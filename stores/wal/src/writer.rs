@@ -2,7 +2,7 @@
 
 pub(crate) mod moving;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::index::{GroupState, Needed, Place};
 use crate::options::WalOptions;
 use crate::parts::Parts;
 use crate::queue::{Failure, Progress, lock};
-use crate::records::{Rest, Summary};
+use crate::records::{Rest, Span, Summary};
 use crate::replay::{check_purge, check_truncate};
 use crate::scan::End;
 use crate::segment::Segment;
@@ -28,6 +28,9 @@ use crate::writer::moving::Leaving;
 
 /// How much a mark takes, with what fills up the page before it. Everything else leaves so much of a segment free.
 const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * HEAD_BYTES as u64;
+
+/// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin more.
+const KEPT_CALLS_MAX: usize = 1024;
 
 /// Why a call is not carried out.
 enum Refusal {
@@ -74,7 +77,7 @@ struct Staged {
     changes: Vec<(Arc<Group>, Change)>,
     done: Vec<(Arc<Progress>, u64)>,
     /// The last entry of each group that is staged.
-    last: BTreeMap<u64, LogId>,
+    last: HashMap<u64, LogId>,
 }
 
 /// What becomes of a group when a frame is durable.
@@ -92,7 +95,7 @@ struct Frame<'a> {
     kind: Kind,
     group: u64,
     body: &'a [u8],
-    records: &'a [Bytes],
+    records: Span<'a>,
 }
 
 impl Writer {
@@ -157,9 +160,12 @@ impl Writer {
         }
         if 0 < fill_bytes {
             let body = vec![0; fill_bytes as usize - HEAD_BYTES];
-            self.put(&Frame { kind: Kind::Fill, group: 0, body: &body, records: &[] }, body.len() as u64);
+            self.put(
+                &Frame { kind: Kind::Fill, group: 0, body: &body, records: Span::EMPTY },
+                body.len() as u64,
+            );
         }
-        self.put(&Frame { kind, group: 0, body: &[], records: &[] }, 0);
+        self.put(&Frame { kind, group: 0, body: &[], records: Span::EMPTY }, 0);
         self.flush()
     }
 
@@ -187,6 +193,7 @@ impl Writer {
                 }
             }
         }
+        requests.shrink_to(KEPT_CALLS_MAX);
         self.flush()
     }
 
@@ -205,7 +212,7 @@ impl Writer {
     fn save_hard_state(&mut self, group: &Arc<Group>, hard: Hard) -> Result<(), Refusal> {
         let mut body = Vec::new();
         hard.put(&mut body);
-        self.stage(&Frame { kind: Kind::HardState, group: group.id, body: &body, records: &[] })?;
+        self.stage(&Frame { kind: Kind::HardState, group: group.id, body: &body, records: Span::EMPTY })?;
         self.staged.changes.push((group.clone(), Change::HardState(hard)));
         Ok(())
     }
@@ -233,9 +240,9 @@ impl Writer {
         let mut next = first;
         let mut rest = Rest::new(records);
         let records_bytes_max = self.frame_bytes_max.saturating_sub(ENTRIES_HEAD_BYTES as u64);
-        while let Some((slices, entries)) = rest.take(next, records_bytes_max).map_err(Refusal::Misuse)? {
+        while let Some((records, entries)) = rest.take(next, records_bytes_max).map_err(Refusal::Misuse)? {
             let body = entries_head(next, commit, entries.count);
-            let place = self.stage(&Frame { kind, group: group.id, body: &body, records: &slices })?;
+            let place = self.stage(&Frame { kind, group: group.id, body: &body, records })?;
             next = entries.last().index + 1;
             let change = if kind == Kind::Moved {
                 Change::Relocate { place, entries }
@@ -262,7 +269,7 @@ impl Writer {
             kind: Kind::Truncate,
             group: group.id,
             body: &from.to_le_bytes(),
-            records: &[],
+            records: Span::EMPTY,
         })?;
         self.staged.changes.push((group.clone(), Change::Truncate { from }));
         let term = lock(&group.state).term_at(from - 1);
@@ -280,7 +287,12 @@ impl Writer {
             check_purge(&state, upto).map_err(Refusal::Misuse)?;
             state.cursors().last
         };
-        self.stage(&Frame { kind: Kind::Purge, group: group.id, body: &purge_body(upto), records: &[] })?;
+        self.stage(&Frame {
+            kind: Kind::Purge,
+            group: group.id,
+            body: &purge_body(upto),
+            records: Span::EMPTY,
+        })?;
         self.staged.changes.push((group.clone(), Change::Purge { upto }));
         self.staged.last.insert(group.id, if last.index <= upto.index { upto } else { last });
         Ok(())
@@ -290,7 +302,7 @@ impl Writer {
         // A hard state may be staged, of a group of which nothing is stored yet.
         self.flush()?;
         if !lock(&group.state).is_empty() {
-            self.stage(&Frame { kind: Kind::Removed, group: group.id, body: &[], records: &[] })?;
+            self.stage(&Frame { kind: Kind::Removed, group: group.id, body: &[], records: Span::EMPTY })?;
             self.staged.changes.push((group.clone(), Change::Remove));
             self.staged.last.insert(group.id, LogId::ZERO);
         }
@@ -311,7 +323,7 @@ impl Writer {
 
     /// Adds a frame to what will be written, and returns where it will be.
     fn stage(&mut self, frame: &Frame<'_>) -> Result<Place, Refusal> {
-        let record_bytes: u64 = frame.records.iter().map(|part| part.len() as u64).sum();
+        let record_bytes = frame.records.bytes as u64;
         let body_bytes = frame.body.len() as u64 + record_bytes;
         if BODY_BYTES_MAX < body_bytes {
             let what = format!("an entry of {record_bytes} bytes is too large for the log");
@@ -330,8 +342,8 @@ impl Writer {
         let offset = self.end + self.staged.parts.bytes();
         let mut body_sum = crc32fast::Hasher::new();
         body_sum.update(frame.body);
-        for part in frame.records {
-            body_sum.update(part);
+        for (part, range) in frame.records.pieces() {
+            body_sum.update(&part[range]);
         }
         let head = Head {
             body_sum: body_sum.finalize(),
@@ -345,8 +357,8 @@ impl Writer {
         self.next_sequence += 1;
         self.staged.parts.copy(&head.encode(self.active.id));
         self.staged.parts.copy(frame.body);
-        for part in frame.records {
-            self.staged.parts.share(part);
+        for (part, range) in frame.records.pieces() {
+            self.staged.parts.share(part, range);
         }
         let unpadded = HEAD_BYTES as u64 + body_bytes;
         self.staged.parts.copy(&[0; 8][..(head.padded() - unpadded) as usize]);
@@ -374,7 +386,10 @@ impl Writer {
         lock(&self.shared.segments).push_back(segment.clone());
         self.active = segment;
         self.end = HEADER_BYTES as u64;
-        self.put(&Frame { kind: Kind::Begin, group: 0, body: &body, records: &[] }, body.len() as u64);
+        self.put(
+            &Frame { kind: Kind::Begin, group: 0, body: &body, records: Span::EMPTY },
+            body.len() as u64,
+        );
         Ok(())
     }
 
@@ -421,6 +436,9 @@ impl Writer {
         }
         self.staged.parts.clear();
         self.staged.last.clear();
+        self.staged.last.shrink_to(KEPT_CALLS_MAX);
+        self.staged.changes.shrink_to(KEPT_CALLS_MAX);
+        self.staged.done.shrink_to(KEPT_CALLS_MAX);
         Ok(())
     }
 }
