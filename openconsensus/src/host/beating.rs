@@ -18,7 +18,7 @@ use crate::type_config::{GroupId, TypeConfig};
 use super::{Inner, stall};
 
 /// So many groups elect a leader at a time when a host has died, or its disk hangs.
-pub(super) const ELECTED_AT_ONCE: usize = 128;
+pub(super) const ELECTED_AT_ONCE: usize = 256;
 
 /// Runs until the host is shut down or dropped.
 pub(super) async fn beat<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>)
@@ -38,13 +38,14 @@ where
         let Some(host) = host.upgrade().filter(|host| !host.is_closed.load(Ordering::Relaxed)) else {
             return;
         };
-        let Actions { send, silent, wake, up, .. } = lock(&host.common.monitor).tick(now);
+        let Actions { send, silent, wake, down, up } = lock(&host.common.monitor).tick(now);
         for Outgoing { host, address, messages } in send {
             network.send(host, address.as_ref(), messages);
         }
         host.miss(silent);
         wake.into_iter().for_each(|group| host.tell(group, Input::Wake));
-        up.into_iter().for_each(|(group, _)| host.tell(group, Input::Wake));
+        down.into_iter().for_each(|(group, peer)| host.tell(group, Input::HostDown { host: peer }));
+        up.into_iter().for_each(|(group, peer)| host.tell(group, Input::HostUp { host: peer }));
         if Arc::strong_count(&watching) == 1 && !lock(&host.common.stalled).is_empty() {
             let (watch, watching) = (stall::watch(Arc::downgrade(&host), clock.clone()), watching.clone());
             clock.spawn(async move {
@@ -118,9 +119,16 @@ impl<C: TypeConfig> Orphan<C> {
 async fn find_leaders<C: TypeConfig>(host: Arc<Inner<C>>, orphans: Vec<Orphan<C>>) {
     // The others have heard the dead host a moment later, and would refuse their votes now.
     host.opener.sleep(host.interval).await;
-    let (first, others): (Vec<_>, Vec<_>) = orphans.into_iter().partition(Orphan::is_first);
-    for (orphans, campaign) in [(first, true), (others, false)] {
-        let find = |orphan: Orphan<C>| orphan.find_leader(campaign, host.timeout);
-        stream::iter(orphans).for_each_concurrent(ELECTED_AT_ONCE, find).await;
+    let (first, mut others): (Vec<_>, Vec<_>) = orphans.into_iter().partition(Orphan::is_first);
+    let elect = |orphan: Orphan<C>| orphan.find_leader(true, host.timeout);
+    stream::iter(first).for_each_concurrent(ELECTED_AT_ONCE, elect).await;
+    // The election timers of the rest have expired, so waking them would split the votes of a slower survivor. Wait while it progresses.
+    let mut before = usize::MAX;
+    while others.len() < before && !others.is_empty() {
+        before = others.len();
+        host.opener.sleep(host.interval).await;
+        others.retain(|orphan| orphan.raft.leader().is_none_or(|leader| C::host(leader) == orphan.host));
     }
+    let wake = |orphan: Orphan<C>| orphan.find_leader(false, host.timeout);
+    stream::iter(others).for_each_concurrent(ELECTED_AT_ONCE, wake).await;
 }

@@ -53,7 +53,7 @@ impl<C: TypeConfig> Presence<C> {
 
     /// Call after taking the effects of a visit.
     pub(crate) fn after_visit(&mut self, now: Instant, engine: &Engine<C>) {
-        let current = Some((u64::from(engine.is_resting()), engine.membership_at().log_id));
+        let current = Some((engine.quiescence_epoch(), engine.membership_at().log_id));
         if self.registered != current {
             self.registered = current;
             self.register(now, engine);
@@ -69,10 +69,11 @@ impl<C: TypeConfig> Presence<C> {
         let leads = engine.leading_term().is_some();
         let hash = |peer| replica_hash(self.group, engine.term(), if leads { peer } else { self.id });
         let mut links: Vec<_> =
-            engine.relies_on().into_iter().map(|peer| (peer, Link::Quiesced(hash(peer)))).collect();
+            engine.quiesced_peers().into_iter().map(|peer| (peer, Link::Quiesced(hash(peer)))).collect();
+        links.extend(engine.absent_peers().into_iter().map(|peer| (peer, Link::Absent)));
         for &member in engine.membership().nodes().keys() {
             if links.iter().all(|(peer, _)| *peer != member) {
-                links.push((member, if leads && engine.is_resting() { Link::Absent } else { Link::Member }));
+                links.push((member, Link::Member));
             }
         }
         links.retain(|(peer, _)| C::host(*peer) != C::host(self.id));
