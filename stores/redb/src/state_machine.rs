@@ -196,6 +196,10 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
         self.worker.handle().call(move |state| state.apply(&batch))
     }
 
+    fn apply_may_block(&self) -> bool {
+        false
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         // An error of the first is one of the store; a file that cannot be made changes nothing.
         let shown = self.worker.handle().call(|state| state.show());
