@@ -31,6 +31,7 @@ pub fn create_dir(dir: &Path) -> Result<(), OpenError> {
         return Ok(());
     }
     create_parent(dir)?;
+    #[cfg_attr(not(unix), expect(unused_mut))]
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
