@@ -88,7 +88,8 @@ impl Connections {
                 }
                 reason = silent => reason,
             }
-        }))
+        })
+        .lingering())
     }
 }
 

@@ -21,6 +21,8 @@ pub(crate) struct Guarded<S, T = ()> {
     stream: S,
     traffic: Arc<Traffic>,
     guard: BoxFuture<'static, String>,
+    lingers: bool,
+    is_shut_down: bool,
     /// Lives as long as the stream.
     pub(crate) attachment: T,
 }
@@ -31,7 +33,20 @@ impl<S: Unpin, T> Guarded<S, T> {
         F: Future<Output = String> + Send + 'static,
     {
         let traffic = Arc::new(Traffic::default());
-        Self { stream, guard: Box::pin(guard(traffic.clone())), traffic, attachment }
+        Self {
+            stream,
+            guard: Box::pin(guard(traffic.clone())),
+            traffic,
+            lingers: false,
+            is_shut_down: false,
+            attachment,
+        }
+    }
+
+    /// Makes a shutdown wait until the other side closes, or the guard resolves. A closed TCP socket responds to further input, such
+    /// as a window update, with a reset, which discards the data that it has yet to send.
+    pub(crate) fn lingering(self) -> Self {
+        Self { lingers: true, ..self }
     }
 
     fn stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
@@ -60,7 +75,7 @@ impl<S: AsyncRead + Unpin, T: Unpin> AsyncRead for Guarded<S, T> {
     }
 }
 
-impl<S: AsyncWrite + Unpin, T: Unpin> AsyncWrite for Guarded<S, T> {
+impl<S: AsyncRead + AsyncWrite + Unpin, T: Unpin> AsyncWrite for Guarded<S, T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -86,6 +101,16 @@ impl<S: AsyncWrite + Unpin, T: Unpin> AsyncWrite for Guarded<S, T> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        if !self.is_shut_down {
+            ready!(self.stream(context)?.poll_shutdown(context))?;
+            self.is_shut_down = true;
+        }
+        let mut discarded = [0; 1024];
+        while self.lingers {
+            let mut buffer = ReadBuf::new(&mut discarded);
+            self.lingers =
+                ready!(self.as_mut().poll_read(context, &mut buffer)).is_ok() && !buffer.filled().is_empty();
+        }
+        Poll::Ready(Ok(()))
     }
 }

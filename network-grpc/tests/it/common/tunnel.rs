@@ -1,4 +1,4 @@
-//! A TCP proxy with a rate, a delay and unbounded buffers.
+//! A TCP proxy with a rate and a delay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,10 +15,15 @@ use tokio::time::{Instant, sleep_until};
 pub(crate) struct Shape {
     per_byte: Duration,
     delay: Duration,
+    /// Leaves the backlog in the socket of the sender, instead of buffering it.
+    backpressure: bool,
 }
 
-pub(crate) const TWO_MBIT: Shape = Shape { per_byte: Duration::from_micros(4), delay: Duration::ZERO };
-pub(crate) const RTT_300_MS: Shape = Shape { per_byte: Duration::ZERO, delay: Duration::from_millis(150) };
+pub(crate) const TWO_MBIT: Shape =
+    Shape { per_byte: Duration::from_micros(4), delay: Duration::ZERO, backpressure: false };
+pub(crate) const TWO_MBIT_UNBUFFERED: Shape = Shape { backpressure: true, ..TWO_MBIT };
+pub(crate) const RTT_300_MS: Shape =
+    Shape { per_byte: Duration::ZERO, delay: Duration::from_millis(150), backpressure: false };
 
 pub(crate) struct Tunnel {
     pub(crate) address: String,
@@ -62,6 +67,9 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, shape: Shape) {
             sent = sent.max(Instant::now()) + shape.per_byte * count as u32;
             if queue.send((sent + shape.delay, buffer[..count].to_vec())).is_err() {
                 return;
+            }
+            if shape.backpressure {
+                sleep_until(sent).await;
             }
         }
     });

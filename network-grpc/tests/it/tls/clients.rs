@@ -48,6 +48,10 @@ impl UnaryService<Bytes> for Echo {
 #[tokio::test]
 #[ignore = "needs a long run"]
 async fn a_call_at_two_megabits_outlasts_keepalive_and_connection_age() {
+    tokio::join!(echo(TWO_MBIT), echo(TWO_MBIT_UNBUFFERED));
+}
+
+async fn echo(shape: Shape) {
     let (ca, name) = (Authority::new(), Subject::Client.dns_name(CLUSTER).unwrap());
     let name = rcgen::SanType::DnsName(name.try_into().unwrap());
     let files =
@@ -55,12 +59,14 @@ async fn a_call_at_two_megabits_outlasts_keepalive_and_connection_age() {
     let server = GrpcServer::bind("127.0.0.1:0").await.unwrap().with_tls(files.hasty_tls());
     let config = GrpcConfig { keepalive_interval_ms: 100, keepalive_timeout_ms: 1500, ..config() };
     let serving = server.serve_clients(&config, Services::default().with(Echo));
-    let tunnel = Tunnel::to(&serving.local_addr().to_string(), TWO_MBIT).await;
+    let tunnel = Tunnel::to(&serving.local_addr().to_string(), shape).await;
 
     let dialer = Dialer::default()
         .with_tls(files.hasty_tls())
         .with_keepalive(Duration::from_millis(100), Duration::from_millis(1500));
-    let channel = dialer.connect(Endpoint::from_shared(format!("http://{}", tunnel.address)).unwrap()).await;
+    let endpoint = Endpoint::from_shared(format!("http://{}", tunnel.address)).unwrap();
+    // The response fits into the window, and the client sends a window update after the server has written all of it.
+    let channel = dialer.connect(endpoint.initial_stream_window_size(800_000)).await;
     let mut client = tonic::client::Grpc::new(channel.unwrap());
     client.ready().await.unwrap();
     let (data, codec) = (Bytes::from(vec![7; 750_000]), ProstCodec::<Bytes, Bytes>::default());
