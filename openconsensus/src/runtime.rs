@@ -13,6 +13,13 @@ use futures::Stream;
 
 #[cfg(not(feature = "single-threaded"))]
 mod mode {
+    /// Expands to the given items, or to one error with the feature `single-threaded`.
+    #[doc(hidden)]
+    #[macro_export]
+    macro_rules! require_send {
+        ($($items:tt)*) => { $($items)* };
+    }
+
     /// [`Send`], or nothing with the feature `single-threaded`.
     pub trait MaybeSend: Send {}
     impl<T: Send + ?Sized> MaybeSend for T {}
@@ -30,6 +37,19 @@ mod mode {
 
 #[cfg(feature = "single-threaded")]
 mod mode {
+    /// Expands to the given items, or to one error with the feature `single-threaded`.
+    #[doc(hidden)]
+    #[macro_export]
+    macro_rules! require_send {
+        ($($items:tt)*) => {
+            compile_error!(concat!(
+                env!("CARGO_PKG_NAME"),
+                " needs Send and does not support the feature `single-threaded` of openconsensus; ",
+                "`cargo tree -e features -i openconsensus` shows what enables it"
+            ));
+        };
+    }
+
     /// [`Send`], or nothing with the feature `single-threaded`.
     pub trait MaybeSend {}
     impl<T: ?Sized> MaybeSend for T {}

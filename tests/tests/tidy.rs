@@ -592,7 +592,9 @@ fn text_is_clean() {
 #[test]
 fn every_rust_file_says_what_it_is() {
     fn rule(source: &Source, found: &mut Findings) {
-        if source.is_rust() && !source.text.starts_with("//! ") {
+        // `include!` allows no inner doc comment.
+        let comment = if source.path == "network-grpc/src/modules.rs" { "// " } else { "//! " };
+        if source.is_rust() && !source.text.starts_with(comment) {
             found.add(source, 1, "begins without a `//!` line that says what the file is for");
         }
     }
