@@ -666,6 +666,34 @@ fn every_crate_takes_its_form_from_the_workspace() {
     );
 }
 
+/// A lower minimum would allow versions that no build has checked.
+#[test]
+fn the_minimum_version_of_each_dependency_is_the_locked_one() {
+    let (lock, root) = (read("Cargo.lock"), read("Cargo.toml"));
+    let members = root.lines().skip_while(|line| *line != "members = [").skip(1);
+    let members = members.map_while(|line| Some(read(&format!("{}/Cargo.toml", line.split('"').nth(1)?))));
+    let mut checked = 0;
+    for manifest in members.chain([root.clone()]) {
+        let tables = manifest.split("\n[").filter_map(|table| table.split_once("dependencies]\n"));
+        for (key, value) in
+            tables.flat_map(|(_, table)| table.lines()).filter_map(|line| line.split_once(" = "))
+        {
+            let field = |name| value.split_once(name)?.1.split('"').nth(1);
+            let Some(version) = field(if value.starts_with('"') { "" } else { "version = " }) else {
+                continue;
+            };
+            let entry = format!("name = \"{}\"\nversion = \"", field("package = ").unwrap_or(key));
+            let is_locked = ['"', '+'].iter().any(|end| lock.contains(&format!("{entry}{version}{end}")));
+            assert!(
+                is_locked || !lock.contains(&entry),
+                "{key} = {value}: require the version in Cargo.lock"
+            );
+            checked += usize::from(is_locked);
+        }
+    }
+    assert!(30 < checked, "only {checked} dependencies were found");
+}
+
 // ---- documents ---------------------------------------------------------------------------------------------------
 
 /// The settings with which a manifest has tests built.
