@@ -1,9 +1,13 @@
 //! An application overrides the addresses in the membership.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures::stream;
-use openconsensus::{RaftNetwork, snapshot_stream};
+use openconsensus::{Config, Host, RaftNetwork, TokioRuntime, snapshot_stream};
+use openconsensus_memstore::MemGroups;
+use openconsensus_memstore::kv::Kv;
+use openconsensus_network_grpc::{GrpcNetwork, GrpcServer};
 
 use crate::common::*;
 
@@ -29,4 +33,45 @@ async fn a_resolver_redirects_messages_and_snapshots_and_closes_no_working_conne
     *current.lock().unwrap() = None;
     network.send(2, Some(&stored), vec![heartbeat(0)]);
     b.recorder.until("a heartbeat on the open connection", |heard| heard.urgent[&1].last() == Some(&0)).await;
+}
+
+#[tokio::test]
+async fn hosts_whose_addresses_all_changed_find_each_other() {
+    let disks = [MemGroups::new(), MemGroups::new()];
+    // All four ports are bound together, so the new ones differ from the old.
+    let bind = async || GrpcServer::bind("127.0.0.1:0").await.unwrap();
+    for (has_moved, servers) in [(false, [bind().await, bind().await]), (true, [bind().await, bind().await])]
+    {
+        let addresses: BTreeMap<_, _> =
+            (1..).zip(servers.iter().map(|it| it.local_addr().to_string())).collect();
+        let mut running = Vec::new();
+        for ((id, server), disk) in (1..).zip(servers).zip(&disks) {
+            let book = addresses.clone();
+            let network = GrpcNetwork::<Kv>::new(config(), id)
+                .unwrap()
+                .with_resolver(move |host, _| has_moved.then(|| book[&host].clone()));
+            let config = Config { election_timeout_ms: 500, ..Config::default() };
+            let host = Host::start(id, config, TokioRuntime, network.clone(), disk.clone()).await.unwrap();
+            running.push((
+                host.open(7, id).await.unwrap(),
+                server.serve(network.service(host.clone()), None),
+                host,
+            ));
+        }
+        if !has_moved {
+            running[0].0.initialize(addresses).await.unwrap();
+        }
+        for (raft, ..) in &running {
+            let read = async {
+                while raft.read().await.is_err() {
+                    tokio::time::sleep(std::time::Duration::from_millis(20)).await; // paces the reads
+                }
+            };
+            tokio::time::timeout(DEADLINE, read).await.expect("a linearizable read");
+        }
+        for (_, serving, host) in running {
+            serving.shutdown().await;
+            host.shutdown().await;
+        }
+    }
 }
