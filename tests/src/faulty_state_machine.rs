@@ -37,6 +37,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         self.inner.failed()
     }
 
+    fn apply_may_block(&self) -> bool {
+        self.inner.apply_may_block()
+    }
+
     async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         let range = batch.entries().range();
         let what = format!("apply {}..{}", range.start, range.end);

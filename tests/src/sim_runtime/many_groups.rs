@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use openconsensus::{
-    AsyncRuntime, BoxFuture, GroupId, Groups, Host, MaybeSend, MaybeSync, Standing, StartError, TypeConfig,
+    AsyncRuntime, BoxFuture, GroupId, Groups, Host, HostOptions, MaybeSend, MaybeSync, Standing, StartError,
+    TypeConfig,
 };
 
 use super::group::{RECOVERY_MAX, SimGroup};
@@ -227,8 +228,10 @@ where
         let Start { id, runtime, config, network, disks, groups } = start;
         let stores = (self.open)(id);
         let watched = WatchedGroups { host: id, inner: stores.clone(), disks, groups };
-        let start =
-            async move { Host::start(id, config, runtime, network, watched).await.map(Process::Host) };
+        let options = HostOptions::default().workers(runtime.generator().usize(1..=3));
+        let start = async move {
+            Host::start_with(id, config, runtime, network, watched, options).await.map(Process::Host)
+        };
         (stores, Box::pin(start))
     }
 
@@ -280,6 +283,10 @@ where
             seen.leaves(self.host);
         }
         self.inner.remove(group).await
+    }
+
+    async fn unfinished_removals(&self) -> io::Result<Vec<GroupId>> {
+        self.inner.unfinished_removals().await
     }
 
     fn invited(&self, group: GroupId, id: u64) -> bool {

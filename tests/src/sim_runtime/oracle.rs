@@ -298,11 +298,12 @@ pub(super) struct WatchedStateMachine<S> {
     inner: S,
     node: u64,
     oracle: Oracle,
+    may_block: bool,
 }
 
 impl<S> WatchedStateMachine<S> {
-    pub(super) fn new(inner: S, node: u64, oracle: Oracle) -> Self {
-        Self { inner, node, oracle }
+    pub(super) fn new(inner: S, node: u64, oracle: Oracle, may_block: bool) -> Self {
+        Self { inner, node, oracle, may_block }
     }
 }
 
@@ -317,6 +318,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
         self.inner.failed()
+    }
+
+    fn apply_may_block(&self) -> bool {
+        self.may_block || self.inner.apply_may_block()
     }
 
     async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<C::Response>> {

@@ -89,6 +89,8 @@ impl<C: TypeConfig> Process<C> {
 pub(super) struct Disks {
     pub(super) log: StoreFaults,
     pub(super) machine: StoreFaults,
+    /// Whether `apply` runs in its own task, even if the state machine allows running it inline.
+    may_block: bool,
 }
 
 type Watched<C, L, M> = (WatchedLog<C, FaultyLog<L>>, WatchedStateMachine<FaultyStateMachine<M>>);
@@ -98,9 +100,10 @@ impl Disks {
         let log = StoreFaults::on(world.any(), format!("n{host} log"), world.random());
         log.set_latency(options.log_latency.clone());
         log.tear_appends();
-        let machine = StoreFaults::on(world.any(), format!("n{host} state"), world.random());
+        let seed = world.random();
+        let machine = StoreFaults::on(world.any(), format!("n{host} state"), seed);
         machine.set_latency(options.machine_latency.clone());
-        Self { log, machine }
+        Self { log, machine, may_block: seed & 1 == 0 }
     }
 
     /// How many writes were made to fail.
@@ -117,6 +120,6 @@ impl Disks {
     {
         let log = WatchedLog::new(FaultyLog::new(log, self.log.clone()), node, seen.logs.clone());
         let machine = FaultyStateMachine::new(machine, self.machine.clone());
-        (log, WatchedStateMachine::new(machine, node, seen.oracle.clone()))
+        (log, WatchedStateMachine::new(machine, node, seen.oracle.clone(), self.may_block))
     }
 }

@@ -4,6 +4,7 @@ mod churn;
 mod example;
 mod executor;
 mod leases;
+mod liveness;
 mod lost_disks;
 mod many_groups;
 mod mistakes;

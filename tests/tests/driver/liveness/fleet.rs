@@ -1,0 +1,249 @@
+//! Five machines that run their replicas either on a `Host` or as standalone nodes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use openconsensus::{
+    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, Raft, RaftMetrics, RoleName, Tuning,
+    TypeConfig,
+};
+use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime, for_seeds};
+use openconsensus_tests::{LinkFaults, MemNetwork};
+
+use super::network::{Filter, Port, Router};
+use super::stores::{Counter, Disk, Replica};
+
+pub(super) const MACHINES: RangeInclusive<u64> = 1..=5;
+/// The election timeout.
+pub(super) const TIMEOUT: Duration = ms(500);
+
+pub(super) const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+pub(super) fn delay(millis: u64) -> LinkFaults {
+    LinkFaults { delay: ms(millis)..ms(millis + 1), ..LinkFaults::default() }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Mode {
+    Standalone,
+    Hosted,
+}
+
+#[derive(Clone)]
+enum Program {
+    Standalone(Arc<Router>),
+    Hosted(Host<Counter>),
+}
+
+pub(super) struct Fleet {
+    pub(super) mode: Mode,
+    pub(super) world: SimRuntime,
+    pub(super) network: MemNetwork<Counter>,
+    pub(super) disks: BTreeMap<u64, Disk>,
+    filter: Arc<Mutex<Filter>>,
+    running: RefCell<BTreeMap<u64, (SimRuntime, Program)>>,
+}
+
+/// Runs `test` on hosts. `SEEDS` asks for more than one seed.
+pub(super) fn on_hosts(test: impl AsyncFn(&Fleet)) {
+    for_seeds("cargo test -p openconsensus-tests --test driver liveness", 1, |sim| {
+        sim.run(async { test(&Fleet::new(sim, Mode::Hosted).await).await });
+    });
+}
+
+fn config() -> Config {
+    let tuning = Tuning { log_hold_entries_max: 0, ..Tuning::default() };
+    Config {
+        election_timeout_ms: 500,
+        snapshot_after_bytes: Some(30 << 20),
+        log_keep_entries: 0,
+        tuning,
+        ..Config::default()
+    }
+}
+
+impl Fleet {
+    pub(super) async fn new(sim: &Sim, mode: Mode) -> Self {
+        let world = sim.world();
+        let network = MemNetwork::on(world.any(), world.random());
+        network.set_faults(delay(1));
+        let disks =
+            MACHINES.map(|machine| (machine, Disk::new(world.any(), world.generator().bool()))).collect();
+        let filter: Filter = Box::new(|_, _, _| true);
+        let fleet = Self {
+            mode,
+            world,
+            network,
+            disks,
+            filter: Arc::new(filter.into()),
+            running: RefCell::default(),
+        };
+        for machine in MACHINES {
+            fleet.restart(machine).await;
+        }
+        fleet
+    }
+
+    pub(super) async fn restart(&self, machine: u64) {
+        self.restart_with(machine, HostOptions::default()).await;
+    }
+
+    pub(super) async fn restart_with(&self, machine: u64, options: HostOptions) {
+        self.kill(machine);
+        let runtime = self.world.process(format!("machine {machine}"), NodeClock::exact());
+        let (disk, port) = (self.disks[&machine].clone(), self.port(machine, None));
+        if self.mode == Mode::Hosted {
+            let options = options.workers(self.world.generator().usize(1..=3));
+            let host = Host::start_with(machine, config(), runtime.clone(), port, disk, options);
+            let host = self.within(TIMEOUT * 20, "the host to start", host).await.unwrap();
+            self.network.connect_receiver(machine, Arc::new(host.clone()));
+            self.running.borrow_mut().insert(machine, (runtime, Program::Hosted(host)));
+            return;
+        }
+        let router = Arc::new(Router::default());
+        self.network.connect_receiver(machine, router.clone());
+        self.running.borrow_mut().insert(machine, (runtime, Program::Standalone(router)));
+        for (group, id) in disk.load().await.unwrap() {
+            self.open(group, id).await;
+        }
+    }
+
+    pub(super) fn kill(&self, machine: u64) {
+        self.network.disconnect(machine);
+        if let Some((runtime, _program)) = self.running.borrow_mut().remove(&machine) {
+            runtime.kill();
+        }
+    }
+
+    pub(super) fn wipe(&self, machine: u64) {
+        self.kill(machine);
+        drop(std::mem::take(&mut *self.disks[&machine].lock()));
+    }
+
+    fn port(&self, machine: u64, node: Option<(GroupId, u64)>) -> Port {
+        Port { machine, inner: self.network.node(machine), node, filter: self.filter.clone() }
+    }
+
+    pub(super) fn set_filter(
+        &self,
+        filter: impl FnMut(u64, u64, &mut Message<Counter>) -> bool + Send + 'static,
+    ) {
+        *self.filter.lock().unwrap() = Box::new(filter);
+    }
+
+    pub(super) fn runtime(&self, machine: u64) -> Option<SimRuntime> {
+        Some(self.running.borrow().get(&machine)?.0.clone())
+    }
+
+    fn program(&self, machine: u64) -> Option<Program> {
+        Some(self.running.borrow().get(&machine)?.1.clone())
+    }
+
+    pub(super) fn host(&self, machine: u64) -> Host<Counter> {
+        let Some(Program::Hosted(host)) = self.program(machine) else { panic!("no host {machine}") };
+        host
+    }
+
+    /// Starts a node unless it is running.
+    pub(super) async fn open(&self, group: GroupId, id: u64) -> Raft<Counter> {
+        let machine = Counter::host(id);
+        let router = match self.program(machine).unwrap() {
+            Program::Hosted(host) => return host.open(group, id).await.unwrap(),
+            Program::Standalone(router) => router,
+        };
+        if let Some(raft) = self.live(group, machine) {
+            return raft;
+        }
+        if let Some(stopped) = router.get(group) {
+            stopped.shutdown().await;
+        }
+        let (log, count) = self.disks[&machine].open(group, id).await.unwrap();
+        let (runtime, port) = (self.runtime(machine).unwrap(), self.port(machine, Some((group, id))));
+        let raft = Raft::start(id, config(), runtime, port, log, count).await.unwrap();
+        router.0.lock().unwrap().insert(group, raft.clone());
+        raft
+    }
+
+    pub(super) async fn remove(&self, group: GroupId, id: u64) {
+        match self.program(Counter::host(id)).unwrap() {
+            Program::Hosted(host) => host.remove(group, id).await.unwrap(),
+            Program::Standalone(router) => {
+                let raft = router.0.lock().unwrap().remove(&group).unwrap();
+                raft.shutdown().await;
+                self.disks[&Counter::host(id)].remove(group).await.unwrap();
+            }
+        }
+    }
+
+    /// Bootstraps a group whose first voter leads.
+    pub(super) async fn bootstrap(&self, group: GroupId, voters: &[u64]) -> Raft<Counter> {
+        for id in voters {
+            self.open(group, *id).await;
+        }
+        let leader = self.open(group, voters[0]).await;
+        leader.initialize(voters.iter().map(|id| (*id, ())).collect()).await.unwrap();
+        leader
+    }
+
+    /// The running node of a group on a machine.
+    pub(super) fn live(&self, group: GroupId, machine: u64) -> Option<Raft<Counter>> {
+        let raft = match self.program(machine)? {
+            Program::Hosted(host) => host.get(group),
+            Program::Standalone(router) => router.get(group),
+        };
+        raft.filter(|raft| raft.metrics().latest().fatal.is_none())
+    }
+
+    pub(super) fn replica(&self, group: GroupId, machine: u64) -> Option<Replica> {
+        self.disks[&machine].lock().replicas.get(&group).cloned()
+    }
+
+    pub(super) fn metrics(&self, group: GroupId) -> impl Iterator<Item = Arc<RaftMetrics<Counter>>> {
+        MACHINES.filter_map(move |machine| Some(self.live(group, machine)?.metrics().latest()))
+    }
+
+    pub(super) fn leader(&self, group: GroupId) -> Option<Arc<RaftMetrics<Counter>>> {
+        self.metrics(group).filter(|node| node.role == RoleName::Leader).max_by_key(|node| node.term)
+    }
+
+    /// Runs a call in the background and ignores its result.
+    pub(super) fn spawn<T>(&self, call: impl Future<Output = T> + Send + 'static) {
+        self.world.spawn(async move { drop(call.await) });
+    }
+
+    pub(super) async fn within<T>(&self, limit: Duration, what: &str, call: impl Future<Output = T>) -> T {
+        match select(pin!(call), pin!(self.world.let_pass(limit))).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => panic!("{:?}: waited {limit:?} for {what}", self.mode),
+        }
+    }
+
+    /// Waits at most ten election timeouts for a condition.
+    pub(super) async fn soon(&self, what: &str, holds: impl Fn() -> bool) {
+        let poll = async {
+            while !holds() {
+                self.world.let_pass(ms(20)).await;
+            }
+        };
+        self.within(TIMEOUT * 10, what, poll).await;
+    }
+
+    pub(super) async fn quiesced(&self, group: GroupId) {
+        self.world.let_pass(TIMEOUT * 3).await;
+        self.soon("quiescence", || self.metrics(group).all(|node| node.is_resting)).await;
+    }
+}
+
+impl Drop for Fleet {
+    /// Breaks the cycles between nodes and the network.
+    fn drop(&mut self) {
+        MACHINES.for_each(|machine| self.network.disconnect(machine));
+    }
+}

@@ -1,0 +1,79 @@
+//! Opening, removing and shutting down when stores misbehave.
+
+use openconsensus::OpenError;
+
+use super::fleet::{TIMEOUT, on_hosts};
+
+#[test]
+fn a_panic_while_opening_a_group_blocks_no_call() {
+    on_hosts(async |fleet| {
+        fleet.bootstrap(1, &[1]).await;
+        fleet.bootstrap(2, &[1]).await;
+        fleet.disks[&1].lock().replicas.get_mut(&1).unwrap().count.panics_at_start = true;
+        fleet.restart(1).await;
+        let host = fleet.host(1);
+        let error = fleet.within(TIMEOUT, "open", host.open(1, 1)).await.unwrap_err();
+        assert!(error.to_string().contains("injected panic"), "{error}");
+        fleet.soon("the other group", || fleet.leader(2).is_some()).await;
+        fleet.within(TIMEOUT, "remove", host.remove(1, 1)).await.unwrap();
+        fleet.within(TIMEOUT, "shutdown", host.shutdown()).await;
+    });
+}
+
+#[test]
+fn open_fails_once_the_runtime_has_stopped() {
+    on_hosts(async |fleet| {
+        let host = fleet.host(1);
+        fleet.kill(1);
+        assert!(matches!(fleet.within(TIMEOUT, "open", host.open(1, 1)).await, Err(OpenError::Stopped)));
+    });
+}
+
+#[test]
+fn shutdown_stops_heartbeats_although_a_handle_remains() {
+    on_hosts(async |fleet| {
+        fleet.bootstrap(1, &[1, 2, 3]).await;
+        fleet.quiesced(1).await;
+        fleet.host(1).shutdown().await;
+        fleet.set_filter(|from, _, message| from != 1 || panic!("sent after shutdown: {message:?}"));
+        fleet.soon("a new leader", || fleet.leader(1).is_some()).await;
+    });
+}
+
+#[test]
+fn a_former_id_neither_deletes_nor_opens_the_stores_of_a_stopped_node() {
+    on_hosts(async |fleet| {
+        fleet.bootstrap(1, &[13]).await.write(1).await.unwrap();
+        let host = fleet.host(3);
+        host.get(1).unwrap().shutdown().await;
+        assert!(matches!(host.open(1, 3).await, Err(OpenError::OtherNode { id: 3, present: 13 })));
+        fleet.disks[&3].lock().replicas.get_mut(&1).unwrap().count.panics_at_start = true;
+        fleet.restart(3).await;
+        fleet.remove(1, 3).await;
+        assert_eq!(fleet.replica(1, 3).unwrap().count.get(), 1);
+    });
+}
+
+#[test]
+fn a_late_removal_after_shutdown_keeps_the_stores_of_the_successor() {
+    on_hosts(async |fleet| {
+        fleet.bootstrap(1, &[13]).await;
+        fleet.host(3).shutdown().await;
+        fleet.remove(1, 3).await;
+        assert!(fleet.replica(1, 3).is_some());
+    });
+}
+
+#[test]
+fn an_interrupted_removal_is_finished_and_never_reopened() {
+    on_hosts(async |fleet| {
+        fleet.bootstrap(1, &[1]).await;
+        fleet.disks[&1].lock().interrupts_removals = true;
+        fleet.host(1).remove(1, 1).await.unwrap_err();
+        fleet.restart(1).await;
+        fleet.host(1).open(1, 1).await.unwrap_err();
+        fleet.disks[&1].lock().interrupts_removals = false;
+        fleet.restart(1).await;
+        assert!(fleet.replica(1, 1).is_none() && fleet.host(1).nodes().is_empty());
+    });
+}

@@ -1,0 +1,10 @@
+//! A group on a `Host` must be as live as a standalone group. Whole nodes in virtual time, through the public API.
+
+mod differential;
+mod fleet;
+mod identity;
+mod isolation;
+mod lifecycle;
+mod network;
+mod quiescence;
+mod stores;
