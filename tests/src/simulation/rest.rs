@@ -77,6 +77,11 @@ fn check_lagging_follower(plan: &Plan, planner: &mut Planner, world: &mut World,
         Happening::CutBulk { from: leader, to: follower },
         Happening::Write { node: leader, count: 2 },
     ]);
+    // Before the requests below wake the leader: it must have checked on the follower by itself.
+    pass(planner, world, world.now_us + 2 * plan.election_us);
+    let contact_ms = world.nodes[&leader].metrics(world.clock_of(leader)).peers[&follower].contact_ms;
+    let is_fresh = contact_ms.is_some_and(|ms| 1000 * ms < plan.election_us);
+    assert!(is_fresh, "the leader has lost touch with lagging node {follower}:\n{}", world.describe());
     for next in [
         Happening::BuildSnapshot { node: leader },
         Happening::PurgeLog { node: leader, upto },
