@@ -50,18 +50,22 @@ impl<C: TypeConfig> Chunk<C> {
         Self { batch: Arc::new(batch), start: 0, end }
     }
 
+    #[inline]
     fn as_slice(&self) -> &[Entry<C>] {
         &self.batch.entries[self.start..self.end]
     }
 
+    #[inline]
     fn first(&self) -> LogId {
         self.batch.entries[self.start].log_id
     }
 
+    #[inline]
     fn last(&self) -> LogId {
         self.batch.entries[self.end - 1].log_id
     }
 
+    #[inline]
     fn size_bytes(&self) -> u64 {
         if self.end - self.start == self.batch.entries.len() {
             return self.batch.bytes;
@@ -83,6 +87,7 @@ impl<C: TypeConfig> Chunk<C> {
     }
 
     /// The first entry, and all others unless they are commands of the same term.
+    #[inline]
     fn notable(&self) -> &[Entry<C>] {
         let is_plain = !self.batch.has_membership && self.first().term == self.last().term;
         let entries = self.as_slice();
@@ -125,6 +130,7 @@ impl<C: TypeConfig> Entries<C> {
         Self::concat(chunks.map(|chunk| Self { repr: Repr::One(chunk) }))
     }
 
+    #[inline]
     fn chunks(&self) -> &[Chunk<C>] {
         match &self.repr {
             Repr::Empty => &[],
@@ -134,6 +140,7 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// How many entries there are.
+    #[inline]
     pub fn len(&self) -> usize {
         self.sum(|chunk| (chunk.end - chunk.start) as u64) as usize
     }
@@ -162,6 +169,7 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// The time of the last entry, [`LogTime::ZERO`] when there is none.
+    #[inline]
     pub fn time(&self) -> LogTime {
         self.chunks()
             .last()
@@ -243,6 +251,7 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// The sum of [`Entry::size_bytes`].
+    #[inline]
     pub fn size_bytes(&self) -> u64 {
         self.sum(Chunk::size_bytes)
     }

@@ -40,6 +40,12 @@ struct Parts<C: TypeConfig> {
     cluster: ClusterId,
     /// The store of each node that is or was a member. So an id is never used for another node.
     stores: BTreeMap<C::NodeId, StoreId>,
+    /// `incoming` as a list. Every write consults this and `members`, and short lists are faster than trees.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    voters: Box<[C::NodeId]>,
+    /// The keys of `nodes`, with their stores.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    members: Box<[(C::NodeId, Option<StoreId>)]>,
 }
 
 impl<C: TypeConfig> Default for Parts<C> {
@@ -52,12 +58,16 @@ impl<C: TypeConfig> Default for Parts<C> {
             goal: BTreeSet::new(),
             cluster: ClusterId::NONE,
             stores: BTreeMap::new(),
+            voters: Box::default(),
+            members: Box::default(),
         }
     }
 }
 
 impl<C: TypeConfig> From<Parts<C>> for Membership<C> {
-    fn from(parts: Parts<C>) -> Self {
+    fn from(mut parts: Parts<C>) -> Self {
+        parts.voters = parts.incoming.iter().copied().collect();
+        parts.members = parts.nodes.keys().map(|id| (*id, parts.stores.get(id).copied())).collect();
         Self { parts: Arc::new(parts) }
     }
 }
@@ -192,12 +202,17 @@ impl<C: TypeConfig> Membership<C> {
 
     /// The store of a node that is or was a member. An id is never used again for another store.
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
-        self.parts.stores.get(&id).copied()
+        self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)
+    }
+
+    #[inline]
+    fn member(&self, id: C::NodeId) -> Option<&(C::NodeId, Option<StoreId>)> {
+        self.parts.members.iter().find(|(member, _)| *member == id)
     }
 
     /// Whether a node is a member with this very store. Membership entries of an earlier cluster may name another one under its id.
     pub(crate) fn names(&self, id: C::NodeId, store: StoreId) -> bool {
-        self.is_member(id) && self.store(id).unwrap_or_default() == store
+        self.member(id).is_some_and(|(_, own)| own.unwrap_or_default() == store)
     }
 
     /// The target voters, which the leader installs once they have caught up. Empty if no such change is pending.
@@ -247,12 +262,12 @@ impl<C: TypeConfig> Membership<C> {
 
     /// Whether `id` is a voter or a learner.
     pub fn is_member(&self, id: C::NodeId) -> bool {
-        self.parts.nodes.contains_key(&id)
+        self.member(id).is_some()
     }
 
     /// Whether `id` votes in either set.
     pub fn is_voter(&self, id: C::NodeId) -> bool {
-        self.parts.incoming.contains(&id) || self.parts.outgoing.contains(&id)
+        self.parts.voters.contains(&id) || self.parts.outgoing.contains(&id)
     }
 
     /// All voters of both sets, each once, in order.
@@ -274,11 +289,11 @@ impl<C: TypeConfig> Membership<C> {
     /// The greatest value that a quorum has reached, given each voter's `value`: for example the commit index, given
     /// match indexes. Returns the default if there are no voters.
     pub fn quorum_value<V: Ord + Copy + Default>(&self, value: impl Fn(C::NodeId) -> V) -> V {
-        let incoming = majority_value(&self.parts.incoming, &value);
+        let incoming = majority_value(self.parts.voters.iter(), &value);
         if self.parts.outgoing.is_empty() {
             return incoming;
         }
-        incoming.min(majority_value(&self.parts.outgoing, &value))
+        incoming.min(majority_value(self.parts.outgoing.iter(), &value))
     }
 }
 
@@ -310,21 +325,22 @@ mod with_serde {
 }
 
 /// The greatest value that a majority of `voters` has reached.
-fn majority_value<I: Copy + Ord, V: Ord + Copy + Default>(
-    voters: &BTreeSet<I>,
+fn majority_value<'a, I: Copy + 'a, V: Ord + Copy + Default>(
+    voters: impl ExactSizeIterator<Item = &'a I>,
     value: &impl Fn(I) -> V,
 ) -> V {
-    if voters.is_empty() {
+    let count = voters.len();
+    if count == 0 {
         return V::default();
     }
     // Asked for with every commit: few voters, as there mostly are, need no allocation.
     let mut few = [V::default(); 8];
     let mut many = Vec::new();
-    let values = if voters.len() <= few.len() {
+    let values = if count <= few.len() {
         few.iter_mut().zip(voters).for_each(|(place, id)| *place = value(*id));
-        &mut few[..voters.len()]
+        &mut few[..count]
     } else {
-        many.extend(voters.iter().map(|id| value(*id)));
+        many.extend(voters.map(|id| value(*id)));
         &mut many[..]
     };
     values.sort_unstable();

@@ -39,6 +39,7 @@ pub(super) enum Dirty {
 
 impl Dirty {
     /// The lowest level after `input`. Its handler may raise it.
+    #[inline]
     pub(super) fn after<C: TypeConfig>(input: &Input<C>) -> Self {
         match input {
             Input::Applied { .. } | Input::LeaderLives { .. } | Input::TimeOfDay { .. } => Self::Nothing,
@@ -101,6 +102,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Borrows the empty lists of `effects` until the next [`collect_effects`](Self::collect_effects), so that the steps in between
     /// allocate nothing for messages and replies.
+    #[inline]
     pub fn lend_buffers(&mut self, effects: &mut Effects<C>) {
         lend(&mut effects.messages, &mut self.effects.messages);
         lend(&mut effects.replies, &mut self.effects.replies);
@@ -183,9 +185,10 @@ impl<C: TypeConfig> Engine<C> {
     }
 }
 
+#[inline]
 fn lend<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     if to.capacity() == 0 && from.is_empty() {
-        std::mem::swap(from, to);
+        move_buffer(from, to);
     }
 }
 
@@ -198,7 +201,14 @@ fn hand_over<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     }
     match (from.capacity(), to.capacity()) {
         (0, _) => {}
-        (_, 0) => std::mem::swap(from, to),
+        (_, 0) => move_buffer(from, to),
         _ => append(from, to),
     }
+}
+
+/// `to` owns no memory. Both a swap and an assignment, which drops it, would cost a call.
+#[inline]
+fn move_buffer<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    debug_assert_eq!(to.capacity(), 0);
+    std::mem::forget(std::mem::replace(to, std::mem::take(from)));
 }

@@ -145,6 +145,7 @@ impl<C: TypeConfig> Log<C> {
     }
 
     /// The term of the entry at `index`, if it is known: from the purged entry to the last.
+    #[inline]
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         if self.last.index < index {
             return None;
@@ -290,6 +291,7 @@ impl<C: TypeConfig> Log<C> {
     }
 
     /// Everything appended so far has been handed to the log storage.
+    #[inline]
     pub(super) fn take_unwritten(&mut self) -> Entries<C> {
         if !self.has_unwritten() {
             return Entries::empty();
@@ -348,6 +350,7 @@ impl<C: TypeConfig> Log<C> {
     }
 
     /// Evicts the stable entries up to `upto`, and eventually their individual sizes. The size since `snapshot` stays exact.
+    #[inline]
     pub(super) fn release_to(&mut self, upto: Index, snapshot: Index) {
         if self.tail.start() <= upto {
             self.tail.shrink(0, upto.min(self.stable));

@@ -68,6 +68,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// The first index in memory, or the index of the next entry when there is none.
+    #[inline]
     pub(in crate::engine) fn start(&self) -> Index {
         self.chunks.front().map_or(self.end, |chunk| chunk.start)
     }
@@ -78,6 +79,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Adds entries of so many bytes.
+    #[inline]
     pub(in crate::engine) fn push(&mut self, entries: Entries<C>, bytes: u64) {
         let chunk = SizedChunk::new(entries, bytes);
         assert_eq!(chunk.start, self.end, "entries must follow the tail");
@@ -121,6 +123,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Lets go of whole chunks from the front while there are more than `bytes_max`, but of nothing behind `stable`.
+    #[inline]
     pub(in crate::engine) fn shrink(&mut self, bytes_max: u64, stable: Index) {
         while bytes_max < self.bytes {
             let Some(chunk) = self.chunks.front() else { break };

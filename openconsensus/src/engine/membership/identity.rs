@@ -263,6 +263,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Example: node 2 has lost its disk and was started again with an empty one. The leader speaks to the store that the
     /// membership names, and that is gone. If the new one took part, node 2 could vote for a leader that lacks what it had
     /// acknowledged before.
+    #[inline]
     pub(in crate::engine) fn is_meant(&self, recipient: Recipient, is_led: bool) -> bool {
         let membership = self.log.membership();
         let (own, Recipient { cluster, store, .. }) = (membership.cluster(), recipient);

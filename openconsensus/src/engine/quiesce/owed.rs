@@ -91,7 +91,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Sets the timer that a quiesced leader needs. Runs after every transition, so no handler can forget it.
-    #[inline]
+    #[inline(always)]
     pub(in crate::engine) fn schedule_owed(&mut self, now: Instant) {
         if self.as_leader().is_some() && self.is_resting() && !self.timers.is_set(Timer::Tick) {
             self.schedule(now);

@@ -103,6 +103,7 @@ pub(in crate::engine) struct Context<'a, C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Context<'_, C> {
+    #[inline]
     pub(in crate::engine) fn send(&mut self, to: C::NodeId, body: Body<C>) {
         self.effects.messages.push((to, Message::new(self.term, body)));
     }

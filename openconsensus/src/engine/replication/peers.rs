@@ -15,10 +15,12 @@ impl<I: Ord> Peers<I> {
         self.0.is_empty()
     }
 
+    #[inline]
     pub(in crate::engine) fn get(&self, id: &I) -> Option<&Progress> {
         self.iter().find_map(|(peer, progress)| (peer == id).then_some(progress))
     }
 
+    #[inline]
     pub(in crate::engine) fn get_mut(&mut self, id: &I) -> Option<&mut Progress> {
         self.iter_mut().find_map(|(peer, progress)| (peer == id).then_some(progress))
     }
