@@ -21,7 +21,7 @@ impl Config {
     /// | received messages | twice [`receive_bytes_max`](crate::Tuning::receive_bytes_max), plus one call per peer | `receive` waits |
     /// | acknowledgements awaiting fsync | one per write in flight | |
     /// | snapshot chunks | one per direction | the stream pauses |
-    /// | snapshot resend buffers | 16 MiB per peer, for at most [`snapshots_max`](crate::Tuning::snapshots_max) | a transfer that lost more restarts |
+    /// | snapshot resend buffers | 24 MiB per peer, for at most [`snapshots_max`](crate::Tuning::snapshots_max) | a transfer that lost more restarts |
     /// | leadership events | 256 | whole terms are skipped and counted |
     /// | encoded entries | as much again as all entries above | |
     ///
