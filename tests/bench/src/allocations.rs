@@ -52,6 +52,11 @@ pub struct Counting {
 impl Counting {
     /// Stops counting, and says what was allocated.
     pub fn stop(self) -> Allocations {
+        self.so_far()
+    }
+
+    /// What has been allocated since the count began.
+    pub fn so_far(&self) -> Allocations {
         let after = total();
         Allocations {
             count: after.count - self.before.count,

@@ -32,6 +32,7 @@
 //! ```
 
 mod allocations;
+pub mod hosts;
 mod lock_file;
 mod machine;
 mod options;

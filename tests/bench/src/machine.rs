@@ -82,6 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn this_machine_is_known() {
         let machine = Machine::this();
         assert!(
@@ -102,6 +103,6 @@ mod tests {
         assert_eq!(of("/data/log").options, "rw,noatime");
         assert_eq!(of("/dat").device, "/dev/a");
         assert_eq!(Disk::in_mounts("", Path::new("/")), None);
-        assert!(Disk::of(Path::new(env!("CARGO_MANIFEST_DIR"))).is_ok());
+        assert_eq!(Disk::of(Path::new(env!("CARGO_MANIFEST_DIR"))).is_ok(), cfg!(target_os = "linux"));
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 ///
 /// Where there is no `/proc`, or one that says something else.
 pub fn resident_bytes() -> io::Result<u64> {
-    parse(&std::fs::read_to_string("/proc/self/statm")?)
+    parse(&std::fs::read_to_string("/proc/self/status")?)
 }
 
 /// The resident memory of another process in bytes. Linux only.
@@ -17,32 +17,28 @@ pub fn resident_bytes() -> io::Result<u64> {
 ///
 /// When there is no such process.
 pub fn resident_bytes_of(process: u32) -> io::Result<u64> {
-    parse(&std::fs::read_to_string(format!("/proc/{process}/statm"))?)
+    parse(&std::fs::read_to_string(format!("/proc/{process}/status"))?)
 }
 
-/// The second number of `statm` is the resident set in pages.
-fn parse(statm: &str) -> io::Result<u64> {
-    let pages = statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    let pages =
-        pages.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("not a statm: {statm:?}")))?;
-    #[cfg(unix)]
-    return Ok(pages * rustix::param::page_size() as u64);
-    #[cfg(not(unix))]
-    Err(io::Error::other(format!("the size of {pages} pages is unknown on this system")))
+fn parse(status: &str) -> io::Result<u64> {
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
+    let bytes = kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
+    bytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no VmRSS in {status:?}")))
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_resident_set_is_the_second_number() {
-        assert_eq!(parse("100 7 3 1 0 50 0\n").unwrap(), 7 * rustix::param::page_size() as u64);
-        assert!(parse("100").is_err());
-        assert!(parse("100 many").is_err());
+    fn the_resident_set_is_parsed_in_bytes() {
+        assert_eq!(parse("VmHWM:\t 9 kB\nVmRSS:\t 7 kB\n").unwrap(), 7 << 10);
+        assert!(parse("VmHWM:\t 9 kB").is_err());
+        assert!(parse("VmRSS: many").is_err());
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn what_is_filled_is_resident() {
         let before = resident_bytes().unwrap();
         let filled = vec![7_u8; 64 << 20];

@@ -64,12 +64,19 @@ pub struct Counter {
     applied: AppliedState<Types>,
     count: Arc<AtomicU64>,
     snapshot: Option<SnapshotMeta<Types>>,
+    may_block: bool,
 }
 
 impl Counter {
     /// One that adds to `count`.
     pub fn adding_to(count: Arc<AtomicU64>) -> Self {
         Self { count, ..Self::default() }
+    }
+
+    /// Sets [`apply_may_block`](RaftStateMachine::apply_may_block), which is otherwise false.
+    #[must_use]
+    pub fn may_block(self, may_block: bool) -> Self {
+        Self { may_block, ..self }
     }
 }
 
@@ -83,6 +90,10 @@ impl RaftStateMachine<Types> for Counter {
         let commands = batch.commands().count() as u64;
         let before = self.count.fetch_add(commands, Ordering::Relaxed);
         Ok((before..before + commands).collect())
+    }
+
+    fn apply_may_block(&self) -> bool {
+        self.may_block
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Types>>> {
@@ -101,8 +112,8 @@ impl RaftStateMachine<Types> for Counter {
     }
 }
 
-/// Three voters with a leader.
-pub struct Nodes {
+/// Three voters with a leader. With `APPLY_TASKS`, their state machines apply in tasks instead of inline.
+pub struct Nodes<const APPLY_TASKS: bool = false> {
     nodes: BTreeMap<u64, Raft<Types>>,
     leader: Raft<Types>,
 }
@@ -114,7 +125,7 @@ impl Nodes {
     }
 }
 
-impl Cluster for Nodes {
+impl<const APPLY_TASKS: bool> Cluster for Nodes<APPLY_TASKS> {
     type Client = Raft<Types>;
 
     async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
@@ -130,9 +141,8 @@ impl Cluster for Nodes {
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
             let network = Direct { id, nodes: known.clone() };
-            let raft =
-                Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), Counter::default())
-                    .await?;
+            let counter = Counter::default().may_block(APPLY_TASKS);
+            let raft = Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), counter).await?;
             nodes.insert(id, raft);
         }
         let _ = known.set(nodes.clone());

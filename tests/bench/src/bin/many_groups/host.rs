@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::stalling::Stalling;
 
 const VALUE_BYTES: usize = 256;
+const FAILOVER_MAX: Duration = Duration::from_secs(60);
 
 /// Before an attempt is repeated.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -76,7 +77,9 @@ pub(crate) async fn run(id: u64, ports: &[u16]) -> Result<(), Failure> {
             ("begin", [groups]) => begin(&host, *groups, &nodes).await?,
             ("rest", []) => rest(&host).await?,
             ("write", [clients, ms]) => write(&host, *clients, Duration::from_millis(*ms)).await?,
-            ("watch", [gone]) => watch(&host, *gone).await,
+            ("watch", [gone]) => tokio::time::timeout(FAILOVER_MAX, watch(&host, *gone))
+                .await
+                .map_err(|_| format!("groups of host {gone} have no new leader after {FAILOVER_MAX:?}"))?,
             ("read", [clients]) => read(&host, *clients).await?,
             ("hang", []) => hang(&host, &disk),
             ("go_on", []) => disk.send_replace(false).into(),

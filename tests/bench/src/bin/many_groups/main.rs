@@ -11,6 +11,7 @@ mod process;
 mod stalling;
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,9 @@ struct Args {
     /// How many clients write on each host
     #[arg(long, default_value_t = 128)]
     clients: u64,
+    /// Compare writes and memory with the hosts of this commit, which `tests/bench/build-baseline` has built
+    #[arg(long, value_name = "COMMIT")]
+    baseline: Option<String>,
     /// A host of the measurement: its number and the ports of all of them
     #[arg(long, hide = true, num_args = 4)]
     host: Vec<u16>,
@@ -53,42 +57,80 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<(), Failure> {
-    let Args { options, groups, clients, .. } = args;
-    let mut report = Report::new("many_groups", options).on_disk_of(&std::env::temp_dir())?;
+    let Args { options, groups, clients, baseline, .. } = args;
+    let name = if baseline.is_some() { "baseline" } else { "many_groups" };
+    let mut report = Report::new(name, options).on_disk_of(&std::env::temp_dir())?;
+    let current = std::env::current_exe()?;
     for groups in options.cases(groups) {
-        let measure = |_| measure(groups, *clients, options.duration());
-        report.compare(
-            parameters! { hosts: 3, groups: groups, clients: 3 * *clients },
-            &mut [("openconsensus", Box::new(measure))],
-        )?;
+        let load = Load { groups, clients: *clients, duration: options.duration() };
+        let case = parameters! { hosts: 3, groups: groups, clients: 3 * *clients };
+        if let Some(commit) = baseline {
+            let earlier = current.with_file_name(format!("many_groups-{commit}"));
+            let ours = Box::new(|_| measure(&current, load, writes_only));
+            let theirs = Box::new(|_| measure(&earlier, load, writes_only));
+            report.compare(case, &mut [("openconsensus", ours), (&format!("commit {commit}"), theirs)])?;
+        } else {
+            report.compare(
+                case,
+                &mut [("openconsensus", Box::new(|_| measure(&current, load, with_faults)))],
+            )?;
+        }
     }
     report.finish()
 }
 
-fn measure(groups: u64, clients: u64, duration: Duration) -> Result<Sample, Failure> {
-    let folder = std::env::temp_dir().join(format!("groups-{}", std::process::id()));
+#[derive(Clone, Copy)]
+struct Load {
+    groups: u64,
+    /// Per host.
+    clients: u64,
+    duration: Duration,
+}
+
+/// Starts the host with an id.
+type Start<'a> = &'a dyn Fn(u16) -> Result<Process, Failure>;
+
+/// Runs `scenario` on hosts that are processes of `program`.
+fn measure(
+    program: &Path,
+    load: Load,
+    scenario: fn(Start<'_>, Load) -> Result<Sample, Failure>,
+) -> Result<Sample, Failure> {
+    let directory = std::env::temp_dir().join(format!("groups-{}", std::process::id()));
     let mut ports = Vec::new();
     for _ in 0..3 {
         ports.push(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
     }
-    let sample = on_hosts(&folder, &ports, groups, clients, duration);
-    std::fs::remove_dir_all(&folder)?;
+    let sample = scenario(&|id| Process::start(program, &directory, id, &ports), load);
+    std::fs::remove_dir_all(&directory)?;
     sample
 }
 
-fn on_hosts(
-    folder: &std::path::Path,
-    ports: &[u16],
-    groups: u64,
-    clients: u64,
-    duration: Duration,
-) -> Result<Sample, Failure> {
-    let start = |id: u16| Process::start(folder, id, ports);
+/// Returns hosts with quiesced groups, and the resident bytes per replica.
+fn bootstrap(start: Start<'_>, groups: u64) -> Result<([Process; 3], u64), Failure> {
     let mut hosts = [start(1)?, start(2)?, start(3)?];
     let empty = resident_bytes_of(hosts[0].id())?;
     ask_all(&mut hosts, &format!("begin {groups}"))?;
     ask_all(&mut hosts, "rest")?;
-    let replica_bytes = (resident_bytes_of(hosts[0].id())? - empty) / groups;
+    let replica_bytes = resident_bytes_of(hosts[0].id())?.saturating_sub(empty) / groups;
+    Ok((hosts, replica_bytes))
+}
+
+fn writes_only(start: Start<'_>, Load { groups, clients, duration }: Load) -> Result<Sample, Failure> {
+    let (mut hosts, replica_bytes) = bootstrap(start, groups)?;
+    let cpu = |hosts: &[Process]| {
+        hosts.iter().map(|host| processor_time_of(host.id())).sum::<Result<Duration, _>>()
+    };
+    let before = cpu(&hosts)?;
+    let writes = ask_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))? as f64;
+    Ok(Sample::new()
+        .with("ops_per_s", writes / duration.as_secs_f64())
+        .with("cpu_us", (cpu(&hosts)? - before).as_secs_f64() * 1e6 / writes)
+        .with("idle_replica_kib", replica_bytes as f64 / 1024.0))
+}
+
+fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Result<Sample, Failure> {
+    let (mut hosts, replica_bytes) = bootstrap(start, groups)?;
 
     let before = (processor_time_of(hosts[0].id())?, sent_bytes()?);
     std::thread::sleep(duration);

@@ -13,17 +13,18 @@ pub(crate) struct Process {
 
 impl Process {
     /// Returns when all groups that the host has had before run.
-    pub(crate) fn start(folder: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
+    pub(crate) fn start(program: &Path, folder: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
         let folder = folder.join(id.to_string());
         std::fs::create_dir_all(&folder)?;
-        let mut child = Command::new(std::env::current_exe()?)
+        let mut child = Command::new(program)
             .arg("--host")
             .arg(id.to_string())
             .args(ports.iter().map(u16::to_string))
             .current_dir(folder)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .spawn()?;
+            .spawn()
+            .map_err(|error| format!("{}: {error}", program.display()))?;
         let answers = BufReader::new(child.stdout.take().ok_or("a process without output")?);
         let mut process = Self { child, answers };
         process.answer()?;

@@ -12,15 +12,21 @@ pub(crate) struct Figure {
     pub(crate) peer: Option<&'static str>,
     /// Whether the README shows it.
     pub(crate) is_headline: bool,
+    /// Whether other modes of the first contender, named `NAME, MODE`, get rows too.
+    pub(crate) shows_modes: bool,
 }
 
 impl Figure {
     fn new(benchmark: &'static str, case: Parameters, metric: &'static str, label: String) -> Self {
-        Self { benchmark, label, case, metric, peer: None, is_headline: false }
+        Self { benchmark, label, case, metric, peer: None, is_headline: false, shows_modes: false }
     }
 
     fn against(self, peer: &'static str) -> Self {
         Self { peer: Some(peer), ..self }
+    }
+
+    fn in_all_modes(self) -> Self {
+        Self { shows_modes: true, ..self }
     }
 
     fn headline(self) -> Self {
@@ -30,7 +36,10 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [end_to_end(), one_group(), logs(), multi_raft(), codecs()].into_iter().flatten().collect()
+    [end_to_end(), one_group(), logs(), multi_raft(), cost_of_groups(), codecs()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn with_clients(what: &str, clients: u64) -> String {
@@ -62,6 +71,7 @@ fn one_group() -> Vec<Figure> {
         let case = parameters! { topology: "two threads", payload_bytes: 256, batch: 1, clients: clients };
         Figure::new("memory_cluster", case, "ops_per_s", with_clients("in-memory writes/s", clients))
             .against("openraft")
+            .in_all_modes()
     };
     let engine = |batch: u64| {
         let case = parameters! { payload_bytes: 256, batch: batch };
@@ -102,9 +112,10 @@ fn multi_raft() -> Vec<Figure> {
     let writes = || memory("ops_per_s", "in-memory writes/s, 1000 groups");
     let idle = || memory("idle_replica_kib", "KiB per new, idle replica (lower is better)");
     let mut figures = vec![
-        writes().against("raft-rs").headline(),
+        writes().against("raft-rs").in_all_modes().headline(),
         writes().against("openraft"),
         memory("p99_us", "p99 write latency in µs (lower is better)").against("raft-rs"),
+        memory("p99_by_p50", "p99 over median latency (lower is better)").in_all_modes().against("raft-rs"),
         idle().against("raft-rs"),
         idle().against("openraft"),
     ];
@@ -125,4 +136,31 @@ fn multi_raft() -> Vec<Figure> {
         }
     }
     figures
+}
+
+fn cost_of_groups() -> Vec<Figure> {
+    let figure = |benchmark, groups: u64, metric, label: &str| {
+        Figure::new(benchmark, parameters! { groups: groups }, metric, label.into())
+    };
+    let engines = |commits: &str| {
+        let label = format!("engine entries/s, 1000 groups, commits {commits}");
+        Figure::new("engine_groups", parameters! { groups: 1000, commits: commits }, "entries_per_s", label)
+            .against("raft-rs")
+    };
+    let baseline = |metric, label| figure("baseline", 10_000, metric, label).against("commit");
+    let host = |groups, metric, label| figure("shared_host", groups, metric, label);
+    vec![
+        figure("instructions", 1000, "instructions", "instructions per write (lower is better)")
+            .in_all_modes()
+            .against("raft-rs"),
+        engines("broadcast"),
+        engines("with the next append"),
+        baseline("ops_per_s", "durable writes/s, 10000 groups"),
+        baseline("cpu_us", "CPU µs per write, all hosts (lower is better)"),
+        baseline("idle_replica_kib", "resident KiB per new, idle replica (lower is better)"),
+        host(1000, "fresh_replica_kib", "heap KiB per new, idle replica"),
+        host(60, "used_by_fresh", "idle heap after 5000 batched writes, over new"),
+        host(1000, "used_by_fresh", "idle heap after 100 unbatched writes, over new"),
+        host(2, "ops_per_s", "durable writes/s with a hung neighbour").against("an idle neighbour"),
+    ]
 }

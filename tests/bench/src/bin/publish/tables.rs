@@ -16,7 +16,12 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
         "headlines" => headlines(reports),
         _ if figures.is_empty() => Err(format!("no figures are named {name}").into()),
         _ => match reports.iter().find(|report| report.benchmark == name) {
-            Some(report) => Ok(format!("{}\n{}", table(report, &figures)?, provenance(report))),
+            Some(report) => {
+                let tables = figures.chunk_by(|one, next| one.peer.is_some() == next.peer.is_some());
+                let tables: Vec<_> =
+                    tables.map(|figures| table(report, figures)).collect::<Result<_, _>>()?;
+                Ok(format!("{}\n{}", tables.join("\n"), provenance(report)))
+            }
             None => Ok(UNMEASURED.into()),
         },
     }
@@ -34,10 +39,21 @@ struct Comparison<'a> {
     ratio: Spread,
 }
 
-fn row<'a>(report: &'a Report, figure: &Figure) -> Result<Row<'a>, Failure> {
+/// The suffixes of the first contender's name that get a row. The first is empty.
+fn modes<'a>(report: &'a Report, figure: &Figure) -> Vec<&'a str> {
+    match report.case(figure.case.clone()).filter(|_| figure.shows_modes) {
+        Some(case) => {
+            case.contenders.iter().filter_map(|it| it.name.strip_prefix(&case.contenders[0].name)).collect()
+        }
+        None => vec![""],
+    }
+}
+
+fn row<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Row<'a>, Failure> {
     let missing = || format!("{}.json lacks a value for \"{}\"", report.benchmark, figure.label);
     let case = report.case(figure.case.clone()).ok_or_else(missing)?;
     let (first, others) = case.contenders.split_first().ok_or_else(missing)?;
+    let first = case.contender(&format!("{}{mode}", first.name)).ok_or_else(missing)?;
     let ours = first.spread(figure.metric).ok_or_else(missing)?;
     let Some(peer) = figure.peer else { return Ok(Row { ours, comparison: None }) };
     let comparisons = others.iter().filter(|other| other.name.starts_with(peer)).filter_map(|other| {
@@ -54,20 +70,24 @@ fn table(report: &Report, figures: &[Figure]) -> Result<String, Failure> {
     } else {
         "| measure | median (range) |\n| --- | --: |\n"
     });
-    for figure in figures {
-        let Row { ours, comparison } = row(report, figure)?;
+    let rows = figures.iter().flat_map(|it| modes(report, it).into_iter().map(move |mode| (it, mode)));
+    for (figure, mode) in rows {
+        let Row { ours, comparison } = row(report, figure, mode)?;
         let cells = match comparison {
             Some(Comparison { peer, theirs, ratio }) => {
                 format!("{} | {peer} | {} | {}", number(ours.median), number(theirs), with_range(ratio, " ×"))
             }
             None => with_range(ours, ""),
         };
-        text += &format!("| {} | {cells} |\n", figure.label);
+        text += &format!("| {}{mode} | {cells} |\n", figure.label);
     }
     Ok(text)
 }
 
 fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
+    if min == max {
+        return format!("{}{unit}", number(median));
+    }
     format!("{}{unit} ({} to {})", number(median), number(min), number(max))
 }
 
@@ -79,7 +99,7 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
     );
     for figure in figures::all().iter().filter(|figure| figure.is_headline) {
         if let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
-            && let Some((comparison, peer)) = row(report, figure)?.comparison.zip(figure.peer)
+            && let Some((comparison, peer)) = row(report, figure, "")?.comparison.zip(figure.peer)
         {
             text += &format!("| {} | {} × | {peer} |\n", figure.label, number(comparison.ratio.median));
         }
@@ -131,6 +151,15 @@ mod tests {
         assert!(text.contains("| 200 | raft-rs, b | 400 | 0.500 ×"), "{text}");
         assert!(text.contains(&reports[0].run.commit), "{text}");
         assert!(block(&reports, "headlines").unwrap().contains("| 0.500 × | raft-rs |"));
+    }
+
+    #[test]
+    fn each_mode_of_the_first_contender_can_have_a_row() {
+        let [report] = engine(&[("ours", 200.0), ("ours, slow", 50.0), ("raft-rs", 100.0)]);
+        let figure = figures::all().into_iter().find(|figure| figure.benchmark == "engine").unwrap();
+        let text = table(&report, &[Figure { shows_modes: true, ..figure }]).unwrap();
+        assert!(text.contains("size 1 | 200 | raft-rs | 100 | 2.00 × |"), "{text}");
+        assert!(text.contains("size 1, slow | 50.0 | raft-rs | 100 | 0.500 × |"), "{text}");
     }
 
     #[test]

@@ -90,7 +90,7 @@ fn round(watching: Watching, clients: u64, duration: Duration) -> Result<(f64, f
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     watching.subscribe();
     runtime.block_on(async {
-        let cluster = Nodes::start(HEARTBEAT_INTERVAL_MS).await?;
+        let cluster: Nodes = Nodes::start(HEARTBEAT_INTERVAL_MS).await?;
         let watched = watching.begin(&cluster)?;
         load(&cluster, clients, duration / 10).await?;
         let watch = Stopwatch::start();

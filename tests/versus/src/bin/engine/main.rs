@@ -16,6 +16,9 @@
 //! takes entries over without cloning them, which the one that comes with it does. Its messages are structures in memory,
 //! as ours are: nothing is encoded.
 //!
+//! With `--groups`, batches go to many groups in turn, so their state is rarely in the CPU cache. A second case then turns off
+//! commit broadcasts on both sides.
+//!
 //! In favour of openconsensus: its nodes share one allocation of the entries of a batch, which is so within one process
 //! only; between machines each node would have one of its own.
 
@@ -51,6 +54,9 @@ struct Args {
     /// Only with commands of so many bytes
     #[arg(long, value_delimiter = ',')]
     payload: Vec<u64>,
+    /// Write to so many groups in turn, and name the result `engine_groups`
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    groups: Option<u32>,
     /// Measure only this one
     #[arg(long, value_enum)]
     only: Option<Which>,
@@ -62,31 +68,46 @@ struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Which {
     Openconsensus,
+    /// With commits delayed until the next append
+    OpenconsensusLazyCommit,
     /// Each command by a call of its own
     RaftRsEach,
     /// All commands in one message
     RaftRsTogether,
+    /// Without commit broadcasts
+    RaftRsLazyCommit,
 }
 
 impl Which {
-    const ALL: [Self; 3] = [Self::Openconsensus, Self::RaftRsEach, Self::RaftRsTogether];
-
     fn name(self) -> &'static str {
         match self {
-            Self::Openconsensus => "openconsensus",
+            Self::Openconsensus | Self::OpenconsensusLazyCommit => "openconsensus",
             Self::RaftRsEach => "raft-rs, calls",
             Self::RaftRsTogether => "raft-rs, one message",
+            Self::RaftRsLazyCommit => "raft-rs, no commit broadcast",
         }
     }
 
-    fn group(self, payload_bytes: u64) -> Box<dyn Group> {
+    fn group(self, now: Instant, payload_bytes: u64) -> Box<dyn Group> {
         match self {
-            Self::Openconsensus => Box::new(Ours::new(payload_bytes)),
-            Self::RaftRsEach => Box::new(Theirs::new(Mode::Each)),
-            Self::RaftRsTogether => Box::new(Theirs::new(Mode::Together)),
+            Self::Openconsensus => Box::new(Ours::new(now, payload_bytes, Duration::ZERO)),
+            Self::OpenconsensusLazyCommit => Box::new(Ours::new(now, payload_bytes, PAUSE_MAX)),
+            Self::RaftRsEach => Box::new(Theirs::new(now, Mode::Each)),
+            Self::RaftRsTogether => Box::new(Theirs::new(now, Mode::Together)),
+            Self::RaftRsLazyCommit => Box::new(Theirs::new(now, Mode::LazyCommit)),
         }
     }
 }
+
+/// How followers learn of a commit, and the contenders that work this way.
+type Pairing = (&'static str, &'static [Which]);
+
+const ONE_GROUP: &[Pairing] =
+    &[("broadcast", &[Which::Openconsensus, Which::RaftRsEach, Which::RaftRsTogether])];
+const MANY_GROUPS: &[Pairing] = &[
+    ("broadcast", &[Which::Openconsensus, Which::RaftRsEach]),
+    ("with the next append", &[Which::OpenconsensusLazyCommit, Which::RaftRsLazyCommit]),
+];
 
 /// How many nodes there are.
 const NODES: u64 = 3;
@@ -96,6 +117,9 @@ const KEPT_ENTRIES: usize = 65_536;
 
 /// How many batches are committed while allocations are counted.
 const COUNTED_BATCHES: u64 = 100;
+
+/// The most that time advances between two batches of a group, so that a pause of the process causes no election.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// What a state machine has been given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,25 +137,37 @@ impl Applied {
 
 /// Three nodes, of which the first one leads.
 trait Group {
-    /// Commits a batch of commands: when it returns, every node has stored and applied all of them.
+    /// Commits a batch of commands: when it returns, every node has stored them and the leader has applied them.
     fn commit(&mut self, now: Instant, template: &[u8], batch: u64);
 
     /// What each node has applied.
     fn applied(&self) -> Vec<Applied>;
 }
 
-/// A group that is measured. Its time stands still while others are.
+/// The groups of one contender. Their clock stops while another contender runs.
 struct Measured {
-    group: Box<dyn Group>,
+    groups: Vec<Box<dyn Group>>,
     now: Instant,
     template: Vec<u8>,
     batch: u64,
+    /// The number of batches so far, in all groups.
+    batches: u64,
+    /// How many commands a follower may have yet to apply.
+    lag_max: u64,
 }
 
 impl Measured {
-    fn new(which: Which, payload: u64, batch: u64) -> Self {
-        let template = vec![7; payload as usize];
-        let mut measured = Self { group: which.group(payload), now: Instant::now(), template, batch };
+    fn new(which: Which, groups: u32, payload: u64, batch: u64) -> Self {
+        let now = Instant::now();
+        let is_lazy = matches!(which, Which::OpenconsensusLazyCommit | Which::RaftRsLazyCommit);
+        let mut measured = Self {
+            groups: (0..groups).map(|_| which.group(now, payload)).collect(),
+            now,
+            template: vec![7; payload as usize],
+            batch,
+            batches: 0,
+            lag_max: if is_lazy { batch } else { 0 },
+        };
         // The first entries meet empty queues that have to grow.
         measured.run(|batches, _| batches * batch < KEPT_ENTRIES as u64 / 4);
         measured
@@ -139,20 +175,27 @@ impl Measured {
 
     /// Commits batches while `goes_on` says so, which is told how many there were and how long they took.
     fn run(&mut self, goes_on: impl Fn(u64, Duration) -> bool) -> u64 {
-        let before = self.group.applied();
-        let (start, mut elapsed, mut batches) = (Instant::now(), Duration::ZERO, 0);
-        while goes_on(batches, elapsed) {
-            self.group.commit(self.now + elapsed, &self.template, self.batch);
-            batches += 1;
-            elapsed = start.elapsed();
+        let step_max = PAUSE_MAX / self.groups.len() as u32;
+        let (start, mut elapsed, before) = (Instant::now(), Duration::ZERO, self.batches);
+        while goes_on(self.batches - before, elapsed) {
+            let turn = self.batches as usize % self.groups.len();
+            self.groups[turn].commit(self.now, &self.template, self.batch);
+            self.batches += 1;
+            let previous = std::mem::replace(&mut elapsed, start.elapsed());
+            self.now += (elapsed - previous).min(step_max);
         }
-        self.now += elapsed;
-        let commands = batches * self.batch;
-        for (before, after) in before.iter().zip(self.group.applied()) {
-            assert_eq!(after.commands - before.commands, commands, "each node applies every command once");
-            assert_eq!(after.bytes - before.bytes, commands * self.template.len() as u64);
+        (self.batches - before) * self.batch
+    }
+
+    fn assert_applied(&self) {
+        for (turn, group) in (0..).zip(&self.groups) {
+            let commands = self.batches.saturating_sub(turn).div_ceil(self.groups.len() as u64) * self.batch;
+            for (applied, lag_max) in group.applied().iter().zip([0, self.lag_max, self.lag_max]) {
+                let expected = commands.saturating_sub(lag_max)..=commands;
+                assert!(expected.contains(&applied.commands), "{applied:?}, expected {expected:?}");
+                assert_eq!(applied.bytes, applied.commands * self.template.len() as u64);
+            }
         }
-        commands
     }
 
     fn measure(&mut self, time: Duration) -> Sample {
@@ -162,6 +205,7 @@ impl Measured {
         let counting = Allocations::count();
         let counted = self.run(|batches, _| batches < COUNTED_BATCHES);
         let allocations = counting.stop();
+        self.assert_applied();
         let entries_per_s = commands as f64 / elapsed.wall.as_secs_f64();
         Sample::new()
             .with("cpu_ns", elapsed.processor.as_secs_f64() * 1e9 / commands as f64)
@@ -177,22 +221,30 @@ fn command(template: &[u8]) -> Bytes {
 
 fn main() -> Result<(), Failure> {
     let args = Args::parse();
-    let mut report = Report::new("engine", &args.options).version("raft", &version_of("raft"));
+    let (name, pairings, count) = match args.groups {
+        Some(groups) => ("engine_groups", MANY_GROUPS, if args.options.smoke { 10 } else { groups }),
+        None => ("engine", ONE_GROUP, 1),
+    };
+    let mut report = Report::new(name, &args.options).version("raft", &version_of("raft"));
     let time = args.options.duration();
     for payload in args.options.cases(or(&args.payload, &[16, 256])) {
         for batch in args.options.cases(or(&args.batch, &[1, 16, 256, 1024])) {
-            let which = Which::ALL.into_iter().filter(|which| args.only.is_none_or(|only| only == *which));
-            let groups = which.map(|which| (which.name(), Measured::new(which, payload, batch)));
-            if let Some(exactly) = args.batches {
-                groups.for_each(|(_, mut group)| {
-                    group.run(|batches, _| batches < exactly);
-                });
-                continue;
+            for (commits, all) in pairings {
+                let which = all.iter().filter(|which| args.only.is_none_or(|only| only == **which));
+                let groups = which.map(|which| (which.name(), Measured::new(*which, count, payload, batch)));
+                if let Some(exactly) = args.batches {
+                    groups.for_each(|(_, mut group)| {
+                        group.run(|batches, _| batches < exactly);
+                        group.assert_applied();
+                    });
+                    continue;
+                }
+                let contenders =
+                    groups.map(|(name, mut group)| (name, Box::new(move |_| Ok(group.measure(time))) as _));
+                let mut contenders: Vec<Contender<'_>> = contenders.collect();
+                let case = parameters! { groups: u64::from(count), commits: *commits, payload_bytes: payload, batch: batch };
+                report.compare(case, &mut contenders)?;
             }
-            let contenders =
-                groups.map(|(name, mut group)| (name, Box::new(move |_| Ok(group.measure(time))) as _));
-            let mut contenders: Vec<Contender<'_>> = contenders.collect();
-            report.compare(parameters! { payload_bytes: payload, batch: batch }, &mut contenders)?;
         }
     }
     if args.batches.is_none() {
@@ -206,7 +258,7 @@ fn main() -> Result<(), Failure> {
 fn print_ratios(report: &Report) {
     for case in &report.cases {
         let ratio = |theirs: Which| case.ratio(Which::Openconsensus.name(), theirs.name(), "cpu_ns");
-        let ratios = [Which::RaftRsEach, Which::RaftRsTogether];
+        let ratios = [Which::RaftRsEach, Which::RaftRsTogether, Which::RaftRsLazyCommit];
         let ratios = ratios.into_iter().filter_map(|theirs| Some((theirs, ratio(theirs)?)));
         // The better they are, the greater is the part of their time that we take.
         let closest = ratios.max_by(|(_, one), (_, other)| one.median.total_cmp(&other.median));

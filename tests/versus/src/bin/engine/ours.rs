@@ -1,11 +1,12 @@
 //! Three engines of openconsensus in one thread.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openconsensus::engine::{Effects, Engine, Input, LogWrite, Recovered, Reply, RequestId};
-use openconsensus::{Config, Entries, Entry, Message, Payload, Tuning, TypeConfig};
+use openconsensus::{Config, Entries, Entry, Payload, Tuning, TypeConfig};
 
 use super::{Applied, Group, KEPT_ENTRIES, NODES, command};
 
@@ -24,10 +25,19 @@ impl TypeConfig for App {
     }
 }
 
+/// Shared by all groups, as in a worker.
+#[derive(Default)]
+struct Buffers {
+    effects: Effects<App>,
+    inputs: VecDeque<(u64, Input<App>)>,
+}
+
+thread_local! {
+    static BUFFERS: RefCell<Buffers> = RefCell::default();
+}
+
 struct Node {
     engine: Engine<App>,
-    /// Something has happened since its effects were taken last.
-    is_due: bool,
     /// The log storage: batches of entries as they came, and how many entries there are.
     log: VecDeque<Entries<App>>,
     logged: usize,
@@ -35,29 +45,35 @@ struct Node {
 }
 
 impl Node {
-    fn step(&mut self, now: Instant, input: Input<App>) {
+    /// Steps the engine, executes its effects, and adds its messages to the inputs.
+    fn visit(&mut self, now: Instant, id: u64, input: Input<App>, buffers: &mut Buffers) {
+        let Buffers { effects, inputs } = buffers;
+        self.engine.lend_buffers(effects);
         self.engine.step(now, input);
-        self.is_due = true;
-    }
-
-    /// Does everything but sending, and returns what is to be sent.
-    fn carry_out(&mut self, now: Instant) -> Vec<(u64, Message<App>)> {
-        let Effects { write, messages, replies, reads, apply, snapshots, .. } = self.engine.take_effects(now);
-        assert!(reads.is_empty() && snapshots.is_empty(), "everything is in memory");
-        if let Some(write) = write {
-            let id = write.id;
-            self.write(write);
-            self.step(now, Input::Persisted { write: id });
+        loop {
+            self.engine.collect_effects(now, effects);
+            assert!(effects.reads.is_empty() && effects.snapshots.is_empty(), "everything is in memory");
+            effects.leadership.clear();
+            for (to, message) in effects.messages.drain(..) {
+                inputs.push_back((to, Input::Receive { from: id, message }));
+            }
+            for (_, reply) in effects.replies.drain(..) {
+                assert!(matches!(reply, Reply::Initialized | Reply::Appended { .. }), "{reply:?}");
+            }
+            if let Some(apply) = effects.apply.take() {
+                self.apply(&apply.entries);
+                let last = apply.entries.last().expect("it is in memory");
+                self.engine.step(now, Input::Applied { last });
+            }
+            if let Some(write) = effects.write.take() {
+                let persisted = Input::Persisted { write: write.id };
+                self.write(write);
+                self.engine.lend_buffers(effects);
+                self.engine.step(now, persisted);
+            } else if !self.engine.has_effects() {
+                return;
+            }
         }
-        for (_, reply) in replies {
-            assert!(matches!(reply, Reply::Initialized | Reply::Appended { .. }), "{reply:?}");
-        }
-        if let Some(apply) = apply {
-            self.apply(&apply.entries);
-            let last = apply.entries.last().expect("it is in memory");
-            self.step(now, Input::Applied { last });
-        }
-        messages
     }
 
     /// Stores what is to be written, in the order of the fields.
@@ -88,8 +104,7 @@ pub(crate) struct Ours {
 
 impl Ours {
     /// A group that has elected its leader.
-    pub(crate) fn new(payload_bytes: u64) -> Self {
-        let now = Instant::now();
+    pub(crate) fn new(now: Instant, payload_bytes: u64, commit_delay: Duration) -> Self {
         let entry_bytes = Entry::<App>::OVERHEAD_BYTES + payload_bytes;
         let config = Config {
             snapshot_after_entries: None,
@@ -104,7 +119,6 @@ impl Ours {
                 now,
             )
             .expect("an empty store does not contradict itself"),
-            is_due: true,
             log: VecDeque::new(),
             logged: 0,
             applied: Applied::default(),
@@ -116,35 +130,21 @@ impl Ours {
             now,
             Input::Initialize { cluster: openconsensus::ClusterId::NONE, request: RequestId(0), nodes },
         );
-        group.settle(now);
         group.step(0, now, Input::ForceCampaign);
-        group.settle(now);
         assert_eq!(group.nodes[0].engine.leader(), Some(1));
         assert_eq!(group.nodes[0].engine.membership().voters().len() as u64, NODES, "all vote");
+        group.nodes[0].engine.delay_commits(commit_delay);
         group
     }
 
+    /// Steps a node, and delivers messages until none is left.
     fn step(&mut self, place: usize, now: Instant, input: Input<App>) {
-        self.nodes[place].step(now, input);
-    }
-
-    /// Carries out everything that there is to do.
-    fn settle(&mut self, now: Instant) {
-        loop {
-            let mut is_settled = true;
-            for place in 0..self.nodes.len() {
-                while std::mem::take(&mut self.nodes[place].is_due) {
-                    is_settled = false;
-                    let from = place as u64 + 1;
-                    for (to, message) in self.nodes[place].carry_out(now) {
-                        self.nodes[to as usize - 1].step(now, Input::Receive { from, message });
-                    }
-                }
+        BUFFERS.with_borrow_mut(|buffers| {
+            self.nodes[place].visit(now, place as u64 + 1, input, buffers);
+            while let Some((id, input)) = buffers.inputs.pop_front() {
+                self.nodes[id as usize - 1].visit(now, id, input, buffers);
             }
-            if is_settled {
-                return;
-            }
-        }
+        });
     }
 }
 
@@ -157,7 +157,6 @@ impl Group for Ours {
         }
         let commands = (0..batch).map(|_| command(template)).collect::<Vec<_>>().into();
         self.step(0, now, Input::Write { request: RequestId(1), commands });
-        self.settle(now);
     }
 
     fn applied(&self) -> Vec<Applied> {

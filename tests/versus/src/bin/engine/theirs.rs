@@ -15,6 +15,8 @@ pub(crate) enum Mode {
     Each,
     /// All in one message.
     Together,
+    /// As `Each`, with `skip_bcast_commit`: followers learn of a commit from the next append or heartbeat.
+    LazyCommit,
 }
 
 struct Node {
@@ -39,7 +41,7 @@ const TICK: Duration = Duration::from_millis(10);
 
 impl Theirs {
     /// A group that has elected its leader.
-    pub(crate) fn new(mode: Mode) -> Self {
+    pub(crate) fn new(now: Instant, mode: Mode) -> Self {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let voters: Vec<u64> = (1..=NODES).collect();
         let node = |id| {
@@ -53,14 +55,14 @@ impl Theirs {
                 check_quorum: true,
                 pre_vote: true,
                 batch_append: true,
+                skip_bcast_commit: mode == Mode::LazyCommit,
                 ..Config::default()
             };
             let raw = RawNode::new(&config, Log::new(&voters, KEPT_ENTRIES), &logger)
                 .expect("the configuration is valid");
             Node { raw, applied: Applied::default() }
         };
-        let mut group =
-            Self { nodes: voters.iter().map(|id| node(*id)).collect(), mode, ticked: Instant::now() };
+        let mut group = Self { nodes: voters.iter().map(|id| node(*id)).collect(), mode, ticked: now };
         group.nodes[0].raw.campaign().expect("it may campaign");
         group.settle();
         assert_eq!(group.nodes[0].raw.raft.state, StateRole::Leader);
@@ -102,7 +104,7 @@ impl Group for Theirs {
         }
         let leader = &mut self.nodes[0].raw;
         match self.mode {
-            Mode::Each => {
+            Mode::Each | Mode::LazyCommit => {
                 for _ in 0..batch {
                     let data = template.to_vec();
                     leader.propose(vec![], data).expect("it leads");

@@ -57,6 +57,8 @@ enum Topology {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Contender {
     Openconsensus,
+    /// openconsensus with `apply_may_block`
+    ApplyTasks,
     Openraft,
 }
 
@@ -83,6 +85,7 @@ fn main() -> Result<(), Failure> {
     for (topology, work) in cases(&args) {
         let options = &args.options;
         let ours = |_| round::round::<ours::Nodes>(topology, work, options);
+        let tasks = |_| round::round::<ours::Nodes<true>>(topology, work, options);
         let theirs = |_| round::round::<openraft_nodes::Nodes>(topology, work, options);
         let case = parameters! {
             topology: topology.name(),
@@ -91,10 +94,14 @@ fn main() -> Result<(), Failure> {
             clients: work.clients,
         };
         let mut contenders: Vec<openconsensus_bench::Contender<'_>> = Vec::new();
-        if args.only != Some(Contender::Openraft) {
+        let is_wanted = |contender| args.only.is_none_or(|only| only == contender);
+        if is_wanted(Contender::Openconsensus) {
             contenders.push(("openconsensus", Box::new(ours)));
         }
-        if args.only != Some(Contender::Openconsensus) {
+        if is_wanted(Contender::ApplyTasks) {
+            contenders.push(("openconsensus, apply in tasks", Box::new(tasks)));
+        }
+        if is_wanted(Contender::Openraft) {
             contenders.push(("openraft", Box::new(theirs)));
         }
         report.compare(case, &mut contenders)?;

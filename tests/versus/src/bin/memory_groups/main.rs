@@ -15,6 +15,8 @@
 
 #![forbid(unsafe_code)]
 
+mod clock;
+mod instructions;
 mod openraft;
 mod ours;
 mod raft_rs;
@@ -25,6 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
+use openconsensus::{AsyncRuntime, TokioRuntime};
 use openconsensus_bench::{
     Allocations, CountingAllocator, Failure, Options, Report, Sample, Stopwatch, parameters,
 };
@@ -48,11 +51,19 @@ struct Args {
     /// Measure only these
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Contender>,
+    /// Count instructions with valgrind instead of measuring time
+    #[arg(long)]
+    instructions: bool,
+    /// Run the load of --instructions in this process
+    #[arg(long, hide = true)]
+    counted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Contender {
     Openconsensus,
+    /// openconsensus with `apply_may_block`
+    ApplyTasks,
     RaftRs,
     Openraft,
 }
@@ -61,6 +72,7 @@ impl Contender {
     fn name(self) -> &'static str {
         match self {
             Self::Openconsensus => "openconsensus",
+            Self::ApplyTasks => "openconsensus, apply in tasks",
             Self::RaftRs => "raft-rs",
             Self::Openraft => "openraft",
         }
@@ -68,9 +80,19 @@ impl Contender {
 
     fn round(self, groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
         match self {
-            Self::Openconsensus => round::<ours::Ours>(groups, work, duration),
+            Self::Openconsensus => round::<ours::Ours<false>>(groups, work, duration),
+            Self::ApplyTasks => round::<ours::Ours<true>>(groups, work, duration),
             Self::RaftRs => round::<raft_rs::RaftRs>(groups, work, duration),
             Self::Openraft => round::<openraft::Groups>(groups, work, duration),
+        }
+    }
+
+    fn counted_load(self, groups: u64, clients: u64) -> Result<(), Failure> {
+        match self {
+            Self::Openconsensus => instructions::load::<ours::Ours<false>>(groups, clients),
+            Self::ApplyTasks => instructions::load::<ours::Ours<true>>(groups, clients),
+            Self::RaftRs => instructions::load::<raft_rs::RaftRs>(groups, clients),
+            Self::Openraft => Err("openraft does not run on the simulated clock of --instructions".into()),
         }
     }
 }
@@ -85,7 +107,7 @@ trait Hosts: Sized {
     type Leader: Client;
 
     /// Starts them on the current runtime. Returns when each group has a leader, and those with nothing to do rest, if they can.
-    fn start(groups: u64) -> impl Future<Output = Result<Self, Failure>>;
+    fn start(groups: u64, runtime: impl AsyncRuntime) -> impl Future<Output = Result<Self, Failure>>;
 
     fn leaders(&self) -> Vec<Self::Leader>;
 
@@ -96,7 +118,42 @@ trait Hosts: Sized {
 }
 
 fn main() -> Result<(), Failure> {
-    let Args { options, groups, clients, only } = Args::parse();
+    let args = Args::parse();
+    if args.counted {
+        args.only.iter().try_for_each(|contender| contender.counted_load(args.groups[0], args.clients[0]))
+    } else if args.instructions {
+        count_instructions(args)
+    } else {
+        measure_time(args)
+    }
+}
+
+/// One round is enough, because the load is deterministic.
+fn count_instructions(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
+    let all = [Contender::Openconsensus, Contender::ApplyTasks, Contender::RaftRs];
+    let contenders = if only.is_empty() { &all[..] } else { &only };
+    let mut report = Report::new("instructions", &options).version("raft", &version_of("raft"));
+    if options.smoke {
+        // Checks the load without needing valgrind.
+        contenders.iter().try_for_each(|contender| contender.counted_load(10, 4))?;
+        return report.finish();
+    }
+    for groups in groups {
+        for &clients in &clients {
+            let mut samples = Vec::new();
+            for contender in contenders {
+                let argument = contender.to_possible_value().expect("no variant is skipped");
+                let sample =
+                    instructions::count(argument.get_name(), groups, clients, &std::env::temp_dir())?;
+                samples.push((contender.name().into(), vec![sample]));
+            }
+            report.add(parameters! { groups: groups, clients: clients }, samples);
+        }
+    }
+    report.finish()
+}
+
+fn measure_time(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
     let mut report = Report::new("memory_groups", &options)
         .version("raft", &version_of("raft"))
         .version("openraft", &version_of("openraft"));
@@ -121,7 +178,7 @@ fn main() -> Result<(), Failure> {
 fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let counting = Allocations::count();
-    let hosts = runtime.block_on(H::start(groups))?;
+    let hosts = runtime.block_on(H::start(groups, TokioRuntime))?;
     let kept_bytes = counting.stop().kept_bytes();
     let watch = Stopwatch::start();
     std::thread::sleep(duration);

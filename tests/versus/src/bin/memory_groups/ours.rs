@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use openconsensus::{
-    AnyError, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
-    Raft, RaftNetwork, SnapshotStream, TokioRuntime,
+    AnyError, AsyncRuntime, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message,
+    NetworkError, Raft, RaftNetwork, SnapshotStream,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -49,6 +49,7 @@ impl RaftNetwork<Types> for Direct {
 /// All groups of a host add to one count.
 struct Stores {
     count: Arc<AtomicU64>,
+    may_block: bool,
 }
 
 impl Groups<Types> for Stores {
@@ -60,7 +61,7 @@ impl Groups<Types> for Stores {
     }
 
     async fn open(&self, _group: GroupId, _id: u64) -> io::Result<(MemLog<Types>, Counter)> {
-        Ok((MemLog::new(), Counter::adding_to(self.count.clone())))
+        Ok((MemLog::new(), Counter::adding_to(self.count.clone()).may_block(self.may_block)))
     }
 
     async fn remove(&self, _group: GroupId) -> io::Result<()> {
@@ -68,16 +69,17 @@ impl Groups<Types> for Stores {
     }
 }
 
-pub(crate) struct Ours {
+/// With `APPLY_TASKS`, the state machines apply in tasks instead of inline.
+pub(crate) struct Ours<const APPLY_TASKS: bool> {
     hosts: Vec<Host<Types>>,
     leaders: Vec<Raft<Types>>,
     counts: [Arc<AtomicU64>; 3],
 }
 
-impl Hosts for Ours {
+impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
     type Leader = Raft<Types>;
 
-    async fn start(groups: u64) -> Result<Self, Failure> {
+    async fn start(groups: u64, runtime: impl AsyncRuntime) -> Result<Self, Failure> {
         let config = Config {
             election_timeout_ms: ELECTION_TIMEOUT_MS,
             snapshot_after_entries: None,
@@ -90,8 +92,8 @@ impl Hosts for Ours {
         let mut hosts = Vec::new();
         for (id, count) in (1..).zip(&counts) {
             let network = Direct { id, hosts: known.clone() };
-            let stores = Stores { count: count.clone() };
-            hosts.push(Host::start(id, config.clone(), TokioRuntime, network, stores).await?);
+            let stores = Stores { count: count.clone(), may_block: APPLY_TASKS };
+            hosts.push(Host::start(id, config.clone(), runtime.clone(), network, stores).await?);
         }
         let _ = known.set(hosts.clone());
         let leaders = stream::iter(0..groups).map(|group| begin(&hosts, group));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use openconsensus::AsyncRuntime;
 use openconsensus_bench::Failure;
 use openconsensus_versus::load::{Client, Payload, payload};
 use openconsensus_versus::raft_rs::{Log, carry_out};
@@ -98,13 +99,18 @@ struct Loop {
 }
 
 impl Loop {
-    async fn run(mut self) {
-        let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
+    async fn run(mut self, runtime: impl AsyncRuntime) {
+        let mut tick_at = runtime.now();
+        let mut tick = std::pin::pin!(runtime.sleep_until(tick_at));
         let mut inputs = Vec::new();
         loop {
             tokio::select! {
                 _ = self.inputs.recv_many(&mut inputs, INPUTS_MAX) => {}
-                _ = ticks.tick() => self.tick(),
+                () = &mut tick => {
+                    tick_at += Duration::from_millis(TICK_MS);
+                    tick.set(runtime.sleep_until(tick_at));
+                    self.tick();
+                }
             }
             inputs.drain(..).for_each(|input| self.take_in(input));
             self.carry_out();
@@ -204,9 +210,9 @@ pub(crate) struct RaftRs {
 impl Hosts for RaftRs {
     type Leader = Leader;
 
-    async fn start(groups: u64) -> Result<Self, Failure> {
+    async fn start(groups: u64, runtime: impl AsyncRuntime) -> Result<Self, Failure> {
         // The loops of all hosts together are to occupy all processors.
-        let parts = std::thread::available_parallelism()?.get().div_ceil(3);
+        let parts = tokio::runtime::Handle::current().metrics().num_workers().div_ceil(3);
         let counts: [Arc<AtomicU64>; 3] = Default::default();
         let mut leaders = Vec::new();
         for part in 0..parts {
@@ -218,18 +224,18 @@ impl Hosts for RaftRs {
                 let nodes = (0..places).map(node).collect::<Result<Vec<_>, _>>()?;
                 let due = (host..places).step_by(3).collect();
                 let (peers, outgoing, count) = (peers.clone(), Default::default(), counts[host].clone());
-                tokio::spawn(Loop { nodes, due, inputs, peers, outgoing, count }.run());
+                tokio::spawn(Loop { nodes, due, inputs, peers, outgoing, count }.run(runtime.clone()));
             }
             leaders.extend((0..places).map(|place| Leader { host: peers[place % 3].clone(), place }));
         }
         for leader in &leaders {
             // Until it leads.
             while leader.write(payload(0, 16)).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                runtime.sleep_until(runtime.now() + Duration::from_millis(5)).await;
             }
         }
         // Until all rest.
-        tokio::time::sleep(Duration::from_millis((ELECTION_TICKS + 2) * TICK_MS)).await;
+        runtime.sleep_until(runtime.now() + Duration::from_millis((ELECTION_TICKS + 2) * TICK_MS)).await;
         Ok(Self { leaders, counts })
     }
 

@@ -1,0 +1,84 @@
+//! Three durable hosts in one process, to measure how groups share a host's memory and throughput.
+
+mod heap;
+mod network;
+mod stores;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use openconsensus::{Config, GroupId, Host, Raft, TokioRuntime};
+use openconsensus_memstore::kv::{Command, Kv};
+
+use crate::Failure;
+pub use heap::{IdleHeap, Usage};
+use stores::Stores;
+
+/// The state machines of this group hang at their first command.
+pub const HUNG_GROUP: GroupId = 0;
+
+const ELECTION_TIMEOUT_MS: u64 = 500;
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const VALUE_BYTES: usize = 256;
+
+/// Three hosts with a `HostLog` each, stateless state machines and no snapshots. They run until their Tokio runtime is dropped.
+pub struct Hosts {
+    hosts: Vec<Host<Kv>>,
+}
+
+impl Hosts {
+    /// Starts the hosts with their logs in `directory`.
+    ///
+    /// # Errors
+    ///
+    /// If a log cannot be created.
+    pub async fn start(directory: &Path) -> Result<Self, Failure> {
+        let config = Config {
+            election_timeout_ms: ELECTION_TIMEOUT_MS,
+            snapshot_after_entries: None,
+            snapshot_after_bytes: None,
+            ..Config::default()
+        };
+        let (mut hosts, mut lanes) = (Vec::new(), Vec::new());
+        for id in 1..=3 {
+            let network = network::Channels::new(id, &mut lanes);
+            let stores = Stores::new(directory, id)?;
+            hosts.push(Host::start(id, config.clone(), TokioRuntime, network, stores).await?);
+        }
+        lanes.into_iter().for_each(|lane| lane.connect(&hosts));
+        Ok(Self { hosts })
+    }
+
+    /// Bootstraps a group on all hosts, and returns its leader, which is on the first host.
+    ///
+    /// # Errors
+    ///
+    /// If the group exists, or the bootstrap times out.
+    pub async fn bootstrap(&self, group: GroupId) -> Result<Raft<Kv>, Failure> {
+        let raft = self.hosts[0].open(group, 1).await?;
+        raft.initialize((1..=3).map(|id| (id, String::new())).collect()).await?;
+        raft.wait(WAIT_MAX).leader().await?;
+        Ok(raft)
+    }
+}
+
+/// A command with a value of `bytes` bytes.
+pub fn put(bytes: usize) -> Command {
+    Command::Put { key: "key".into(), value: vec![7; bytes] }
+}
+
+/// Writes 256 bytes. Retries, since a busy machine can cause elections.
+///
+/// # Errors
+///
+/// The last error, after a minute.
+pub async fn write(raft: &Raft<Kv>) -> Result<(), Failure> {
+    let mut failed_at = None;
+    while let Err(error) = raft.write(put(VALUE_BYTES)).await {
+        if WAIT_MAX < failed_at.get_or_insert_with(Instant::now).elapsed() {
+            return Err(error.into());
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await; // paces
+    }
+    Ok(())
+}
