@@ -127,6 +127,12 @@ impl<C: TypeConfig> NewEntries<C> {
         self.batch.look_at(&entry);
         self.batch.entries.push(entry);
     }
+
+    /// Finishes entries whose encoding is already known.
+    pub(super) fn with_encoding(mut self, encoded: encoded::Cache) -> Entries<C> {
+        self.batch.encoded = encoded;
+        self.into()
+    }
 }
 
 impl<C: TypeConfig> From<NewEntries<C>> for Entries<C> {

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use super::{Batch, Chunk, Entries, Repr};
+use super::{Chunk, Entries, NewEntries};
 use crate::codec::{CodecError, EntryCodec};
 use crate::entry::{Entry, Index, LogId, LogTime, Payload};
 use crate::session::{SessionCommand, SessionWrite};
@@ -35,23 +35,42 @@ const IN_SESSION: u8 = 3;
 /// Records have no index: the store or network records the first one.
 #[derive(Clone, Debug, Default)]
 pub struct EncodedEntries {
-    parts: Vec<Bytes>,
+    parts: Parts,
+}
+
+/// A single part, the usual case, needs no allocation.
+#[derive(Clone, Debug)]
+enum Parts {
+    One(Bytes),
+    Many(Vec<Bytes>),
+}
+
+impl Default for Parts {
+    fn default() -> Self {
+        Self::Many(Vec::new())
+    }
 }
 
 impl EncodedEntries {
     /// The bytes of all records, in order. No record spans two parts.
     pub fn parts(&self) -> &[Bytes] {
-        &self.parts
+        match &self.parts {
+            Parts::One(part) => std::slice::from_ref(part),
+            Parts::Many(parts) => parts,
+        }
     }
 
     /// Takes ownership of the parts.
     pub fn into_parts(self) -> Vec<Bytes> {
-        self.parts
+        match self.parts {
+            Parts::One(part) => vec![part],
+            Parts::Many(parts) => parts,
+        }
     }
 
     /// How many bytes there are in all.
     pub fn len_bytes(&self) -> usize {
-        self.parts.iter().map(Bytes::len).sum()
+        self.parts().iter().map(Bytes::len).sum()
     }
 }
 
@@ -62,7 +81,10 @@ impl<C: TypeConfig> Entries<C> {
     ///
     /// A payload cannot be encoded, or exceeds 4 GiB.
     pub fn encoded<K: EntryCodec<C>>(&self) -> Result<EncodedEntries, CodecError> {
-        let parts = self.chunks().iter().map(Chunk::encoded::<K>).collect::<Result<_, _>>()?;
+        let parts = match self.chunks() {
+            [chunk] => Parts::One(chunk.encoded::<K>()?),
+            chunks => Parts::Many(chunks.iter().map(Chunk::encoded::<K>).collect::<Result<_, _>>()?),
+        };
         Ok(EncodedEntries { parts })
     }
 
@@ -72,19 +94,16 @@ impl<C: TypeConfig> Entries<C> {
     ///
     /// The records are malformed, terms decrease, or an index is out of range.
     pub fn decode<K: EntryCodec<C>>(first: Index, bytes: Bytes) -> Result<Self, CodecError> {
-        let mut entries: Vec<Entry<C>> = Vec::new();
-        let mut rest = bytes.clone();
+        let mut entries = NewEntries::with_capacity(1);
+        let mut rest = &bytes[..];
         let mut next = LogId::new(0, first);
         while !rest.is_empty() {
-            let entry = decode_record::<C, K>(next, &mut rest)?;
+            let entry = decode_record::<C, K>(next, &bytes, &mut rest)?;
             next = LogId::new(entry.log_id.term, entry.log_id.index + 1);
             entries.push(entry);
         }
-        if entries.is_empty() {
-            return Ok(Self::empty());
-        }
         let records = Records { codec: K::NAME, bytes: Ok(bytes) };
-        Ok(Self { repr: Repr::One(Chunk::whole(Batch::new(entries, OnceLock::from(records)))) })
+        Ok(entries.with_encoding(OnceLock::from(records)))
     }
 }
 
@@ -156,7 +175,8 @@ fn encode<C: TypeConfig, K: EntryCodec<C>>(entries: &[Entry<C>]) -> Result<Bytes
 /// Takes the record of the entry at `at.index` from the front of `rest`. `at.term` is that of the entry before it.
 fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
     at: LogId,
-    rest: &mut Bytes,
+    buffer: &Bytes,
+    rest: &mut &[u8],
 ) -> Result<Entry<C>, CodecError> {
     let LogId { term: term_min, index } = at;
     if index == 0 || index == Index::MAX {
@@ -166,8 +186,9 @@ fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
     let Some(length) = length else {
         return Err(CodecError(format!("the record of entry {index} is cut off")));
     };
-    let mut record = rest.split_to(LENGTH_BYTES + length).slice(LENGTH_BYTES..);
-    let Some(head) = record.first_chunk::<HEAD_BYTES>() else {
+    let (record, after) = rest[LENGTH_BYTES..].split_at(length);
+    *rest = after;
+    let Some((head, payload)) = record.split_first_chunk::<HEAD_BYTES>() else {
         return Err(CodecError(format!("the record of entry {index} has {length} bytes: too few")));
     };
     let number = |at| u64::from_le_bytes(*head[at..].first_chunk().expect("eight bytes"));
@@ -175,14 +196,13 @@ fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
     if term < term_min {
         return Err(CodecError(format!("entry {index} has term {term}, the one before it {term_min}")));
     }
-    let mut payload = record.split_off(HEAD_BYTES);
     let payload = match kind {
         BLANK if payload.is_empty() => Payload::Blank,
-        COMMAND => Payload::Command(K::decode_command(payload)?),
-        MEMBERSHIP => Payload::Membership(K::decode_membership(payload)?),
+        COMMAND => Payload::Command(K::decode_command(buffer.slice_ref(payload))?),
+        MEMBERSHIP => Payload::Membership(K::decode_membership(buffer.slice_ref(payload))?),
         IN_SESSION if SessionWrite::BYTES <= payload.len() => {
-            let command = K::decode_command(payload.split_off(SessionWrite::BYTES))?;
-            let write = SessionWrite::from_bytes(payload[..].first_chunk().expect("as many bytes"));
+            let command = K::decode_command(buffer.slice_ref(&payload[SessionWrite::BYTES..]))?;
+            let write = SessionWrite::from_bytes(payload.first_chunk().expect("as many bytes"));
             Payload::InSession(Box::new(SessionCommand { write, command }))
         }
         _ => return Err(CodecError(format!("entry {index} is of an unknown kind, {kind}"))),
