@@ -19,7 +19,7 @@ impl<T, U> Default for RequestCodec<T, U> {
     }
 }
 
-impl<T: Message + 'static, U: Message + Default + 'static> Codec for RequestCodec<T, U> {
+impl<T: Encode + Send + 'static, U: Message + Default + 'static> Codec for RequestCodec<T, U> {
     type Encode = T;
     type Decode = U;
     type Encoder = RequestEncoder<T>;
@@ -34,19 +34,31 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for RequestCode
     }
 }
 
-/// Writes a request. The one copy of the records of entries on their way to a peer is made here.
+/// Writes a request.
 #[derive(Debug)]
 pub(crate) struct RequestEncoder<T> {
     types: PhantomData<fn(T)>,
 }
 
-impl<T: Message> Encoder for RequestEncoder<T> {
+impl<T: Encode> Encoder for RequestEncoder<T> {
     type Item = T;
     type Error = Status;
 
     fn encode(&mut self, item: T, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        item.encode_into(out);
+        Ok(())
+    }
+}
+
+/// A value that can be written as protobuf.
+pub(crate) trait Encode {
+    fn encode_into(&self, out: &mut EncodeBuf<'_>);
+}
+
+impl<T: Message> Encode for T {
+    fn encode_into(&self, out: &mut EncodeBuf<'_>) {
         // A buffer that grows while it is written would copy what is in it again and again.
-        out.reserve(item.encoded_len());
-        item.encode(out).map_err(|error| Status::internal(error.to_string()))
+        out.reserve(self.encoded_len());
+        self.encode_raw(out);
     }
 }

@@ -1,19 +1,27 @@
 //! Turns what waits in a lane into the requests of one call: messages are encoded, and packed up to the limit of a
 //! request.
 
+mod batch;
+
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use futures::{FutureExt, Stream};
+use futures::Stream;
 use openconsensus::{Body, EntryCodec, Message, TypeConfig};
 use prost::Message as _;
-use tokio::sync::oneshot;
+use tonic::client::Grpc;
+use tonic::codec::EncodeBuf;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status, Streaming};
 
+use self::batch::{BatchEncoder, EncodedBatch, Rejected};
+use crate::codec::{Encode, RequestCodec};
 use crate::peer::{Lane, Link, Peer, PeerErrorKind};
-use crate::proto::{self, MessagesRequest, RaftMessage, messages_request::Kind};
+use crate::proto::{self, MessagesRequest, MessagesResponse, RaftMessage, messages_request::Kind};
 
 /// Messages are taken from the queue and encoded in portions of about this size: enough to make the cost per request
 /// vanish, little enough that the queue and not this stream holds what the peer is not ready for.
@@ -23,41 +31,59 @@ const PORTION_BYTES: u64 = 1 << 20;
 const REQUEST_OVERHEAD_BYTES: usize = 16;
 const MESSAGE_OVERHEAD_BYTES: usize = 6;
 
+/// A `MessagesRequest` on the wire.
+pub(crate) enum Frame {
+    Plain(MessagesRequest),
+    Encoded(EncodedBatch),
+}
+
+impl Encode for Frame {
+    fn encode_into(&self, out: &mut EncodeBuf<'_>) {
+        match self {
+            Self::Plain(request) => request.encode_into(out),
+            Self::Encoded(batch) => {
+                out.reserve(batch.request_bytes());
+                batch.put_request(out);
+            }
+        }
+    }
+}
+
+/// Opens a `Messages` call. Unlike the generated client, it accepts encoded batches.
+pub(crate) async fn call(
+    channel: Channel,
+    response_bytes_max: usize,
+    request: Request<impl Stream<Item = Frame> + Send + 'static>,
+) -> Result<Response<Streaming<MessagesResponse>>, Status> {
+    let mut client = Grpc::new(channel).max_decoding_message_size(response_bytes_max);
+    client.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+    let path = PathAndQuery::from_static("/openconsensus.v1.Raft/Messages");
+    client.streaming(request, path, RequestCodec::default()).await
+}
+
 /// The requests of one call. The connection polls it when the peer is ready for more, so that nothing is taken from
 /// the queue before it can leave.
 pub(crate) struct Frames<C: TypeConfig, K> {
     peer: Arc<Peer<C>>,
     lane: Lane,
     call: u64,
-    start: Option<proto::MessagesStart>,
-    limit: Limit,
-    ready: VecDeque<MessagesRequest>,
+    /// The largest request that both sides accept, in bytes.
+    limit: usize,
+    batch: BatchEncoder,
+    ready: VecDeque<Frame>,
     codec: PhantomData<fn() -> K>,
-}
-
-/// The largest request that both sides accept. Known when the peer has welcomed this node.
-enum Limit {
-    Awaited(oneshot::Receiver<usize>),
-    Bytes(usize),
 }
 
 impl<C: TypeConfig, K> Unpin for Frames<C, K> {}
 
 impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
-    pub(crate) fn new(
-        peer: Arc<Peer<C>>,
-        lane: Lane,
-        call: u64,
-        hello: proto::Hello,
-        limit: oneshot::Receiver<usize>,
-    ) -> Self {
-        let start = proto::MessagesStart { hello: Some(hello), lane: lane.to_proto().into() };
+    pub(crate) fn new(peer: Arc<Peer<C>>, lane: Lane, call: u64, limit: usize) -> Self {
         Self {
             peer,
             lane,
             call,
-            start: Some(start),
-            limit: Limit::Awaited(limit),
+            limit,
+            batch: BatchEncoder::default(),
             ready: VecDeque::new(),
             codec: PhantomData,
         }
@@ -67,36 +93,33 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
         self.peer.link(self.lane)
     }
 
-    /// Makes requests of `messages`, in order. What cannot be sent is left out.
-    fn pack(&mut self, messages: Vec<Message<C>>, limit: usize) {
-        let mut batch = Vec::with_capacity(messages.len());
-        let mut batch_bytes = REQUEST_OVERHEAD_BYTES;
-        let mut messages = VecDeque::from(messages);
-        while let Some(message) = messages.pop_front() {
-            match sized::<C, K>(&message, limit) {
-                Ok((message, bytes)) => {
-                    if limit < batch_bytes + bytes && !batch.is_empty() {
-                        self.ready.push_back(request(std::mem::take(&mut batch)));
-                        batch_bytes = REQUEST_OVERHEAD_BYTES;
-                    }
-                    batch_bytes += bytes;
-                    batch.push(message);
+    /// Adds a message to the requests, or drops it if it cannot be sent.
+    fn pack(&mut self, message: &Message<C>) {
+        let Err(rejected) = self.batch.push::<C, K>(message, self.limit) else { return };
+        self.finish_batch();
+        match rejected {
+            Rejected::Full => self.pack(message),
+            Rejected::Unsuitable => self.pack_alone(message),
+        }
+    }
+
+    fn pack_alone(&mut self, message: &Message<C>) {
+        match within::<C, K>(message, self.limit) {
+            Ok(message) => self.ready.push_back(Frame::Plain(request(vec![message]))),
+            Err(reason) => {
+                if let Some((first, second)) = halves(message) {
+                    self.pack(&first);
+                    return self.pack(&second);
                 }
-                Err(reason) => {
-                    if let Some((first, second)) = halves(&message) {
-                        messages.push_front(second);
-                        messages.push_front(first);
-                        continue;
-                    }
-                    self.link().queue.count_dropped(1);
-                    let text = format!("a message to node {} was dropped: {reason}", self.peer.id);
-                    self.link().failed(PeerErrorKind::Unsendable, text);
-                }
+                self.link().queue.count_dropped(1);
+                let text = format!("a message to node {} was dropped: {reason}", self.peer.id);
+                self.link().failed(PeerErrorKind::Unsendable, text);
             }
         }
-        if !batch.is_empty() {
-            self.ready.push_back(request(batch));
-        }
+    }
+
+    fn finish_batch(&mut self) {
+        self.ready.extend(self.batch.finish().map(Frame::Encoded));
     }
 }
 
@@ -113,11 +136,11 @@ fn halves<C: TypeConfig>(message: &Message<C>) -> Option<(Message<C>, Message<C>
     Some((append(*prev, first), append(between, second)))
 }
 
-/// A message as it travels, and how many bytes of a request it takes. Or why it cannot.
-fn sized<C: TypeConfig, K: EntryCodec<C>>(
+/// The wire form of a message, if it fits into a request of `limit` bytes.
+fn within<C: TypeConfig, K: EntryCodec<C>>(
     message: &Message<C>,
     limit: usize,
-) -> Result<(RaftMessage, usize), String> {
+) -> Result<RaftMessage, String> {
     let message =
         RaftMessage::new::<C, K>(message).map_err(|error| format!("it cannot be encoded: {error}"))?;
     let bytes = MESSAGE_OVERHEAD_BYTES + message.encoded_len();
@@ -127,7 +150,7 @@ fn sized<C: TypeConfig, K: EntryCodec<C>>(
             "it makes a request of {size} bytes and message_bytes_max is {limit}; raise it on both sides"
         ));
     }
-    Ok((message, bytes))
+    Ok(message)
 }
 
 fn request(messages: Vec<RaftMessage>) -> MessagesRequest {
@@ -135,30 +158,19 @@ fn request(messages: Vec<RaftMessage>) -> MessagesRequest {
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> Stream for Frames<C, K> {
-    type Item = MessagesRequest;
+    type Item = Frame;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<MessagesRequest>> {
-        if let Some(start) = self.start.take() {
-            return Poll::Ready(Some(MessagesRequest { kind: Some(Kind::Start(start)) }));
-        }
-        let limit = match &mut self.limit {
-            Limit::Bytes(limit) => *limit,
-            Limit::Awaited(awaited) => match ready!(awaited.poll_unpin(context)) {
-                Ok(limit) => {
-                    self.limit = Limit::Bytes(limit);
-                    limit
-                }
-                // The call was given up before the peer welcomed it.
-                Err(_) => return Poll::Ready(None),
-            },
-        };
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         loop {
             if let Some(request) = self.ready.pop_front() {
                 return Poll::Ready(Some(request));
             }
-            let portion = PORTION_BYTES.min(limit as u64);
+            let portion = PORTION_BYTES.min(self.limit as u64);
             match ready!(self.link().queue.poll_take(self.call, portion, context)) {
-                Some(messages) => self.pack(messages, limit),
+                Some(messages) => {
+                    messages.iter().for_each(|message| self.pack(message));
+                    self.finish_batch();
+                }
                 None => return Poll::Ready(None),
             }
         }
@@ -172,7 +184,6 @@ mod tests {
 
     use super::*;
     use crate::config::GrpcConfig;
-    use crate::hello::Local;
     use openconsensus::PostcardCodec;
 
     /// Its commands are larger than it says.
@@ -198,27 +209,39 @@ mod tests {
 
     #[test]
     fn requests_keep_to_the_limit_and_a_message_that_cannot_is_dropped() {
-        let limit = 1024;
+        check_limit(1024);
+    }
+
+    #[test]
+    fn large_and_small_messages_keep_their_order() {
+        check_limit(64 << 10);
+    }
+
+    fn check_limit(limit: usize) {
         let config = GrpcConfig::new("c");
         let peer = Arc::new(Peer::<Vague>::new(2, &config));
-        let hello = Local::<Vague>::new::<PostcardCodec>(config, None, 1).unwrap().hello(2);
         let link = peer.link(Lane::Bulk);
         let call = link.queue.begin_call();
-        let (welcomed, awaited) = oneshot::channel();
-        let frames = Frames::<Vague, PostcardCodec>::new(peer.clone(), Lane::Bulk, call, hello, awaited);
-        welcomed.send(limit).unwrap();
+        let frames = Frames::<Vague, PostcardCodec>::new(peer.clone(), Lane::Bulk, call, limit);
 
-        let sizes: Vec<usize> = (0..200).map(|i| if i == 100 { 5000 } else { i * 37 % 980 }).collect();
+        let size = |i: usize| limit / 1024 * if i == 100 { 5000 } else { i * 37 % 980 };
+        let sizes: Vec<usize> = (0..200).map(size).collect();
         for (index, bytes) in sizes.iter().enumerate() {
             link.queue.push([append(index as u64 + 1, *bytes)]);
         }
         let mut received = Vec::new();
         let mut frames = block_on_stream(frames);
-        assert!(matches!(frames.next().unwrap().kind, Some(Kind::Start(_))));
         while received.len() < sizes.len() - 1 {
-            let request = frames.next().unwrap();
+            let request = match frames.next().unwrap() {
+                Frame::Plain(request) => request,
+                Frame::Encoded(batch) => {
+                    let mut bytes = Vec::new();
+                    batch.put_request(&mut bytes);
+                    MessagesRequest::decode(&bytes[..]).unwrap()
+                }
+            };
             assert!(request.encoded_len() <= limit, "{} bytes in a request", request.encoded_len());
-            let Some(Kind::Batch(batch)) = request.kind else { panic!("only the first request is no batch") };
+            let Some(Kind::Batch(batch)) = request.kind else { panic!("every request is a batch") };
             for message in batch.messages {
                 let message: Message<Vague> = message.into_message::<_, PostcardCodec>().unwrap();
                 let Body::Append { prev, .. } = message.body else { panic!("only appends were sent") };
@@ -229,7 +252,7 @@ mod tests {
         assert_eq!(received, expected);
         let error = peer.status().last_error.unwrap();
         assert_eq!(error.kind, PeerErrorKind::Unsendable);
-        assert!(error.text.contains("message_bytes_max is 1024"), "{error}");
+        assert!(error.text.contains(&format!("message_bytes_max is {limit}")), "{error}");
         assert_eq!(peer.status().dropped_messages, 1);
     }
 }

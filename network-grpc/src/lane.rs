@@ -12,10 +12,9 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::backoff::Backoff;
 use crate::endpoint::Chain;
-use crate::frames::Frames;
+use crate::frames::{self, Frame, Frames};
 use crate::hello::Local;
 use crate::peer::{Lane, Link, Peer, PeerErrorKind};
-use crate::proto::raft_client::RaftClient;
 use crate::proto::{Hello, MessagesRequest, MessagesResponse, MessagesStart, Welcome, messages_request};
 use crate::report::Reporter;
 use crate::routes::Routes;
@@ -130,17 +129,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
 
     /// Carries messages until the call has been replaced, or breaks.
     async fn carry(&self, call: Call<C, K>) -> Result<Call<C, K>, String> {
-        let Call { target, hello, negotiated, undecodable, request_bytes_max, frames, mut responses } = call;
+        let Call { target, negotiated, undecodable, request_bytes_max, frames, mut responses, .. } = call;
         tracing::debug!(peer = %self.peer.id, lane = ?self.lane, address = %target, "connected");
         self.link().opened(negotiated);
         if let Some(reason) = undecodable {
             self.link().failed(PeerErrorKind::Refused, reason);
         }
         let open = OpenCall { link: self.link(), number: self.link().queue.begin_call() };
-        let (limit, limit_receiver) = oneshot::channel();
-        let _sent = limit.send(usize::try_from(request_bytes_max).unwrap_or(usize::MAX));
+        let limit = usize::try_from(request_bytes_max).unwrap_or(usize::MAX);
         // This fails only if the connection has broken, which the responses show.
-        drop(frames.send(Frames::new(self.peer.clone(), self.lane, open.number, hello, limit_receiver)));
+        drop(frames.send(Frames::new(self.peer.clone(), self.lane, open.number, limit)));
         let mut ended = std::pin::pin!(async {
             tokio::select! {
                 reason = self.receive(&mut responses) => reason,
@@ -203,12 +201,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let connected = self.local.connect(self.peer.id, target).await;
         let channel = connected.map_err(|error| (error.kind(), error.to_string()))?;
         let (frames, given) = oneshot::channel::<Frames<C, K>>();
-        // The first frame repeats the introduction.
-        let batches = stream::once(given).flat_map(stream::iter).flatten().skip(1);
+        let batches = stream::once(given).flat_map(stream::iter).flatten();
         let request = request(&self.local, hello.clone(), self.lane, batches);
         let rejected = |status: Status| (kind(&status), describe(&status));
-        let mut client = RaftClient::new(channel).max_decoding_message_size(config.message_bytes_max_usize());
-        let (metadata, mut responses, _) = client.messages(request).await.map_err(rejected)?.into_parts();
+        let opened = frames::call(channel, config.message_bytes_max_usize(), request).await;
+        let (metadata, mut responses, _) = opened.map_err(rejected)?.into_parts();
         let response = responses.message().await.map_err(rejected)?;
         let Some(MessagesResponse { welcome: Some(Welcome { message_bytes_max }), .. }) = response else {
             return Err((PeerErrorKind::Broken, "it ended the call without a welcome".into()));
@@ -255,15 +252,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
 }
 
 /// A `Messages` call that introduces this node and then sends `batches`.
-pub(crate) fn request<C: TypeConfig, S: Stream<Item = MessagesRequest> + Send + 'static>(
+pub(crate) fn request<C: TypeConfig, S: Stream<Item = Frame> + Send + 'static>(
     local: &Local<C>,
     hello: Hello,
     lane: Lane,
     batches: S,
-) -> Request<impl Stream<Item = MessagesRequest> + Send + use<C, S>> {
+) -> Request<impl Stream<Item = Frame> + Send + use<C, S>> {
     let start = MessagesStart { hello: Some(hello), lane: lane.to_proto().into() };
     let start = MessagesRequest { kind: Some(messages_request::Kind::Start(start)) };
-    let mut request = Request::new(stream::iter([start]).chain(batches));
+    let mut request = Request::new(stream::iter([Frame::Plain(start)]).chain(batches));
     versions::announce(&C::SCHEMA, request.metadata_mut());
     keepalive::request(&local.config, request.metadata_mut());
     request

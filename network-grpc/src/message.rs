@@ -25,9 +25,27 @@ impl RaftMessage {
     ///
     /// When something of the application's cannot be encoded.
     pub fn new<C: TypeConfig, K: EntryCodec<C>>(message: &Message<C>) -> Result<Self, CodecError> {
-        let body = Some(encode_body::<C, K>(&message.body)?);
         let (from, to) = rest::encode_between::<C, K>(message.between)?;
+        Ok(Self { from, to, ..Self::without_ids::<C, K>(message)? })
+    }
+
+    /// As [`new`](Self::new), with `from` and `to` left empty.
+    pub(crate) fn without_ids<C: TypeConfig, K: EntryCodec<C>>(
+        message: &Message<C>,
+    ) -> Result<Self, CodecError> {
+        let body = Some(encode_body::<C, K>(&message.body)?);
+        let (from, to) = (Bytes::new(), Bytes::new());
         Ok(Self { recipient: encode_store(message.recipient), from, to, term: message.term, body })
+    }
+
+    /// Whether [`detach_entries`](Self::detach_entries) might leave the entries in their request.
+    pub(crate) fn has_large_entries(&self) -> bool {
+        let entries = match &self.body {
+            Some(raft_message::Body::Append(append)) => &append.entries,
+            Some(raft_message::Body::WriteRequest(request)) => &request.commands,
+            _ => return false,
+        };
+        entries.iter().any(|part| KEPT_BYTES_MIN <= part.len())
     }
 
     /// Has the entries let go of the request of `request_bytes` that they came in, unless they are nearly all of it.
@@ -44,7 +62,8 @@ impl RaftMessage {
         let bytes: usize = entries.iter().map(Bytes::len).sum();
         let is_worth_keeping = KEPT_BYTES_MIN <= bytes && request_bytes.saturating_sub(bytes) <= bytes / 8;
         if bytes != 0 && !(entries.len() == 1 && is_worth_keeping) {
-            *entries = vec![copied(entries)];
+            entries[0] = copied(entries);
+            entries.truncate(1);
         }
     }
 
@@ -403,7 +422,7 @@ fn missing(what: &str) -> CodecError {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::collections::HashSet;
 
     use openconsensus::{Between, Entry, MessageCounters, Payload, PostcardCodec, Rest};
@@ -425,7 +444,7 @@ mod tests {
         vec![entry(0, 1), entry(0, 2)].into()
     }
 
-    fn bodies() -> Vec<Body<Text>> {
+    pub(crate) fn bodies() -> Vec<Body<Text>> {
         let (last, target) = (LogId::new(3, 9), 7);
         let refusals = [
             TransferRefusal::InProgress { target },
@@ -549,6 +568,7 @@ mod tests {
                 term: 1,
                 body: Some(raft_message::Body::Append(append)),
             };
+            assert!(message.has_large_entries() || !is_kept);
             message.detach_entries(request_bytes);
             let Some(raft_message::Body::Append(append)) = message.body else { panic!("it is an append") };
             let [entries] = &append.entries[..] else { panic!("they are in one piece") };

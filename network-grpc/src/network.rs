@@ -216,7 +216,7 @@ where
     C::Node: Endpoint,
     K: EntryCodec<C>,
 {
-    fn send(&self, peer: C::NodeId, node: Option<&C::Node>, messages: Vec<Message<C>>) {
+    fn send(&self, peer: C::NodeId, node: Option<&C::Node>, mut messages: Vec<Message<C>>) {
         let Some(node) = node else {
             return self.shared.calls.answer(peer, &messages);
         };
@@ -225,12 +225,13 @@ where
             // The lane does not report such a peer as unreachable, so the node makes no copies for the inbound route.
             self.shared.calls.answer(peer.id, &messages);
         }
-        let (bulk, urgent): (Vec<_>, _) = messages.into_iter().partition(Message::is_bulk);
-        for (lane, messages) in [(Lane::Urgent, urgent), (Lane::Bulk, bulk)] {
-            if !messages.is_empty() {
-                peer.link(lane).queue.push(messages);
-                self.start_lane(&routes, &peer, node.endpoint(), lane);
-            }
+        if !messages.iter().all(Message::is_bulk) {
+            peer.link(Lane::Urgent).queue.push(messages.extract_if(.., |message| !message.is_bulk()));
+            self.start_lane(&routes, &peer, node.endpoint(), Lane::Urgent);
+        }
+        if !messages.is_empty() {
+            peer.link(Lane::Bulk).queue.push(messages);
+            self.start_lane(&routes, &peer, node.endpoint(), Lane::Bulk);
         }
     }
 

@@ -6,6 +6,9 @@ use std::task::{Context, Poll, Waker};
 
 use openconsensus::{Message, TypeConfig};
 
+/// An empty queue keeps the capacity for this many messages, so that a burst does not pin memory.
+const KEPT_MESSAGES_MAX: usize = 1024;
+
 /// Which message gives way when a queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WhenFull {
@@ -102,17 +105,20 @@ impl<C: TypeConfig> Queue<C> {
         if state.call != call {
             return Poll::Ready(None);
         }
-        let Some((first, mut bytes)) = state.pop() else {
+        let Some(&(_, first)) = state.messages.front() else {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
-        let mut taken = vec![first];
-        while let Some((_, next)) = state.messages.front()
+        let (mut count, mut bytes) = (1, first);
+        while let Some((_, next)) = state.messages.get(count)
             && bytes.saturating_add(*next) <= bytes_max
-            && let Some((message, size)) = state.pop()
         {
-            bytes += size;
-            taken.push(message);
+            (count, bytes) = (count + 1, bytes + next);
+        }
+        state.bytes -= bytes;
+        let taken = state.messages.drain(..count).map(|(message, _)| message).collect();
+        if state.messages.is_empty() {
+            state.messages.shrink_to(KEPT_MESSAGES_MAX);
         }
         Poll::Ready(Some(taken))
     }

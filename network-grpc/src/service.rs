@@ -254,13 +254,19 @@ fn decode<C: TypeConfig, K: EntryCodec<C>>(
     let Some(messages_request::Kind::Batch(Batch { messages })) = request.kind else {
         return Err("after the first request only batches may follow".into());
     };
-    let bytes: usize = messages.iter().map(RaftMessage::encoded_len).sum();
-    let decode = |mut message: RaftMessage| {
+    // Only large entries may keep the request's buffer, so only they need its size.
+    let has_large = messages.iter().any(RaftMessage::has_large_entries);
+    let bytes = if has_large { messages.iter().map(RaftMessage::encoded_len).sum() } else { usize::MAX };
+    let mut decoded = Vec::with_capacity(messages.len());
+    for mut message in messages {
         message.detach_entries(bytes);
-        let decoded = peer.undecodable.decode::<C, K>(message);
-        decoded.map_err(|error| format!("a message cannot be decoded: {error}")).transpose()
-    };
-    messages.into_iter().filter_map(decode).collect()
+        match peer.undecodable.decode::<C, K>(message) {
+            Ok(Some(message)) => decoded.push(message),
+            Ok(None) => {}
+            Err(error) => return Err(format!("a message cannot be decoded: {error}")),
+        }
+    }
+    Ok(decoded)
 }
 
 /// Whether a leader is the peer that sends its snapshot, or a node on it where hosts have many.

@@ -17,7 +17,7 @@ use crate::lane::{self, describe};
 use crate::peer::Lane;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind};
-use crate::versions;
+use crate::{frames, versions};
 
 /// A snapshot on its way to a peer. The connection is its own so that it takes no room in the flow of appends, and so
 /// that nothing of it is left when it is given up.
@@ -71,7 +71,7 @@ async fn keep_alive<C: TypeConfig>(local: &Local<C>, peer: C::NodeId, channel: C
     let (_open, closed) = oneshot::channel::<()>();
     let request = lane::request(local, local.hello(peer), Lane::Bulk, stream::pending().take_until(closed));
     // The transfer reports any failure.
-    if let Ok(mut responses) = RaftClient::new(channel).messages(request).await {
+    if let Ok(mut responses) = frames::call(channel, local.config.message_bytes_max_usize(), request).await {
         while let Ok(Some(_)) = responses.get_mut().message().await {}
     }
     std::future::pending().await

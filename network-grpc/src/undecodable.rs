@@ -45,13 +45,16 @@ impl Undecodable {
         if self.drops(group, term) {
             return Ok(None);
         }
-        let parts = match &message.body {
-            Some(raft_message::Body::Append(append)) => append.entries.clone(),
-            _ => Vec::new(),
+        let Some(raft_message::Body::Append(append)) = &message.body else {
+            return message.into_message::<C, K>().map(Some);
+        };
+        let records = match &append.entries[..] {
+            [only] => only.clone(),
+            parts => parts.concat().into(),
         };
         let decoded = message.into_message::<C, K>();
         if let Err(error) = &decoded
-            && let Some(record) = first_undecodable::<C, K>(parts.concat().into())
+            && let Some(record) = first_undecodable::<C, K>(records)
         {
             self.record(group, term, crc32fast::hash(&record), error);
         }
