@@ -13,6 +13,7 @@ use kv::outcome::{Exit, Failure, Result, write_line};
 use kv::tls::TlsArgs;
 use openconsensus::{GroupId, TokioRuntime};
 
+use crate::backup::{self, BackupArgs, RestoreArgs};
 use crate::client::{Client, Error};
 use crate::demo::{self, DemoArgs};
 use crate::grpc::Grpc;
@@ -80,6 +81,12 @@ enum Command {
     Export(transfer::ExportArgs),
     /// Shrink the database file of a stopped host
     Compact(CompactArgs),
+    /// Write one snapshot of all pairs to a checksummed file, while the store serves
+    Backup(BackupArgs),
+    /// Check a backup without a store
+    VerifyBackup { file: std::path::PathBuf },
+    /// Verify a backup, then write its pairs into a running, empty store
+    Restore(RestoreArgs),
     /// List the hosts with their replica counts and data sizes
     Status(MapArgs),
     /// List the regions with their replicas and leaders
@@ -178,6 +185,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match &error {
             Error::Conflict(_) => Exit::Refused,
+            Error::Unavailable(_) if error.rejection().is_some() => Exit::Refused,
             Error::Unavailable(_) => Exit::Unavailable,
             Error::Unknown => Exit::Unknown,
         };
@@ -188,7 +196,26 @@ impl From<Error> for Failure {
 /// Runs the program to its end.
 pub fn main(cli: Cli) -> ExitCode {
     let filter = if matches!(cli.command, Command::Serve(_)) { "info" } else { "warn" };
-    cli_common::program::run("shards", filter, tokio::runtime::Runtime::new, run(cli.command))
+    let mut runtime = runtime(&cli.command);
+    cli_common::program::run("shards", filter, || runtime.enable_all().build(), run(cli.command))
+}
+
+fn runtime(command: &Command) -> tokio::runtime::Builder {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = match command {
+        // On two cores, a second thread costs more in wake-ups than it gains: the log and the database have their own.
+        Command::Serve(args) => args.threads.map_or(if cores <= 2 { 1 } else { cores }, usize::from),
+        // Its clients share one task.
+        Command::Bench(_) => 1,
+        // A cursor must renew its hold while a write to standard output blocks.
+        _ => cores.max(2),
+    };
+    if threads == 1 {
+        return tokio::runtime::Builder::new_current_thread();
+    }
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(threads);
+    builder
 }
 
 async fn run(command: Command) -> Result<Exit> {
@@ -203,11 +230,7 @@ async fn run(command: Command) -> Result<Exit> {
             let value = value.ok_or_else(|| Failure::negative(format!("the key {key} is absent")))?;
             write_line(format_args!("{}", escape(&value)))?;
         }
-        Command::Scan { store, from, to, limit } => {
-            for (key, value) in store.client()?.scan(from.as_bytes(), to.as_bytes(), limit).await? {
-                write_line(format_args!("{}\t{}", escape(&key), escape(&value)))?;
-            }
-        }
+        Command::Scan { store, from, to, limit } => transfer::scan(&store, &from, &to, limit).await?,
         Command::Txn { store, writes } => {
             let mut transaction = store.client()?.begin().await?;
             for write in &writes {
@@ -216,8 +239,11 @@ async fn run(command: Command) -> Result<Exit> {
                     .ok_or_else(|| Failure::usage(format!("{write:?} is not KEY=VALUE")))?;
                 transaction.put(key.as_bytes(), (!value.is_empty()).then(|| value.into()));
             }
-            transaction.commit().await?;
+            transaction.commit_and_unlock().await?;
         }
+        Command::Backup(args) => backup::backup(args).await?,
+        Command::VerifyBackup { file } => backup::verify(&file)?,
+        Command::Restore(args) => backup::restore(args).await?,
         Command::Import(args) => return transfer::import(args).await,
         Command::Export(args) => return transfer::export(args).await,
         Command::Compact(args) => return compact::run(&args, &[crate::data_dir::DATABASE]),

@@ -8,6 +8,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod api;
+mod backup;
 pub mod cli;
 pub mod client;
 mod clock;

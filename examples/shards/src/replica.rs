@@ -245,6 +245,10 @@ impl RaftStateMachine<Shard> for RegionMachine {
         Ok(self.applied.clone())
     }
 
+    fn apply_may_block(&self) -> bool {
+        false
+    }
+
     async fn apply(&mut self, batch: ApplyBatch<Shard>) -> io::Result<Vec<Response>> {
         let (group, directory) = (self.group, self.directory.clone());
         let is_new_membership = self.applied.membership.log_id != batch.applied_state().membership.log_id;

@@ -12,7 +12,7 @@ use kv::outcome::{Exit, Failure, Result};
 use kv::tls::TlsArgs;
 use kv::via::{Via, parse_detour};
 use openconsensus::{Config, Host, TokioRuntime, Tuning};
-use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Services};
+use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 
 use crate::Shard;
 use crate::dashboard::Dashboard;
@@ -53,6 +53,12 @@ pub struct ServeArgs {
     /// Time after which the replicas of an unreachable host are replaced. Use the same value on all hosts
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
     gone_after: Duration,
+    /// How long old versions stay readable. A transaction must commit within half of it. Use the same value on all hosts
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(60..=604_800))]
+    retention: u64,
+    /// Threads for networking and consensus. Default: 1 on up to two cores, otherwise one per core
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) threads: Option<u16>,
     /// Maximum clock drift between hosts, in parts per million. Lease reads are linearizable only within this bound.
     /// 0 disables leases: a quorum confirms every read
     #[arg(long, default_value_t = 1000, value_name = "PPM")]
@@ -108,16 +114,22 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let host = host.map_err(Failure::refused)?;
 
     let info = HostInfo { address: address.clone(), zone: args.zone, leaves: false };
-    let goals =
-        Goals { region_bytes_max: args.region_mib << 20, gone_after: args.gone_after, ..Goals::default() };
+    let goals = Goals {
+        region_bytes_max: args.region_mib << 20,
+        gone_after: args.gone_after,
+        kept_for: Duration::from_secs(args.retention),
+        ..Goals::default()
+    };
     let directory = if args.join.is_empty() { vec![address.clone()] } else { args.join.clone() };
     let grpc = Grpc::new(tls).via(detours);
     // A host that joins knows the others, and later all who keep the directory are known.
     let dashboard = Dashboard::new(grpc.client(directory.clone()));
     let transport = (TokioRuntime, grpc);
     let server = Server::start(host.clone(), info, replicas, transport, directory, goals);
-    let serving =
-        port.serve(network.service(host.clone()), Some(Services::default().with(service(server.clone()))));
+    let serving = port.serve(
+        network.service(host.clone()),
+        Some(crate::api::services(server.clone()).with(service(server.clone()))),
+    );
     if args.join.is_empty() {
         server.begin().await.map_err(Failure::refused)?;
     }

@@ -35,6 +35,8 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
         describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
+        compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", builder())?,
+        describe("examples/shards/proto", "api.proto", "shards.api.v1.binpb")?,
     ])
 }
 

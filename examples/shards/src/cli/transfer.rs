@@ -1,15 +1,15 @@
-//! `shards import` and `shards export`.
+//! `shards import`, `export` and `scan`.
+
+use std::io::{self, Write as _};
 
 use clap::Args;
 use cli_common::export::{Export, OutputArgs};
-use cli_common::format::{Keys, Pair};
+use cli_common::format::{Keys, Pair, escape};
 use cli_common::import::{InputArgs, Sink, Summary};
-use cli_common::outcome::{Exit, Result, write_line};
+use cli_common::outcome::{Exit, Result, unless_closed, write_line};
 
 use crate::cli::StoreArgs;
 use crate::load::GrpcClient;
-
-const PAGE_PAIRS: usize = 500;
 
 #[derive(Clone, Debug, Args)]
 // A batch is divided among regions, so it should be large.
@@ -43,14 +43,23 @@ pub(crate) async fn import(args: ImportArgs) -> Result<Exit> {
 pub(crate) async fn export(args: ExportArgs) -> Result<Exit> {
     let client = args.store.client()?;
     let mut export = Export::create(&args.output)?;
-    let transaction = client.begin().await?;
-    let mut from = Vec::new();
-    loop {
-        let page = transaction.scan(&from, b"", PAGE_PAIRS).await?;
+    let mut cursor = client.begin().await?.cursor(b"", b"", usize::MAX);
+    while let Some(page) = cursor.next_page().await? {
         export.write(&page)?;
-        let Some((last, _)) = page.get(PAGE_PAIRS - 1) else { return export.finish() };
-        from = [&last[..], &[0]].concat();
     }
+    export.finish()
+}
+
+pub(crate) async fn scan(store: &StoreArgs, from: &str, to: &str, limit: usize) -> Result<()> {
+    let mut cursor = store.client()?.begin().await?.cursor(from.as_bytes(), to.as_bytes(), limit);
+    while let Some(page) = cursor.next_page().await? {
+        let mut lines = Vec::new();
+        page.iter().try_for_each(|(key, value)| writeln!(lines, "{}\t{}", escape(key), escape(value)))?;
+        if !unless_closed(io::stdout().write_all(&lines))? {
+            break;
+        }
+    }
+    Ok(())
 }
 
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use super::Server;
 use super::gc::Retention;
 use super::oracle::Waiter;
 use super::writes::Proposal;
+use crate::client::Client;
 use crate::protocol::Transport;
 use crate::replicas::Logs;
 use crate::scheduler::Goals;
@@ -51,5 +52,12 @@ impl Queues {
         runtime.spawn(server.clone().serve_oracle_reads(self.oracle_reads));
         runtime.spawn(server.clone().serve_oracle_writes(self.oracle_writes));
         runtime.spawn(self.orphans.for_each_concurrent(None, Proposal::finish));
+    }
+}
+
+impl<R, L, T> Server<R, L, T> {
+    /// The client that runs the calls of the typed API.
+    pub(crate) fn gateway(&self) -> &Client<R, T> {
+        &self.inner.client
     }
 }

@@ -49,7 +49,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     }
 
     /// An issued timestamp that is at least every timestamp issued before the call.
-    pub(super) async fn read_oracle(&self) -> Result<Timestamp, Failure> {
+    pub(crate) async fn read_oracle(&self) -> Result<Timestamp, Failure> {
         join_next_batch(&self.inner.data.oracle_reads).await
     }
 

@@ -1,5 +1,6 @@
 //! The store on simulated hosts, and as real processes.
 
+mod backup;
 mod bank;
 mod data_dir;
 mod histories;

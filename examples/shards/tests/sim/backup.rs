@@ -1,0 +1,59 @@
+//! Backup and restore between real processes.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use shards::grpc::Grpc;
+
+use crate::page::Killed;
+
+const SHARDS: &str = env!("CARGO_BIN_EXE_shards");
+
+fn serve(dir: &Path) -> (Killed, String) {
+    let mut command = Command::new(SHARDS);
+    command.args(["serve", "1", "--listen", "127.0.0.1:0", "--data-dir"]).arg(dir);
+    let (mut host, mut ready) =
+        (Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()), String::new());
+    BufReader::new(host.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+    (host, ready.split_whitespace().last().unwrap().into())
+}
+
+#[tokio::test]
+async fn a_backup_restores_every_pair_and_a_bad_restore_writes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let [(_old, old), (_new, new)] = ["old", "new"].map(|name| serve(&dir.path().join(name)));
+    let run = |host: &str, line: &str| {
+        let output = Command::new(SHARDS)
+            .args(line.split(' '))
+            .env("SHARDS_HOSTS", host)
+            .current_dir(&dir)
+            .output()
+            .unwrap();
+        if output.status.success() {
+            Ok(String::from_utf8(output.stdout).unwrap())
+        } else {
+            Err(String::from_utf8(output.stderr).unwrap())
+        }
+    };
+    let [source, target] = [&old, &new].map(|host| Grpc::default().client(vec![host.clone()]));
+    let pairs: Vec<_> =
+        (0..1100_u16).map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; usize::from(n % 3)])).collect();
+    source.put_all(pairs.iter().cloned().map(|(key, value)| (key, Some(value))).collect()).await.unwrap();
+    run(&old, "backup whole").unwrap();
+    assert!(run(&old, "verify-backup whole").unwrap().contains("1100 pairs"));
+
+    let bytes = fs::read(dir.path().join("whole")).unwrap();
+    fs::write(dir.path().join("torn"), &bytes[..bytes.len() - 1]).unwrap();
+    assert!(run(&new, "restore torn").unwrap_err().contains("truncated"));
+    assert_eq!(target.scan(b"", b"", 1).await.unwrap(), []);
+
+    run(&new, "restore whole").unwrap();
+    assert!(target.scan(b"", b"", usize::MAX).await.unwrap() == pairs);
+    target.put(&[0, 1], None).await.unwrap();
+    assert!(run(&new, "restore whole").unwrap_err().contains("not empty"));
+    assert_eq!(target.get(&[0, 1]).await, Ok(None));
+    run(&new, "restore whole --overwrite").unwrap();
+    assert_eq!(target.get(&[0, 1]).await, Ok(Some(vec![1])));
+}
