@@ -43,6 +43,9 @@ pub struct Config {
     /// command counts as its size plus 256 bytes. At the limit, [`write`](crate::Raft::write) waits and
     /// [`try_write`](crate::Raft::try_write) fails. A leader also admits nothing while this many bytes of its log, from
     /// any term, are not yet committed and durable. 1 KiB to 1 TiB; default 64 MiB.
+    ///
+    /// On a host, one group may use half of what the others leave free. Small reserves for the remaining groups can double
+    /// the total, and each group may always have one command in flight.
     pub uncommitted_bytes_max: u64,
     /// Whether followers forward writes and membership changes to the leader. Otherwise they return `NotLeader` with a
     /// leader hint, for clients that track the leader. Default true.
@@ -102,7 +105,7 @@ pub struct Tuning {
     /// [`Host`](crate::Host) caches only what its state machine or a peer still needs. 0 to 1 TiB; default 32 MiB.
     pub tail_bytes_max: u64,
     /// [`Raft::receive`](crate::Raft::receive) applies backpressure while more bytes of messages than this are
-    /// unprocessed. 1 KiB to 1 TiB; default 32 MiB.
+    /// unprocessed. A host has one limit for all groups, fixed at its start. 1 KiB to 1 TiB; default 32 MiB.
     pub receive_bytes_max: u64,
     /// The maximum entries per call of [`apply`](crate::RaftStateMachine::apply). 1 to 1,000,000; default 4096.
     pub apply_entries_max: u64,

@@ -28,6 +28,8 @@ pub struct Membership<C: TypeConfig> {
         deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
     ))
 )]
+// Keeps the reference count, which every apply changes, out of the cache lines that every message reads.
+#[repr(align(64))]
 struct Parts<C: TypeConfig> {
     incoming: BTreeSet<C::NodeId>,
     /// Empty unless joint.

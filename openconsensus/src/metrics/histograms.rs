@@ -8,6 +8,7 @@ use super::histogram::Histogram;
 ///
 /// On a [`Host`](crate::Host) they cover all groups of the node's worker, so do not sum them over groups.
 ///
+/// The worker reads the clock once per round, so a store call that completes at its first poll counts as zero.
 /// A batch is timed once and weighted by its number of commands. Published at most every twenty
 /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

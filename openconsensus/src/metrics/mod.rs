@@ -117,8 +117,8 @@ pub struct PeerMetrics {
     /// Milliseconds since the leader sent the latest message that this peer acknowledged. `None` before its first
     /// response.
     pub contact_ms: Option<u64>,
-    /// Whether that was within the maximum election timeout. A quiesced peer counts as active, even if it has since
-    /// failed.
+    /// Whether that was within the maximum election timeout. A quiesced peer is active while its host's heartbeats
+    /// vouch for it.
     pub active: bool,
     /// Whether the network reported it unreachable and it has not responded since.
     pub unreachable: bool,
@@ -190,7 +190,7 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub is_installing_snapshot: bool,
     /// The entry up to which the log has been purged.
     pub purged: LogId,
-    /// The approximate log size, excluding entries from before the node's start.
+    /// The approximate log size. That of entries from before the node's start is estimated from samples.
     pub log_bytes: u64,
     /// The part of `log_bytes` after the latest snapshot.
     pub log_bytes_since_snapshot: u64,

@@ -142,7 +142,7 @@ impl<C: TypeConfig> Raft<C> {
         Wait::new(self.metrics(), self.shared().clock.clone(), timeout)
     }
 
-    /// Stops the node. Returns once its tasks have ended and its stores and network are dropped, so the stores can be
+    /// Stops the node. Returns once its tasks have ended and its stores and any network of its own are dropped, so the stores can be
     /// reopened at once. Pending and later calls return [`Fatal::Stopped`], and appended writes
     /// [`WriteError::Unknown`](crate::WriteError::Unknown).
     ///

@@ -51,10 +51,14 @@ impl<C: TypeConfig> Lane<C> {
             if state.node.as_ref() != Some(node) {
                 state.node = Some(node.clone());
             }
+            // A group's later appends would be rejected after a gap, but those of other groups may still fit.
+            let mut overflowed = None;
             for message in messages {
+                let group = Some(message.recipient.group);
                 let bytes = message.size_bytes();
-                if !state.queued.is_empty() && bytes_max < state.bytes + bytes {
-                    break;
+                if overflowed == group || !state.queued.is_empty() && bytes_max < state.bytes + bytes {
+                    overflowed = group;
+                    continue;
                 }
                 state.bytes += bytes;
                 state.queued.push_back(message);

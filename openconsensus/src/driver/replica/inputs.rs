@@ -41,8 +41,7 @@ impl<C: TypeConfig> Replica<C> {
         if let Some((_, presence)) = &mut self.hosted {
             presence.before_visit(now, &mut self.engine);
         }
-        if self.clock_jumps != round.clock_jumps {
-            self.clock_jumps = round.clock_jumps;
+        if self.clock_jumps.replace(round.clock_jumps).is_some_and(|told| told != round.clock_jumps) {
             self.engine.step(now, Input::ClockJumped);
         }
         if reasons.contains(Reasons::STORES) {
@@ -142,7 +141,9 @@ impl<C: TypeConfig> Replica<C> {
 
     /// The engine needs it before it can become leader.
     pub(super) fn read_time_of_day(&mut self, round: &Round<C>) {
-        self.engine.step(round.now, Input::TimeOfDay { time: round.environment.wall_clock().into() });
+        let wall = round.environment.wall_clock();
+        let at_now = wall.checked_sub(round.environment.now().saturating_duration_since(round.now));
+        self.engine.step(round.now, Input::TimeOfDay { time: at_now.unwrap_or(wall).into() });
     }
 
     fn accept_input(&mut self, round: &mut Round<C>, input: Input<C>) {
@@ -202,7 +203,7 @@ impl<C: TypeConfig> Replica<C> {
             impatient.fail(&match hold {
                 Some(WriteHold::Transfer | WriteHold::Founding) => WriteError::Transferring,
                 Some(WriteHold::Uncommitted { bytes }) => WriteError::Busy { bytes, limit },
-                None => WriteError::Busy { bytes: writes.under_way(), limit },
+                None => WriteError::Busy { bytes: writes.under_way(), limit: writes.share() },
             });
         }
         self.has_writes = !writes.is_empty();

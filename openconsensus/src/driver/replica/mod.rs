@@ -13,7 +13,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -59,8 +59,10 @@ pub(crate) struct Replica<C: TypeConfig> {
     peers: Peers<C>,
     /// The next timeout of the engine or of a client.
     timeout: Option<Instant>,
-    /// The count of clock jumps that the engine has been told of.
-    clock_jumps: u64,
+    /// The count of clock jumps that the engine has been told of. `None` before the first visit.
+    clock_jumps: Option<u64>,
+    /// The previous visit has put its timeout off.
+    has_deferred: bool,
     /// The write queue may hold commands.
     has_writes: bool,
     /// Copies of what `shared` holds, which most visits then need not touch.
@@ -111,7 +113,8 @@ impl<C: TypeConfig> Replica<C> {
             publisher: Publisher::new(now, &engine, shared.watch.is_wanted()),
             peers: Peers::new(engine.membership_at().clone()),
             timeout: Some(now),
-            clock_jumps: 0,
+            clock_jumps: None,
+            has_deferred: false,
             has_writes: false,
             is_resting: false,
             is_traced: !shared.span.is_disabled(),
@@ -146,7 +149,8 @@ impl<C: TypeConfig> Replica<C> {
             }
             self.publisher.is_wanted = self.shared.watch.is_wanted();
         }
-        let is_due = self.timeout.is_some_and(|timeout| timeout <= round.started);
+        let is_due =
+            self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
         self.take_inputs(round, reasons, is_due, messages)?;
         self.execute_effects(round);
         let mut passes = 0;
@@ -182,6 +186,14 @@ impl<C: TypeConfig> Replica<C> {
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
         self.timeout = earliest(self.engine.next_deadline(), clients);
         Ok(earliest(self.timeout, self.publisher.next_deadline()))
+    }
+
+    /// Late in a slow round, the engine would also fire the timers that queued messages are about to reset. So the timeout waits for
+    /// one more round.
+    fn defers_timeout(&mut self, round: &Round<C>) -> bool {
+        let interval = Duration::from_millis(self.engine.config().heartbeat_interval_ms());
+        self.has_deferred = !self.has_deferred && round.started + interval < round.now;
+        self.has_deferred
     }
 
     /// For a replica that has had no visit for a while: publishes its metrics and frees its buffers.

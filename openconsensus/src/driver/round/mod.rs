@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::driver::state::item::Item;
+use crate::driver::state::task::guarded;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
 use crate::sync::Latest;
@@ -70,6 +71,18 @@ impl<C: TypeConfig> Round<C> {
             tracing::warn!(name: "raft.clock_jumped", node = %self.id, "the clock has stopped or jumped: no lease is relied on");
             self.clock_jumps += 1;
         }
+    }
+
+    /// Sends the collected messages. A host survives a panic of its network, which one group's message may have caused.
+    pub(crate) fn flush(&mut self, is_hosted: bool) {
+        self.outbox.flush(|peer, node, messages| {
+            let send = || self.environment.send(peer, node, messages);
+            if !is_hosted {
+                send();
+            } else if let Err(reason) = guarded(send) {
+                tracing::error!(name: "raft.network.panicked", host = %self.id, %peer, %reason, "a batch of messages is lost");
+            }
+        });
     }
 
     pub(crate) fn publish_histograms(&mut self, metrics_interval: Duration, at_once: bool) {

@@ -3,8 +3,6 @@
 use crate::message::Message;
 use crate::type_config::TypeConfig;
 
-use super::environment::Environment;
-
 #[derive(Default)]
 pub(crate) struct Outbox<C: TypeConfig> {
     routes: Vec<Route<C>>,
@@ -42,13 +40,13 @@ impl<C: TypeConfig> Outbox<C> {
         &mut route.messages
     }
 
-    pub(crate) fn flush(&mut self, environment: &dyn Environment<C>) {
+    pub(crate) fn flush(&mut self, mut send: impl FnMut(C::NodeId, Option<&C::Node>, Vec<Message<C>>)) {
         self.routes.retain_mut(|route| {
             if route.messages.is_empty() {
                 route.unused += 1;
             } else {
                 (route.expected, route.unused) = (route.messages.len(), 0);
-                environment.send(route.host, route.node.as_ref(), std::mem::take(&mut route.messages));
+                send(route.host, route.node.as_ref(), std::mem::take(&mut route.messages));
             }
             route.unused < u8::MAX
         });

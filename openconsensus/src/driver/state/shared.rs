@@ -143,7 +143,7 @@ impl<C: TypeConfig> Shared<C> {
         self.command_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Changes them for the handle and all loops, if they may be changed so.
+    /// Changes them for the handle and the engine, if they may be changed so.
     pub(crate) fn reconfigure(&self, next: Config) -> Result<(), ConfigError> {
         let mut config = self.config.write().unwrap_or_else(PoisonError::into_inner);
         let next = config.change(next)?;

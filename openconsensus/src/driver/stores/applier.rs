@@ -102,7 +102,7 @@ where
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task.instrument(self.shared.span.clone()));
+        spawn(&self.runtime, &self.shared, task.map(Ok));
     }
 
     fn start_apply(mut self: Box<Self>, mut committed: Committed<C>, entries_max: u64) -> Call<C> {

@@ -185,3 +185,16 @@ fn a_membership_is_in_the_metrics_before_its_caller_is_woken() {
     node.runtime.run();
     assert_eq!(caller.0.get(), Some(&true));
 }
+
+#[test]
+fn a_panic_of_a_hosts_network_stops_no_group() {
+    let world = World::new(1, true);
+    world.network.with(|state| state.panics = true);
+    let between = Some(crate::Between { from: 2, to: 1 });
+    let ask = Message { between, ..Message::new(0, Body::IdentityRequest { question: 1 }) };
+    world.host.receive(2, vec![ask]).now_or_never().unwrap();
+    world.runtime.run();
+    assert_eq!(world.network.with(|state| state.sent.len()), 1);
+    world.network.with(|state| state.panics = false);
+    assert!(world.write_all().iter().all(|response| *response == Ok(1)));
+}

@@ -71,6 +71,7 @@ pub(crate) struct Worker<C: TypeConfig> {
     counted: Vec<Counted>,
     alarm: Alarm,
     pacing: Pacing,
+    is_hosted: bool,
 }
 
 impl<C: TypeConfig> Worker<C> {
@@ -95,6 +96,7 @@ impl<C: TypeConfig> Worker<C> {
             counted: Vec::new(),
             alarm: Alarm::new(resources.clock.clone()),
             pacing: Pacing::new(round.now, resources.host.is_none()),
+            is_hosted: resources.host.is_some(),
             round,
         };
         (Box::new(worker), WorkerHandle { resources, events: Arc::downgrade(&events) })
@@ -103,8 +105,9 @@ impl<C: TypeConfig> Worker<C> {
     pub(crate) fn run(mut self: Box<Self>) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             guarded(|| self.poll(cx)).unwrap_or_else(|panic| {
-                // Visits have guards of their own, so this is the network or the runtime, which all replicas share.
+                // Visits have guards of their own, so this is the runtime or a plain node's network.
                 self.slots.remove_all(&mut self.round, &panic);
+                self.counted.clear();
                 cx.waker().wake_by_ref();
                 Poll::Pending
             })
@@ -133,7 +136,7 @@ impl<C: TypeConfig> Worker<C> {
             if self.slots.due() == 0 {
                 self.counted.clear();
             }
-            self.round.outbox.flush(&*self.round.environment);
+            self.round.flush(self.is_hosted);
         }
         if !self.sleeps(has_worked, cx) {
             cx.waker().wake_by_ref();

@@ -83,7 +83,9 @@ impl<C: TypeConfig> Slots<C> {
     }
 
     pub(super) fn signal(&mut self, index: usize) {
-        self.schedule(index).is_signalled = true;
+        if index < self.slots.len() {
+            self.schedule(index).is_signalled = true;
+        }
     }
 
     fn schedule(&mut self, index: usize) -> &mut Slot<C> {
@@ -206,5 +208,7 @@ impl<C: TypeConfig> Slots<C> {
 
     pub(super) fn remove_all(&mut self, round: &mut Round<C>, reason: &Fatal) {
         (0..self.slots.len()).for_each(|index| self.remove(index, round, reason.clone(), true));
+        // No timer may remain: it may be the runtime's timer that panics.
+        *self = Self::default();
     }
 }

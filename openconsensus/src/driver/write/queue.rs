@@ -86,7 +86,7 @@ pub(crate) enum Refused {
 /// So a million empty commands count 256 MB, and not nothing.
 pub(crate) const WRITE_OVERHEAD_BYTES: u64 = 256;
 
-/// Each node of a host may always use the host's budget divided by this.
+/// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVES: u64 = 1024;
 
 /// The bytes that a command counts against the limit.
@@ -353,15 +353,19 @@ impl<C: TypeConfig> WriteQueue<C> {
         }
     }
 
-    /// How many more bytes this node may have in flight. On a host it may use half of what the other nodes leave, so a hung group
-    /// never exhausts the budget, and always a small reserve, so many hung groups do not either.
-    fn room(&self) -> u64 {
+    /// How many bytes this node may have in flight. On a host it may use half of what the other nodes leave, so a hung group
+    /// never exhausts the budget, and at least a small reserve, so many hung groups do not either.
+    pub(crate) fn share(&self) -> u64 {
         let (own, max) = (self.under_way(), self.all_under_way_max.load(Ordering::Relaxed));
-        let share = self.all_under_way.as_ref().map_or(max, |all| {
+        self.all_under_way.as_ref().map_or(max, |all| {
             let others = all.load(Ordering::Acquire).saturating_sub(own);
-            (max.saturating_sub(others) / 2).max(max / RESERVES)
-        });
-        share.saturating_sub(own)
+            let reserve = (max / RESERVES).min(max.saturating_mul(2).saturating_sub(others));
+            (max.saturating_sub(others) / 2).max(reserve)
+        })
+    }
+
+    fn room(&self) -> u64 {
+        self.share().saturating_sub(self.under_way())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -289,3 +289,12 @@ fn a_group_gets_half_of_the_hosts_free_budget_but_at_least_its_reserve_and_one_c
     assert_eq!(admitted_by_hung_groups(6, 8), [4, 2, 1, 1, 1, 1]);
     assert_eq!(admitted_by_hung_groups(13, 4096), [2048, 1024, 512, 256, 128, 64, 32, 16, 8, 4, 4, 4, 4]);
 }
+
+#[test]
+fn reserves_end_at_twice_the_hosts_budget() {
+    let share = |others: u64| {
+        let (signal, clock) = (Signal::new(Arc::default()), Arc::new(FakeRuntime::new()));
+        WriteQueue::<U64>::new(1 << 20, Some(Arc::new(others.into())), signal, clock).share()
+    };
+    assert_eq!([0, 1 << 20, 2 << 20].map(share), [1 << 19, 1 << 10, 0]);
+}
