@@ -140,6 +140,8 @@ struct LogData<C: TypeConfig> {
     /// The latest commit index that came with entries.
     commit_hint: Index,
     purged: LogId,
+    /// The last entry of `batches`, which is slow to reach when thousands of logs compete for the CPU cache.
+    last: Option<LogId>,
     batches: VecDeque<Entries<C>>,
     /// How often the log was loaded.
     loads: u64,
@@ -151,6 +153,7 @@ impl<C: TypeConfig> Default for LogData<C> {
             hard_state: HardState::default(),
             commit_hint: 0,
             purged: LogId::ZERO,
+            last: None,
             batches: VecDeque::new(),
             loads: 0,
         }
@@ -168,7 +171,7 @@ impl<C: TypeConfig> LogData<C> {
     }
 
     fn last(&self) -> LogId {
-        self.batches.back().and_then(Entries::last).unwrap_or(self.purged)
+        self.last.unwrap_or(self.purged)
     }
 
     /// The place of the batch that contains `index`, or would.
@@ -240,6 +243,7 @@ impl<C: TypeConfig> LogData<C> {
                     "entry {first} cannot be appended: its term is below that of the last entry, {last}"
                 )));
             }
+            self.last = entries.last();
             self.batches.push_back(entries);
         }
         self.commit_hint = self.commit_hint.max(commit);
@@ -264,6 +268,7 @@ impl<C: TypeConfig> LogData<C> {
         let kept = self.batches.get(place).map(|batch| batch.slice(0..from));
         self.batches.truncate(place);
         self.batches.extend(kept.filter(|batch| !batch.is_empty()));
+        self.last = self.batches.back().and_then(Entries::last);
         Ok(())
     }
 
@@ -291,6 +296,7 @@ impl<C: TypeConfig> LogData<C> {
             self.batches.push_front(kept);
         }
         self.purged = upto;
+        self.last = self.batches.back().and_then(Entries::last);
         Ok(())
     }
 }
