@@ -4,6 +4,7 @@ mod alerts;
 mod bad_input;
 mod cli;
 mod client;
+mod container;
 mod crowds;
 mod dashboard;
 mod demo;
