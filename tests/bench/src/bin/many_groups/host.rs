@@ -126,7 +126,10 @@ async fn write(host: &Host<Kv>, clients: u64, duration: Duration) -> Result<u64,
             let command = Command::Put { key: "key".into(), value: vec![7; VALUE_BYTES] };
             match raft.write(command).await {
                 Ok(_) => writes += 1,
-                Err(WriteError::NotLeader { .. }) => tokio::time::sleep(PAUSE).await,
+                // An election costs throughput, but does not end the run.
+                Err(WriteError::NotLeader { .. } | WriteError::Unknown { .. }) => {
+                    tokio::time::sleep(PAUSE).await
+                }
                 Err(error) => return Err(error),
             }
         }
