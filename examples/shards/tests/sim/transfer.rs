@@ -1,0 +1,50 @@
+//! `shards import`, `export` and `compact` against a host process.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use crate::page::Killed;
+
+fn shards(dir: &Path, args: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
+    command.args(args.split(' ')).current_dir(dir);
+    command
+}
+
+fn serve(dir: &Path, data_dir: &str, listen: &str) -> (Killed, String) {
+    let mut command = shards(dir, &format!("serve 1 --listen {listen} --data-dir {data_dir}"));
+    let mut host = Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut ready = String::new();
+    BufReader::new(host.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+    (host, ready.split_whitespace().last().unwrap().to_owned())
+}
+
+#[track_caller]
+fn succeeded(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn any_keys_survive_export_import_and_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let run = |address: &str, args: &str| shards(dir, args).env("SHARDS_HOSTS", address).output().unwrap();
+    let lines = "\tempty\n \t \na\t1\\r\n\\xef\\xbb\\xbfa\t\n\\xff\t\\x00\\xfe\n";
+    fs::write(dir.join("windows.tsv"), format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).unwrap();
+    let ((_source, from), (target, to)) = (serve(dir, "a", "127.0.0.1:0"), serve(dir, "b", "127.0.0.1:0"));
+    assert_eq!(succeeded(run(&from, "import windows.tsv")), "5 pairs\n");
+    succeeded(run(&from, "export pairs.jsonl"));
+    succeeded(run(&to, "import pairs.jsonl"));
+    assert_eq!(run(&to, "compact --data-dir b").status.code(), Some(5));
+    drop(target);
+    succeeded(run(&to, "compact --data-dir b"));
+    let _target = serve(dir, "b", &to);
+    assert_eq!(succeeded(run(&to, "export")), lines);
+    #[cfg(unix)]
+    for name in ["pairs.jsonl", "b", "b/regions.redb"] {
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&dir.join(name).metadata().unwrap()) & 0o77, 0, "{name}");
+    }
+}
