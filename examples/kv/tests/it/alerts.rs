@@ -7,10 +7,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kv::client::{Client, ClientOptions};
 use serde_json::json;
 
 use crate::nodes::scrape::{Scrape, ask, metrics_address};
-use crate::nodes::{Cluster, Node, kv, until};
+use crate::nodes::{Cluster, Node, PATIENCE, kv, until};
 
 /// A rule of the file.
 struct Rule {
@@ -47,6 +48,8 @@ struct Watch {
     samples: Vec<BTreeMap<String, f64>>,
     /// Moves the time of evaluation into the future.
     days_ahead: u64,
+    /// The state that was last checked, and the result.
+    checked: Option<(u8, Result<(), String>)>,
 }
 
 impl Watch {
@@ -55,7 +58,7 @@ impl Watch {
     fn new(rule: &str, nodes: &[&Node]) -> Self {
         let rule = rules().into_iter().find(|one| one.name == rule).expect("a rule of the file");
         let nodes = nodes.iter().map(|node| metrics_address(node)).collect();
-        let mut watch = Self { rule, nodes, samples: Vec::new(), days_ahead: 0 };
+        let mut watch = Self { rule, nodes, samples: Vec::new(), days_ahead: 0, checked: None };
         until("a rule to be inactive", || watch.expect(INACTIVE));
         watch
     }
@@ -71,14 +74,25 @@ impl Watch {
 
     /// Scrapes once more, and checks the rule's expression.
     fn expect(&mut self, state: u8) -> Result<(), String> {
-        self.samples.push(self.scrape());
+        let sample = self.scrape();
+        // Starting promtool is much slower than a scrape. A rate needs two samples, even equal ones.
+        let is_unchanged = 1 < self.samples.len() && self.samples.last() == Some(&sample);
+        if let Some((_, result)) = self.checked.as_ref().filter(|(last, _)| is_unchanged && *last == state) {
+            return result.clone();
+        }
+        self.samples.push(sample);
+        self.checked.insert((state, self.evaluate(state))).1.clone()
+    }
+
+    fn evaluate(&self, state: u8) -> Result<(), String> {
         let names: BTreeSet<_> = self.samples.iter().flat_map(BTreeMap::keys).collect();
         let series = names.into_iter().map(|name| {
             let values =
                 self.samples.iter().map(|sample| sample.get(name).map_or("stale".into(), f64::to_string));
             json!({ "series": name, "values": values.collect::<Vec<_>>().join(" ") })
         });
-        let test = json!({ "tests": [{
+        // promtool loads samples only up to its last evaluation step.
+        let test = json!({ "evaluation_interval": "1s", "tests": [{
             "interval": "1s",
             "input_series": series.collect::<Vec<_>>(),
             "promql_expr_test": [{
@@ -97,16 +111,7 @@ impl Watch {
 
     #[track_caller]
     fn until_it_fires(&mut self) {
-        let mut checked = None;
-        until("a rule to fire", || {
-            // Starting promtool is much slower than a scrape.
-            let sample = self.scrape();
-            if let Some((_, error)) = checked.as_ref().filter(|(before, _)| *before == sample) {
-                return Err(String::clone(error));
-            }
-            self.expect(FIRING)
-                .inspect_err(|error| checked = self.samples.last().cloned().zip(Some(error.clone())))
-        });
+        until("a rule to fire", || self.expect(FIRING));
     }
 }
 
@@ -199,9 +204,10 @@ rules_fire! {
         let small = small_disk();
         let mut watch = Watch::new(rule, &[&small.nodes[0]]);
         let value = "x".repeat(1 << 20);
+        let mut key = 0;
         // Not faster than the node looks at its disk.
         until("the disk to be full", || {
-            let key = watch.samples.len();
+            key += 1;
             small.kv_with_input(&["import", "-"], format!("{key}\t{value}\n").as_bytes());
             watch.expect(FIRING)
         });
@@ -224,7 +230,7 @@ rules_fire! {
             scope.spawn(|| {
                 let begin = Instant::now();
                 for _ in 0..80 {
-                    if !has_fired.load(Ordering::Relaxed) && begin.elapsed() < crate::nodes::PATIENCE {
+                    if !has_fired.load(Ordering::Relaxed) && begin.elapsed() < PATIENCE {
                         // A node that is so far behind may be too slow for its client.
                         cluster.kv_with_input(&many, lines.as_bytes());
                     }
@@ -253,15 +259,15 @@ rules_fire! {
         let (leader, others) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
         others.iter().for_each(|other| cluster.nodes[*other].signal("STOP"));
-        let node = &cluster.nodes[leader];
-        std::thread::scope(|scope| {
-            for n in 0..12 {
-                scope.spawn(move || node.kv(&["put", &n.to_string(), "v"]));
-            }
-            watch.until_it_fires();
-            // The clients go on until they have an answer.
-            others.iter().for_each(|other| cluster.nodes[*other].signal("CONT"));
-        });
+        // The node counts only responses, so the client must not abandon its attempts.
+        let options = ClientOptions { timeout: PATIENCE, attempt_timeout: PATIENCE, ..Default::default() };
+        let client = Client::new(vec![cluster.nodes[leader].address.clone()], options);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        for n in 0..12 {
+            let client = client.clone();
+            runtime.spawn(async move { client.apply(kv::client::Command::Delete { key: n.to_string() }).await });
+        }
+        watch.until_it_fires();
     };
     a_clock_that_leaps_is_noticed: "KvClockLeaps" => |rule| {
         let folder = tempfile::tempdir().unwrap();
