@@ -111,7 +111,7 @@ fn bootstrap(start: Start<'_>, groups: u64) -> Result<([Process; 3], u64), Failu
     let mut hosts = [start(1)?, start(2)?, start(3)?];
     let empty = resident_bytes_of(hosts[0].id())?;
     ask_all(&mut hosts, &format!("begin {groups}"))?;
-    ask_all(&mut hosts, "rest")?;
+    quiesce(&mut hosts)?;
     let replica_bytes = resident_bytes_of(hosts[0].id())?.saturating_sub(empty) / groups;
     Ok((hosts, replica_bytes))
 }
@@ -141,7 +141,7 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
     let writes = ask_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))?;
 
     // Host 2 watches how long it takes until groups that another host has led have another leader.
-    ask_all(&mut hosts, "rest")?;
+    quiesce(&mut hosts)?;
     hosts[1].tell("watch 3")?;
     let hung = Instant::now();
     hosts[2].ask("hang")?;
@@ -149,7 +149,7 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
     let given_away = hung.elapsed();
     hosts[2].ask("go_on")?;
 
-    ask_all(&mut hosts, "rest")?;
+    quiesce(&mut hosts)?;
     hosts[1].tell("watch 1")?;
     std::thread::sleep(Duration::from_millis(100));
     hosts[0].kill()?;
@@ -157,7 +157,7 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
     hosts[1].answer()?;
     let leaderless = killed.elapsed();
 
-    ask_all(&mut hosts[1..], "rest")?;
+    quiesce(&mut hosts[1..])?;
     let restarted = Instant::now();
     hosts[0] = start(1)?;
     hosts[0].ask(&format!("read {clients}"))?;
@@ -171,6 +171,13 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
         .with("hung_to_led_ms", given_away.as_secs_f64() * 1e3)
         .with("killed_to_led_ms", leaderless.as_secs_f64() * 1e3)
         .with("restart_to_served_ms", served.as_secs_f64() * 1e3))
+}
+
+/// Waits until all groups have quiesced. A host publishes metrics on demand, so the first check may see old ones.
+fn quiesce(hosts: &mut [Process]) -> Result<(), Failure> {
+    ask_all(hosts, "rest")?;
+    std::thread::sleep(Duration::from_millis(200));
+    ask_all(hosts, "rest").map(drop)
 }
 
 /// Gives all hosts an order, and returns the sum of their answers.

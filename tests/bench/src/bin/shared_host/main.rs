@@ -22,6 +22,7 @@ const HEALTHY_CLIENTS: u64 = 64;
 /// Together they offer 128 MiB, which exceeds the default budgets of a host.
 const HUNG_CLIENTS: u64 = 2048;
 const HUNG_VALUE_BYTES: usize = 64 << 10;
+const SETTLING_MAX: Duration = Duration::from_secs(15);
 
 /// Measure the memory of idle replicas, and a healthy group on a host with a hung one
 #[derive(Debug, Parser)]
@@ -71,12 +72,14 @@ async fn healthy_group(hosts: &Hosts, hung_clients: u64, duration: Duration) -> 
         let hung = hung.clone();
         tokio::spawn(async move { hung.write(put(HUNG_VALUE_BYTES)).await });
     }
-    // The hung group takes all that the host grants it.
-    let mut before = None;
-    loop {
-        tokio::time::sleep(Duration::from_millis(250)).await;
-        let committed = hung.metrics().latest().committed;
-        if before.replace(committed) == Some(committed) {
+    // Wait until the hung group has taken all that the host grants it, and the process is idle.
+    let (mut before, deadline) = (None, Instant::now() + SETTLING_MAX);
+    while Instant::now() < deadline {
+        let watch = Stopwatch::start();
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        let (elapsed, metrics) = (watch.stop(), hung.metrics().latest());
+        let is_unchanged = before.replace(metrics.committed) == Some(metrics.last.index);
+        if is_unchanged && elapsed.processor < elapsed.wall / 50 {
             break;
         }
     }
