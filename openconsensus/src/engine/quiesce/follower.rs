@@ -46,7 +46,14 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn wake_follower(&mut self, now: Instant, is_local: bool) {
         let heard = self.leader_contact().unwrap_or(now);
-        self.restart_election_timer(self.unanswered_since().map_or(heard, |since| since.min(heard)));
+        let mut since = self.unanswered_since().map_or(heard, |since| since.min(heard));
+        if !is_local {
+            // The peer may be campaigning. If this node's timer expired at once, the two could split the votes.
+            let head_start = self.config.heartbeat_interval_ms();
+            let elapsed_max = millis(self.config.election_timeout_ms.saturating_sub(head_start));
+            since += now.saturating_duration_since(since).saturating_sub(elapsed_max);
+        }
+        self.restart_election_timer(since);
         self.activity.set_quiesced(false);
         self.activity.awaits_leader = true;
         if is_local {

@@ -1,5 +1,7 @@
 //! Faults that strike a quiesced group.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
 use openconsensus::{Body, MembershipChange, Recipient, Rest, Standing};
 
@@ -125,10 +127,21 @@ fn try_write_succeeds_on_a_quiesced_follower() {
 }
 
 #[test]
-fn groups_quiesce_again_after_a_host_dies() {
+fn groups_elect_one_candidate_and_quiesce_after_a_host_dies() {
     on_hosts(async |fleet| {
         join_all((1..=30).map(|group| fleet.bootstrap(group, &[1, 2, 3]))).await;
         fleet.quiesced(1).await;
+        let mut candidates = BTreeMap::new();
+        fleet.set_filter(move |from, _, message| {
+            if matches!(message.body, Body::VoteRequest { .. }) {
+                assert_eq!(
+                    *candidates.entry(message.recipient.group).or_insert(from),
+                    from,
+                    "two candidates"
+                );
+            }
+            true
+        });
         fleet.kill(1);
         fleet.world.let_pass(TIMEOUT * 2).await;
         assert!((1..=30).all(|group| fleet.leader(group).is_some()));
