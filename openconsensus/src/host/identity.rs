@@ -62,7 +62,7 @@ impl<C: TypeConfig> Host<C> {
             let now = self.inner.opener.now();
             messages.retain(|message| {
                 if message.is_of_other_deployment(monitor.identity.deployment) {
-                    monitor.request_heartbeat(from);
+                    monitor.reject_invitation(from);
                     return false;
                 }
                 if let (None, Some(message)) = (message.between, HostMessage::decode(message)) {

@@ -4,6 +4,7 @@ mod catch_up;
 mod churn;
 mod failover;
 mod grpc;
+mod host_networks;
 mod hosts;
 mod known_bugs;
 mod limits;

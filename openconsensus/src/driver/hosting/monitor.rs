@@ -192,9 +192,18 @@ impl<C: TypeConfig> Monitor<C> {
         is_admitted
     }
 
-    /// Starts an exchange of heartbeats with the sender of a rejected invitation, so that both hosts report the conflict.
-    pub(crate) fn request_heartbeat(&mut self, from: C::NodeId) {
-        self.peer(from).has_rejected = true;
+    /// Reports an invitation of another deployment, and responds with a heartbeat so that its sender reports the conflict too.
+    pub(crate) fn reject_invitation(&mut self, from: C::NodeId) {
+        let (host, local) = (self.id, self.identity.deployment);
+        let peer = self.peer(from);
+        peer.has_rejected = true;
+        // The sender may have no route for a heartbeat of its own, and its tag does not reveal its deployment id.
+        if !std::mem::replace(&mut peer.has_reported_invitation, true) {
+            tracing::error!(
+                name: "raft.host.rejected", %host, %from, %local, other = "unknown",
+                "rejected an invitation of another deployment: check the sender's addresses"
+            );
+        }
     }
 
     /// Call once per heartbeat interval.

@@ -26,7 +26,7 @@ pub struct PeerHost {
     /// Set if it was wiped: the store id that it should have. Replace its replicas, then call
     /// [`Host::expect_store`](crate::Host::expect_store).
     pub lost_store: Option<StoreId>,
-    /// Set if a host of this other deployment uses its id.
+    /// Set if a host of this other deployment has sent heartbeats under its id.
     pub rejected: Option<DeploymentId>,
 }
 
@@ -72,6 +72,7 @@ pub(super) struct Peer<C: TypeConfig> {
     pub(super) owes_response: bool,
     /// Group traffic was rejected since the last tick, so that heartbeat requests one in return.
     pub(super) has_rejected: bool,
+    pub(super) has_reported_invitation: bool,
     pub(super) quiesced: Digests,
     pub(super) heard_at: Arc<HeardAt>,
     /// When the replicas in `quiesced` are told that it is dead.
@@ -95,6 +96,7 @@ impl<C: TypeConfig> Peer<C> {
             foreign: None,
             owes_response: false,
             has_rejected: false,
+            has_reported_invitation: false,
             quiesced: Digests::new(),
             heard_at: HeardAt::new(now),
             deadline: now,
