@@ -12,8 +12,8 @@ use crate::cli::StoreArgs;
 use crate::load::GrpcClient;
 
 #[derive(Clone, Debug, Args)]
-// A batch is divided among regions, so it should be large.
-#[command(mut_arg("batch", |batch| batch.default_value("4000")))]
+// A producer that keeps the pipe open can rely on a write after every 500 lines.
+#[command(mut_arg("batch", |batch| batch.default_value("500")))]
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     store: StoreArgs,
