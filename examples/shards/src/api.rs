@@ -61,6 +61,7 @@ impl From<Error> for Status {
 
 impl<L: Logs> Api<L> {
     fn accept<M>(&self, request: Request<M>) -> Result<(&GrpcClient, M), Status> {
+        crate::grpc::check_deployment(&self.0, request.metadata())?;
         Ok((self.0.gateway(), request.into_inner()))
     }
 }

@@ -19,6 +19,7 @@ use crate::demo::{self, DemoArgs};
 use crate::grpc::Grpc;
 use crate::load::{self, BenchArgs};
 use crate::protocol::{Reply, Request, Wish};
+use crate::recover::{self, RecoverArgs};
 use crate::serve::{self, ServeArgs};
 use crate::status::Status;
 
@@ -87,7 +88,7 @@ enum Command {
     VerifyBackup { file: std::path::PathBuf },
     /// Verify a backup, then write its pairs into a running, empty store
     Restore(RestoreArgs),
-    /// List the hosts with their replica counts and data sizes
+    /// List the hosts with their health, replica counts and data sizes
     Status(MapArgs),
     /// List the regions with their replicas and leaders
     Regions(MapArgs),
@@ -132,7 +133,12 @@ enum Command {
         /// Allow replicas on the host again
         #[arg(long)]
         undo: bool,
+        /// Print the progress until the host has no replicas
+        #[arg(long, conflicts_with = "undo")]
+        wait: bool,
     },
+    /// Create a new deployment from the surviving data directories, after a quorum is permanently lost
+    Recover(RecoverArgs),
     /// Rebalance data and load, including differences that the scheduler would tolerate
     Balance {
         #[command(flatten)]
@@ -265,9 +271,15 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Balance { store } => wish(&store, &Wish::Balance).await?,
         Command::Move { store, region, from, to } => wish(&store, &Wish::Move(region, from, to)).await?,
         Command::Lead { store, region, host } => wish(&store, &Wish::Lead(region, host)).await?,
-        Command::Drain { store, host, undo } => wish(&store, &Wish::Leave(host, !undo)).await?,
+        Command::Drain { store, host, undo, wait } => drain(&store, host, undo, wait).await?,
+        Command::Recover(args) => return recover::run(args).await,
     }
     Ok(Exit::Done)
+}
+
+async fn drain(store: &StoreArgs, host: u64, undo: bool, wait: bool) -> Result<()> {
+    wish(store, &Wish::Leave(host, !undo)).await?;
+    if undo { Ok(()) } else { crate::drain::follow(&store.client()?, host, wait).await }
 }
 
 async fn wish(store: &StoreArgs, wish: &Wish) -> Result<()> {
@@ -279,10 +291,7 @@ async fn wish(store: &StoreArgs, wish: &Wish) -> Result<()> {
 
 /// All that is known of the store.
 pub(crate) async fn status(client: &Client<TokioRuntime, Grpc>) -> Result<Status> {
-    match client.ask_directory(|| Request::Map).await? {
-        Reply::Map(map) => Ok(Status::of(&map)),
-        reply => Err(Failure::negative(format!("unexpected response: {reply:?}"))),
-    }
+    Ok(Status::of(&client.overview().await?))
 }
 
 fn show(json: bool, value: &impl serde::Serialize, table: impl Fn() -> Table) -> Result<()> {

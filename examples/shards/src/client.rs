@@ -18,10 +18,13 @@ use crate::versions::{LATEST, Timestamp, Value};
 mod batch;
 mod commit;
 mod cursor;
+mod directory;
+mod link;
 mod locks;
 mod transaction;
 
 pub use cursor::Cursor;
+use link::Link;
 pub use transaction::Transaction;
 
 /// How long a request may take, with all that is tried.
@@ -59,7 +62,7 @@ pub struct Client<R, T> {
 
 struct Inner<R, T> {
     runtime: R,
-    transport: T,
+    transport: Link<T>,
     /// Hosts that keep the directory, or know who does. The one that has answered last comes first.
     directory: Mutex<Vec<String>>,
     routes: Mutex<Routes>,
@@ -86,7 +89,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         Self {
             inner: Arc::new(Inner {
                 runtime,
-                transport,
+                transport: Link::new(transport),
                 directory,
                 routes,
                 random,
@@ -95,7 +98,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    pub(crate) fn transport(&self) -> &T {
+    pub(crate) fn transport(&self) -> &Link<T> {
         &self.inner.transport
     }
 
@@ -126,47 +129,6 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     /// The host that has answered last for the directory, unless it is this one.
     pub(crate) fn directory_but(&self, address: &str) -> Option<String> {
         lock(&self.inner.directory).iter().find(|host| *host != address).cloned()
-    }
-
-    /// Asks the directory.
-    ///
-    /// # Errors
-    ///
-    /// The request timed out.
-    pub async fn ask_directory(&self, request: impl Fn() -> Request) -> Result<Reply, Error> {
-        let mut attempts = self.attempts();
-        let mut last = Failure::NotHere;
-        loop {
-            let hosts = lock(&self.inner.directory).clone();
-            for host in hosts {
-                let failure = match self.inner.transport.ask(&host, request()).await {
-                    Ok(reply) => {
-                        let mut hosts = lock(&self.inner.directory);
-                        hosts.retain(|other| *other != host);
-                        hosts.insert(0, host);
-                        return Ok(reply);
-                    }
-                    Err(failure) => failure,
-                };
-                if let Failure::NotLeader(Some(leader)) = &failure {
-                    let mut hosts = lock(&self.inner.directory);
-                    // The leader may be gone without this host knowing: before it is asked again come all others.
-                    hosts.retain(|other| other != leader && *other != host);
-                    hosts.insert(0, leader.clone());
-                    hosts.push(host);
-                    last = last.or(failure);
-                    break;
-                }
-                // It is asked last from now on.
-                let mut hosts = lock(&self.inner.directory);
-                hosts.retain(|other| *other != host);
-                hosts.push(host);
-                last = last.or(failure);
-            }
-            if !self.may_try_again(&mut attempts).await {
-                return Err(Error::Unavailable(last.to_string()));
-            }
-        }
     }
 
     /// A timestamp greater than all that the timestamp oracle has issued.
@@ -215,9 +177,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let mut attempts = self.attempts();
         let (mut was_sent, mut last, mut resolved) = (false, String::new(), None);
         loop {
-            if let Ok(Route { region, hosts }) = self.route(key).await
-                && let Some(host) = hosts.front()
-            {
+            let Route { region, hosts } =
+                self.route(key).await.map_err(|error| if was_sent { Error::Unknown } else { error })?;
+            if let Some(host) = hosts.front() {
                 match self.inner.transport.ask(host, request(region.id)).await {
                     Ok(reply) => return take(reply).map(Ok),
                     Err(
@@ -245,7 +207,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         last = format!("{region} is not on host {host}");
                     }
                     Err(Failure::NotLeader(leader)) => {
-                        last = format!("host {host} does not lead {region}");
+                        last = self.transport().describe(host, format_args!("does not lead {region}"));
                         let is_known = leader.is_some();
                         lock(&self.inner.routes).turn(key, leader);
                         if is_known && attempts.pause == PAUSE {
@@ -257,7 +219,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Refused(refused)) => return Ok(Err(refused)),
                     Err(Failure::Unknown) => {
                         was_sent = matches!(request(region.id), Request::Change { .. });
-                        last = format!("no response from {host}");
+                        last = self.transport().describe(host, "no response");
                         lock(&self.inner.routes).turn(key, None);
                     }
                     Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {

@@ -21,10 +21,16 @@ pub(crate) fn open(
     host: u64,
     cache_mib: u32,
 ) -> Result<Replicas<Arc<HostLog<Shard, PostcardCodec>>>> {
-    std::fs::create_dir_all(dir)?;
+    cli_common::new_directory::check_complete(dir)?;
+    openconsensus_store_common::files::create_dir(dir).map_err(Failure::refused)?;
     let open = || {
         let log = dir.join("log");
         if inspect::exists(&log)? {
+            // The database is created first. A new one would make the host discard the log.
+            if !dir.join(DATABASE).try_exists()? {
+                let message = format!("{} has a log but no {DATABASE}", dir.display());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
             inspect::verify_decodable::<Shard, PostcardCodec>(&Folder::new(&log))?;
         }
         let database = Checked::open(&dir.join(DATABASE), cache_mib)?;

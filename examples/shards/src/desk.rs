@@ -2,7 +2,7 @@
 //!
 //! What it is told of leaders, sizes and living hosts it keeps in memory. Another leader of the directory asks for all of it anew.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
@@ -13,17 +13,17 @@ use crate::Shard;
 use crate::command::{self, Answer};
 use crate::directory::{self, Command, Directory, HOSTS_MAX, HostInfo, Placed};
 use crate::order::{Order, added_replica};
-use crate::protocol::{Failure, Map, Reply, Report, Request, Wish};
+use crate::protocol::{Failure, Reply, Report, Request};
 use crate::region::Region;
 use crate::scheduler::{Ages, Condition, Decision, Goals, Known, MERGED_BYTES_MAX, Plan, SILENT, decide};
 use crate::server::write;
 use crate::versions::{Timestamp, from_millis};
 
+mod hosts;
+mod wishes;
+
 /// An order is repeated for so long. Then something else may be better.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// After an operator has asked for it, the scheduler does away with small differences for so long.
-const BALANCE_TIME: Duration = Duration::from_secs(60);
 
 /// So many regions may move data at the same time.
 const MOVES_MAX: usize = 8;
@@ -42,6 +42,7 @@ struct State {
     /// When each host has reported last, and which time it had heard of. Only those are here that have told of all their regions: another one would seem
     /// to have less to do than it has.
     heard: BTreeMap<u64, (Instant, Timestamp)>,
+    hosts: BTreeMap<u64, hosts::Reported>,
     regions: BTreeMap<GroupId, Condition>,
     /// Small regions that nobody uses, with their version, and since when that is so.
     small: BTreeMap<GroupId, (u64, Instant)>,
@@ -106,6 +107,21 @@ impl Desk {
         (self.state(), self.directory())
     }
 
+    /// Fails unless `raft` leads. Discards the reports of earlier terms.
+    pub(crate) fn check_leader(&self, raft: &Raft<Shard>, now: Instant) -> Result<(), Failure> {
+        let metrics = raft.metrics().latest();
+        if metrics.role != RoleName::Leader {
+            let leader = metrics.leader.filter(|leader| *leader != raft.id());
+            let address = leader.and_then(|leader| metrics.membership.membership.node(leader).cloned());
+            return Err(Failure::NotLeader(address));
+        }
+        let mut state = self.state();
+        if state.term != metrics.term {
+            *state = State { term: metrics.term, begun: Some(now), ..State::default() };
+        }
+        Ok(())
+    }
+
     /// Answers what is for the directory. `raft` is the replica of it that is here.
     pub(crate) async fn answer(
         &self,
@@ -113,28 +129,11 @@ impl Desk {
         now: Instant,
         request: Request,
     ) -> Result<Reply, Failure> {
-        let metrics = raft.metrics().latest();
-        if metrics.role != RoleName::Leader {
-            let leader = metrics.leader.filter(|leader| *leader != raft.id());
-            let address = leader.and_then(|leader| metrics.membership.membership.node(leader).cloned());
-            return Err(Failure::NotLeader(address));
-        }
-        {
-            let mut state = self.state();
-            if state.term != metrics.term {
-                *state = State { term: metrics.term, begun: Some(now), ..State::default() };
-            }
-        }
+        self.check_leader(raft, now)?;
         match request {
             // Another replica may be behind for long, and lead the same client astray again and again.
             Request::Locate(key) => self.locate(&key),
-            Request::Map => {
-                let state = self.state();
-                let orders =
-                    state.orders.iter().map(|(region, given)| (*region, given.to_string())).collect();
-                let (directory, conditions) = (self.directory().clone(), state.regions.clone());
-                Ok(Reply::Map(Box::new(Map { directory, conditions, orders })))
-            }
+            Request::Map => Ok(Reply::Map(Box::new(self.map(now)))),
             Request::Why(region) => {
                 let state = self.state();
                 let given = state.orders.get(&region).map(Given::to_string);
@@ -155,7 +154,8 @@ impl Desk {
     /// What will be when all orders that were given are carried out. Without that, all regions of a host that has too much would leave it at once.
     fn known(&self, state: &State, now: Instant) -> Known {
         let since = |at: Option<Instant>| at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
-        let (mut directory, mut regions) = (self.directory().clone(), state.regions.clone());
+        let mut directory = self.directory().clone();
+        let mut regions = state.conditions(&directory, now);
         let silent_hosts = directory.hosts.keys().map(|host| match state.heard.get(host) {
             Some((at, _)) => (*host, since(Some(*at))),
             // It gets nothing yet, and is not gone yet.
@@ -165,7 +165,7 @@ impl Desk {
         let small = state.small.iter().filter(|(region, _)| !state.orders.contains_key(region));
         let ages = Ages {
             silent_hosts: silent_hosts.collect(),
-            silent_replicas: state.silent.iter().map(|(id, at)| (*id, since(Some(*at)))).collect(),
+            silent_replicas: state.unhealthy_for(now),
             small_regions: small.map(|(region, (_, at))| (*region, since(Some(*at)))).collect(),
         };
         for (region, given) in &state.orders {
@@ -181,73 +181,7 @@ impl Desk {
             }
         }
         let is_exact = state.exact_until.is_some_and(|until| now < until);
-        Known::new(directory, regions, ages, (self.goals, is_exact))
-    }
-
-    /// Notes what an operator wants, or answers why it cannot be.
-    async fn note(&self, raft: &Raft<Shard>, now: Instant, wish: Wish) -> Result<Reply, Failure> {
-        let planned = match wish {
-            Wish::Leave(host, leaves) => {
-                let info = self.directory().hosts.get(&host).cloned();
-                let Some(info) = info else {
-                    return Ok(Reply::Reason(format!("host {host} is not known")));
-                };
-                write(raft, command::Command::Directory(Command::Host(host, HostInfo { leaves, ..info })))
-                    .await?;
-                self.state().changes += 1;
-                return Ok(Reply::Done);
-            }
-            Wish::Balance => {
-                let mut state = self.state();
-                state.exact_until = Some(now + BALANCE_TIME);
-                state.changes += 1;
-                return Ok(Reply::Done);
-            }
-            Wish::Split(key) => {
-                let region = self.directory().find(&key).map(|placed| placed.region.clone());
-                let region = region.ok_or_else(is_being_split)?;
-                if region.start == key {
-                    // A region begins there already.
-                    return Ok(Reply::Done);
-                }
-                Ok((region.id, Plan::Split(Some(key))))
-            }
-            Wish::Merge(region) => self.check_merge(region).map(|()| (region, Plan::Merge)),
-            Wish::Lead(region, host) => self.replica(region, host).map(|id| (region, Plan::Lead(id))),
-            Wish::Move(_, _, to) if !self.directory().hosts.contains_key(&to) => {
-                Err(format!("host {to} is not known"))
-            }
-            Wish::Move(region, from, to) => {
-                self.replica(region, from).map(|id| (region, Plan::Replace(id, to)))
-            }
-        };
-        Ok(match planned {
-            Ok((region, plan)) => {
-                self.state().wishes.insert(region, plan);
-                Reply::Done
-            }
-            Err(reason) => Reply::Reason(reason),
-        })
-    }
-
-    /// Whether a region can get the keys of the next region; if not, why.
-    fn check_merge(&self, region: GroupId) -> Result<(), String> {
-        let (state, directory) = self.state_and_directory();
-        let placed = directory.regions.get(&region).ok_or_else(|| format!("region {region} is not known"))?;
-        let next = placed.region.next.ok_or_else(|| format!("region {region} is the last one"))?;
-        // Not known before it is reported. If it is too large, it refuses to close.
-        let bytes = state.regions.get(&next).map_or(0, |behind| behind.bytes);
-        if bytes < MERGED_BYTES_MAX {
-            return Ok(());
-        }
-        Err(format!("the next region, {next}, has {bytes} bytes; the merge limit is {MERGED_BYTES_MAX}"))
-    }
-
-    fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {
-        let directory = self.directory();
-        let placed = directory.regions.get(&region);
-        let replica = placed.and_then(|placed| placed.replicas.keys().find(|id| **id % HOSTS_MAX == host));
-        replica.copied().ok_or_else(|| format!("region {region} has no replica on host {host}"))
+        Known::new(directory, regions, ages, (self.goals, is_exact)).with_full_hosts(state.full_hosts())
     }
 
     async fn take(&self, raft: &Raft<Shard>, now: Instant, report: Report) -> Result<Reply, Failure> {
@@ -328,7 +262,7 @@ impl Desk {
         host: u64,
     ) -> Result<Vec<(GroupId, Order)>, Failure> {
         let mut orders = Vec::new();
-        let led: BTreeSet<GroupId> = {
+        let mut led: Vec<GroupId> = {
             let mut state = self.state();
             let is_settled = |(changes, at): &(u64, Instant)| *changes == state.changes && now < *at + SILENT;
             let is_idle = state.orders.is_empty() && state.wishes.is_empty();
@@ -342,6 +276,7 @@ impl Desk {
         };
         self.forget_orders(now);
         let mut known = self.known(&self.state(), now);
+        known.sort_by_urgency(&mut led);
         for region in led {
             let Some(before) = self.standing(region) else { continue };
             let next = {

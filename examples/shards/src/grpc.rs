@@ -6,11 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus::{BoxFuture, TokioRuntime};
-use openconsensus_network_grpc::Tls;
+use openconsensus_network_grpc::{Dialer, Tls};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request as Call, Response, Status};
+use tonic::{Code, Request as Call, Response, Status};
 
 use crate::client::Client;
+use crate::control::{ControlRequest, ControlResponse, Delivery, DeploymentId, LinkError};
 use crate::protocol::{Failure, Reply, Request, Transport};
 use crate::replicas::Logs;
 use crate::server::Server;
@@ -24,16 +28,22 @@ mod generated {
 }
 
 /// How long a host may take to connect, and to answer. Another one is asked then: all questions may be repeated.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The most bytes of a question or an answer.
 const BYTES_MAX: usize = 64 << 20;
 
+/// The metadata key of a deployment id in hexadecimal: the sender's in a request, the host's in a rejection.
+const DEPLOYMENT: &str = "shards-deployment";
+
+/// Precedes a control request: a tag that no [`Request`] has, so that older hosts reject it, and the version of the control messages.
+const CONTROL: [u8; 2] = [0x7f, 1];
+
 /// Connections to hosts. Cheap to clone; all clones share them.
 #[derive(Clone, Default)]
 pub struct Grpc {
-    tls: Option<Tls>,
+    dialer: Dialer,
     /// Other addresses at which hosts are reached.
     detours: Arc<BTreeMap<String, String>>,
     connections: Arc<Mutex<BTreeMap<String, ShardsClient<Channel>>>>,
@@ -42,7 +52,7 @@ pub struct Grpc {
 impl Grpc {
     /// With TLS, if there are certificates.
     pub fn new(tls: Option<Tls>) -> Self {
-        Self { tls, ..Self::default() }
+        Self { dialer: tls.into_iter().fold(Dialer::default(), Dialer::with_tls), ..Self::default() }
     }
 
     /// Reaches these hosts at other addresses than their own.
@@ -60,47 +70,112 @@ impl Grpc {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn connect(&self, address: &str) -> Option<ShardsClient<Channel>> {
+    async fn connect(&self, address: &str) -> Result<ShardsClient<Channel>, String> {
         if let Some(known) = self.connections().get(address) {
-            return Some(known.clone());
+            return Ok(known.clone());
         }
         let there = self.detours.get(address).map_or(address, String::as_str);
-        let endpoint = Endpoint::from_shared(format!("http://{there}")).ok()?;
+        let endpoint =
+            Endpoint::from_shared(format!("http://{there}")).map_err(|error| root_cause(&error))?;
         let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
-        let connecting = async {
-            match &self.tls {
-                Some(tls) => tls.connect_client(&endpoint).await,
-                None => endpoint.connect().await,
-            }
-        };
-        let channel = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.ok()?.ok()?;
+        let channel = tokio::time::timeout(CONNECT_TIMEOUT, self.dialer.connect(endpoint)).await;
+        let channel = channel
+            .map_err(|_| format!("timed out after {CONNECT_TIMEOUT:?}"))?
+            .map_err(|error| root_cause(&error))?;
         let client = ShardsClient::new(channel).max_decoding_message_size(BYTES_MAX);
         self.connections().insert(address.to_owned(), client.clone());
-        Some(client)
+        Ok(client)
     }
 
-    async fn call(&self, address: &str, request: Request) -> Result<Reply, Failure> {
-        let unable = |error: postcard::Error| Failure::Unavailable(error.to_string());
-        let postcard = postcard::to_stdvec(&request).map_err(unable)?.into();
-        // Nothing was asked yet: another host may do it.
-        let mut host = self.connect(address).await.ok_or(Failure::NotLeader(None))?;
-        match tokio::time::timeout(ANSWER_TIMEOUT, host.ask(Question { postcard })).await {
-            Ok(Ok(answer)) => postcard::from_bytes(&answer.into_inner().postcard).unwrap_or_else(|error| {
-                tracing::warn!(address, %error, "cannot decode a response: use the host's version of shards");
-                // The host may have applied the request.
-                Err(Failure::Unknown)
-            }),
-            Ok(Err(_)) | Err(_) => {
-                self.connections().remove(address);
-                Err(Failure::Unknown)
-            }
+    async fn call<V: DeserializeOwned>(
+        &self,
+        deployment: Option<DeploymentId>,
+        address: &str,
+        request: impl Serialize,
+    ) -> Delivery<V> {
+        let postcard =
+            postcard::to_stdvec(&request).map_err(|error| LinkError::Unreachable(error.to_string()))?;
+        let mut call = Call::new(Question { postcard: postcard.into() });
+        if let Some(deployment) = deployment {
+            call.metadata_mut().insert(DEPLOYMENT, to_metadata(deployment));
         }
+        let mut host = self.connect(address).await.map_err(LinkError::Unreachable)?;
+        let cause = match tokio::time::timeout(ANSWER_TIMEOUT, host.ask(call)).await {
+            Ok(Ok(answer)) => match postcard::from_bytes(&answer.into_inner().postcard) {
+                Ok(response) => return Ok(response),
+                Err(error) => {
+                    tracing::warn!(address, %error, "cannot decode a response: use the host's version of shards");
+                    format!("cannot decode the response: {error}")
+                }
+            },
+            Ok(Err(status)) if status.code() == Code::InvalidArgument => return Err(LinkError::Unsupported),
+            Ok(Err(status)) => match deployment.zip(from_metadata(status.metadata()).ok().flatten()) {
+                Some((expected, found)) => return Err(LinkError::OtherDeployment { expected, found }),
+                None => {
+                    std::error::Error::source(&status).map_or_else(|| status.message().into(), root_cause)
+                }
+            },
+            Err(_) => format!("timed out after {ANSWER_TIMEOUT:?}"),
+        };
+        self.connections().remove(address);
+        Err(LinkError::NoResponse(cause))
     }
+}
+
+/// The outer errors say only "transport error".
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
+
+fn to_metadata(deployment: DeploymentId) -> AsciiMetadataValue {
+    format!("{:032x}", deployment.bits()).try_into().expect("hexadecimal digits are ASCII")
+}
+
+fn from_metadata(metadata: &MetadataMap) -> Result<Option<DeploymentId>, Status> {
+    let Some(value) = metadata.get(DEPLOYMENT) else { return Ok(None) };
+    let bits = value.to_str().ok().and_then(|text| u128::from_str_radix(text, 16).ok());
+    let bits =
+        bits.ok_or_else(|| Status::invalid_argument(format!("{DEPLOYMENT} is not a hexadecimal id")))?;
+    Ok(Some(DeploymentId::new(bits)))
+}
+
+fn rejection(error: &LinkError) -> Status {
+    let mut status = Status::failed_precondition(error.to_string());
+    if let LinkError::OtherDeployment { found, .. } = error {
+        status.metadata_mut().insert(DEPLOYMENT, to_metadata(*found));
+    }
+    status
+}
+
+/// Rejects a call whose metadata names another deployment.
+pub(crate) fn check_deployment<L: Logs>(
+    server: &Server<TokioRuntime, L, Grpc>,
+    metadata: &MetadataMap,
+) -> Result<(), Status> {
+    server.check_deployment(from_metadata(metadata)?).map_err(|error| rejection(&error))
 }
 
 impl Transport for Grpc {
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(self.call(address, request))
+        Box::pin(async move { self.call(None, address, request).await? })
+    }
+
+    fn ask_in<'a>(
+        &'a self,
+        deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, Delivery<Reply>> {
+        Box::pin(self.call(deployment, address, request))
+    }
+
+    fn control<'a>(
+        &'a self,
+        deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: ControlRequest,
+    ) -> BoxFuture<'a, Delivery<ControlResponse>> {
+        Box::pin(self.call(deployment, address, (CONTROL, request)))
     }
 }
 
@@ -121,10 +196,17 @@ pub(crate) fn service<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> ShardsS
 #[tonic::async_trait]
 impl<L: Logs> Shards for Service<L> {
     async fn ask(&self, question: Call<Question>) -> Result<Response<Answer>, Status> {
-        let request = postcard::from_bytes(&question.into_inner().postcard)
-            .map_err(|error| Status::invalid_argument(format!("cannot decode the request: {error}")))?;
-        let reply: Result<Reply, Failure> = self.0.answer(request).await;
-        let postcard = postcard::to_stdvec(&reply).map_err(|error| Status::internal(error.to_string()))?;
+        let (metadata, _, Question { postcard }) = question.into_parts();
+        let undecodable = |error| Status::invalid_argument(format!("cannot decode the request: {error}"));
+        let response = if let Some(control) = postcard.strip_prefix(&CONTROL) {
+            let request = postcard::from_bytes(control).map_err(undecodable)?;
+            let response = Box::pin(self.0.control(from_metadata(&metadata)?, request)).await;
+            postcard::to_stdvec(&response.map_err(|error| rejection(&error))?)
+        } else {
+            check_deployment(&self.0, &metadata)?;
+            postcard::to_stdvec(&self.0.answer(postcard::from_bytes(&postcard).map_err(undecodable)?).await)
+        };
+        let postcard = response.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(Answer { postcard: postcard.into() }))
     }
 }

@@ -8,17 +8,20 @@
 
 #![forbid(unsafe_code)]
 
+mod addresses;
 pub mod api;
 mod backup;
 pub mod cli;
 pub mod client;
 mod clock;
 pub mod command;
+pub mod control;
 mod dashboard;
 mod data_dir;
 pub mod demo;
 mod desk;
 pub mod directory;
+mod drain;
 #[cfg(test)]
 mod golden;
 pub mod grpc;
@@ -26,8 +29,10 @@ mod heat;
 pub mod limits;
 pub mod load;
 mod merging;
+mod monitor;
 pub mod order;
 pub mod protocol;
+mod recover;
 pub mod region;
 pub mod replica;
 pub mod replicas;

@@ -118,6 +118,12 @@ impl Order {
     ) -> Result<(), String> {
         let text = |error: &dyn fmt::Display| error.to_string();
         let members = raft.metrics().latest().membership.membership.clone();
+        // The directory's view may be stale, and a wiped host would accept a second replica.
+        if let Self::Add(new, _) | Self::Replace(_, new, _) = self
+            && members.nodes().keys().any(|id| id != new && id % HOSTS_MAX == new % HOSTS_MAX)
+        {
+            return Err(format!("host {} already has a replica", new % HOSTS_MAX));
+        }
         match self {
             Self::Add(id, _) if members.voters().contains(id) => Ok(()),
             Self::Add(id, address) => {

@@ -7,6 +7,7 @@ use openconsensus::{BoxFuture, GroupId, Index};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Answer, Command, Refused};
+use crate::control::{ControlRequest, ControlResponse, Delivery, DeploymentId, LinkError};
 use crate::directory::{Directory, HostInfo, Placed};
 use crate::region::{Key, Region};
 use crate::scheduler::Condition;
@@ -170,16 +171,28 @@ pub enum Failure {
     Unavailable(String),
 }
 
-impl Failure {
-    /// Of two hosts that were asked, what the later one has said, unless only the other one has given a reason.
-    pub(crate) fn or(self, later: Self) -> Self {
-        let gives_reason = |failure: &Self| matches!(failure, Self::Unavailable(_));
-        if gives_reason(&self) && !gives_reason(&later) { self } else { later }
-    }
-}
-
 /// Delivers requests to hosts.
 pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
     /// Sends a request to the host at `address`. Returns [`Failure::Unknown`] if it may have arrived and no response came within a few seconds.
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>>;
+
+    /// Like [`ask`](Self::ask), but a host of another deployment rejects the request. The default sends no id.
+    fn ask_in<'a>(
+        &'a self,
+        _deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, Delivery<Reply>> {
+        Box::pin(async move { Ok(self.ask(address, request).await) })
+    }
+
+    /// Sends a control request. The default fails with [`LinkError::Unsupported`].
+    fn control<'a>(
+        &'a self,
+        _deployment: Option<DeploymentId>,
+        _address: &'a str,
+        _request: ControlRequest,
+    ) -> BoxFuture<'a, Delivery<ControlResponse>> {
+        Box::pin(async { Err(LinkError::Unsupported) })
+    }
 }

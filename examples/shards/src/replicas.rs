@@ -11,6 +11,7 @@ use openconsensus_memstore::MemLog;
 use openconsensus_wal::{HostLog, WalLog};
 
 use crate::Shard;
+use crate::addresses::Addresses;
 use crate::directory::Directory;
 use crate::order::comes_from_split;
 use crate::replica::{Born, RegionMachine};
@@ -74,6 +75,7 @@ impl Logs for MemLogs {
 pub struct Replicas<L> {
     store: Store,
     logs: L,
+    addresses: Addresses,
     directory: Arc<RwLock<Directory>>,
     born: UnboundedSender<Born>,
     to_open: Arc<Mutex<Option<UnboundedReceiver<Born>>>>,
@@ -83,12 +85,23 @@ impl<L: Logs> Replicas<L> {
     /// What a host has stored. Make a new one for each start of the host.
     pub fn new(store: Store, logs: L) -> Self {
         let (born, to_open) = unbounded();
-        Self { store, logs, directory: Arc::default(), born, to_open: Arc::new(Mutex::new(Some(to_open))) }
+        Self {
+            store,
+            logs,
+            addresses: Addresses::default(),
+            directory: Arc::default(),
+            born,
+            to_open: Arc::new(Mutex::new(Some(to_open))),
+        }
     }
 
     /// The replicas that splits will make on the host: each must be opened. Only the first call gets them.
     pub(crate) fn born(&self) -> Option<UnboundedReceiver<Born>> {
         self.to_open.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    pub(crate) fn addresses(&self) -> &Addresses {
+        &self.addresses
     }
 
     /// The database of the host.
@@ -133,12 +146,24 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
                 found.id
             )));
         }
+        if found.is_none() && comes_from_split(id) {
+            // A crash has undone the split. Its log must survive until the parent applies the split again.
+            return Err(io::Error::other(format!(
+                "the split that creates region {group} is not applied here"
+            )));
+        }
         if found.is_none() {
             // What the host had not yet removed of an earlier replica when it died.
             self.logs.remove(group).await?;
         }
+        let is_split_off = found.as_ref().is_some_and(|replica| replica.is_new && comes_from_split(id));
+        if is_split_off {
+            // The split must be durable before the replica acknowledges anything. After a crash, its parent may install a snapshot or be
+            // removed instead of applying the split again.
+            self.store.write(true, |_| Ok(())).await?;
+        }
         let mut log = self.logs.open(group).await?;
-        if found.as_ref().is_some_and(|replica| replica.is_new && comes_from_split(id)) {
+        if is_split_off {
             let applied: AppliedState<Shard> = view.applied(group)?;
             begin_split_off(&applied, &mut log).await?;
         }

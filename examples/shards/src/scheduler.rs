@@ -100,6 +100,7 @@ pub struct Known {
     is_exact: bool,
     /// How many bytes each host has, and how many requests it gets for the regions that it leads.
     loads: BTreeMap<u64, (u64, u64)>,
+    full_hosts: BTreeSet<u64>,
 }
 
 /// What a region is to do next.
@@ -140,7 +141,8 @@ impl Known {
         (goals, is_exact): (Goals, bool),
     ) -> Self {
         let loads = BTreeMap::new();
-        let mut known = Self { directory, regions, ages, goals, is_exact, loads };
+        let mut known =
+            Self { directory, regions, ages, goals, is_exact, loads, full_hosts: BTreeSet::new() };
         let mut loads: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for placed in known.directory.regions.values() {
             let bytes = known.bytes(placed.region.id);
@@ -153,6 +155,17 @@ impl Known {
         known
     }
 
+    pub(crate) fn with_full_hosts(self, full_hosts: BTreeSet<u64>) -> Self {
+        Self { full_hosts, ..self }
+    }
+
+    /// Puts regions with unhealthy replicas first, because only a few regions may move at a time.
+    pub(crate) fn sort_by_urgency(&self, regions: &mut [GroupId]) {
+        regions.sort_by_key(|region| {
+            self.regions.get(region).is_none_or(|condition| condition.silent.is_empty())
+        });
+    }
+
     fn host(&self, id: u64) -> Option<&HostInfo> {
         self.directory.hosts.get(&id)
     }
@@ -163,7 +176,9 @@ impl Known {
 
     /// Whether a host may get something.
     fn is_well(&self, host: u64) -> bool {
-        self.silence(host) < SILENT && self.host(host).is_some_and(|info| !info.leaves)
+        self.silence(host) < SILENT
+            && !self.full_hosts.contains(&host)
+            && self.host(host).is_some_and(|info| !info.leaves)
     }
 
     /// Whether a host is to lose what it has, and why.
@@ -171,6 +186,7 @@ impl Known {
         match self.host(host) {
             Some(info) if info.leaves => Some("leaves"),
             _ if self.goals.gone_after <= self.silence(host) => Some("is gone"),
+            _ if self.full_hosts.contains(&host) => Some("is full"),
             _ => None,
         }
     }
@@ -226,14 +242,39 @@ pub fn decide(known: &Known, region: GroupId) -> Decision {
         return this(Plan::Merge, format!("region {} is closed for a merge", behind.region.id));
     }
     let next = next_leader(known, placed, condition);
-    let left = placed.replicas.keys().find_map(|id| Some((*id, known.is_given_up(id % HOSTS_MAX)?)));
-    match left {
-        Some((id, why)) => leave(known, placed, condition, (id, why), next),
-        None => count(known, placed, condition)
-            .or_else(|| size(known, placed, condition))
-            .or_else(|| balance(known, placed, condition, next))
-            .unwrap_or_else(|| nothing("all is well".into())),
+    let leaving = placed.replicas.keys().filter_map(|id| Some((*id, known.is_given_up(id % HOSTS_MAX)?)));
+    let left = leaving.min_by_key(|(id, _)| !condition.silent.contains(id));
+    let decision =
+        repair(known, placed, condition).or_else(|| Some(leave(known, placed, condition, left?, next)));
+    let upkeep = || count(known, placed, condition).or_else(|| size(known, placed, condition));
+    match decision {
+        Some(decision) if decision.plan.is_some() => decision,
+        // A replica that cannot leave must not block splits and merges.
+        Some(blocked) => {
+            size(known, placed, condition).filter(|_| condition.lagging.is_empty()).unwrap_or(blocked)
+        }
+        None => upkeep().or_else(|| balance(known, placed, condition, next)).unwrap_or_else(|| {
+            nothing(match condition.silent.first() {
+                Some(id) => format!("its replica on host {} is unhealthy", id % HOSTS_MAX),
+                None => "all is well".into(),
+            })
+        }),
     }
+}
+
+/// Removes a replica that is missing or stalled although its host is alive: after a wiped disk, or a split that the host never applied.
+fn repair(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
+    let is_lost = |id: &&u64| {
+        let age = known.ages.silent_replicas.get(&(placed.region.id, **id));
+        known.silence(**id % HOSTS_MAX) < SILENT && age.is_some_and(|age| known.goals.gone_after <= *age)
+    };
+    let id = *condition.silent.iter().find(is_lost)?;
+    let plan = if id == condition.leader {
+        Plan::Lead(next_leader(known, placed, condition)?)
+    } else {
+        Plan::Remove(id)
+    };
+    Some(this(plan, format!("replica {id} is missing or stalled, although its host responds")))
 }
 
 fn nothing(reason: String) -> Decision {
@@ -250,6 +291,7 @@ fn next_leader(known: &Known, placed: &Placed, condition: &Condition) -> Option<
         **votes
             && **id != condition.leader
             && !condition.lagging.contains(*id)
+            && !condition.silent.contains(*id)
             && known.is_well(**id % HOSTS_MAX)
     };
     let fit = placed.replicas.iter().filter(may_lead);
@@ -293,24 +335,14 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
             None => nothing(format!("it has {has} of {wanted} replicas, and no other host is available")),
         });
     }
-    // A split makes a replica on each host when that host applies it. A host that has got a snapshot instead never makes one.
-    let is_missing = |id: &&u64| {
-        let silence = known.ages.silent_replicas.get(&(placed.region.id, **id));
-        known.is_well(**id % HOSTS_MAX) && silence.is_some_and(|silence| known.goals.gone_after <= *silence)
-    };
-    if let Some(id) = condition.silent.iter().find(is_missing) {
-        return Some(this(
-            Plan::Remove(*id),
-            format!("replica {id} does not respond, although its host does"),
-        ));
-    }
     // Whoever began to add it may have lost the leadership before it had all data.
     if let Some(id) = condition.lagging.first() {
         return Some(this(Plan::Promote(*id), format!("replica {id} is catching up")));
     }
     if wanted < has {
         let others = placed.replicas.keys().filter(|id| **id != condition.leader);
-        let fullest = others.max_by_key(|id| known.data(**id % HOSTS_MAX))?;
+        let fullest =
+            others.max_by_key(|id| (condition.silent.contains(id), known.data(**id % HOSTS_MAX)))?;
         return Some(this(Plan::Remove(*fullest), format!("it has more than {wanted} replicas")));
     }
     None
@@ -352,7 +384,9 @@ fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u
     };
     // The leader stays: if it gave its leadership away to go, it would soon get that back, because its host has less to do then.
     let mut moves = Vec::new();
-    for id in placed.replicas.keys().filter(|id| **id != leader) {
+    // While a replica is unhealthy, the quorum depends on the others.
+    let may_move = |id: &u64| condition.silent.is_empty() || condition.silent.contains(id);
+    for id in placed.replicas.keys().filter(|id| **id != leader && may_move(id)) {
         let (from, to) = (id % HOSTS_MAX, known.target(placed, Some(*id))?);
         moves.push((*id, from, to, zones_without(from, to).cmp(&zones_without(from, from))));
     }

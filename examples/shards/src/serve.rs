@@ -5,40 +5,49 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kv::address::parse_port;
+use cli_common::signals::Signals;
+use kv::address::{has_any_port, parse_port, parse_reachable};
 use kv::cli::parse_seconds;
 use kv::http::Port;
 use kv::outcome::{Exit, Failure, Result};
 use kv::tls::TlsArgs;
-use kv::via::{Via, parse_detour};
-use openconsensus::{Config, Host, TokioRuntime, Tuning};
-use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
+use kv::via::parse_detour;
+use openconsensus::{AsyncRuntime, Config, Host, HostOptions, TokioRuntime, Tuning};
+use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
 
 use crate::Shard;
 use crate::dashboard::Dashboard;
 use crate::data_dir;
 use crate::directory::{HOSTS_MAX, HostInfo};
 use crate::grpc::{Grpc, service};
+use crate::monitor::{Monitor, storage_failure, watch_disk};
+use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
 use crate::server::Server;
-use crate::store::CACHE_MIB;
+use crate::store::{CACHE_MIB, Identity, Store};
 
 /// How many leaderships a host that stops gives away at a time.
 const HANDED_OVER_AT_ONCE: usize = 64;
 
+/// How long an empty host listens for hosts of an existing deployment before it bootstraps.
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(1);
+
 /// `shards serve`.
 #[derive(Clone, Debug, Args)]
 pub struct ServeArgs {
-    /// Host id, from 1 to 999. Never reuse an id
+    /// Host id, from 1 to 999. Unique in the deployment
     #[arg(value_parser = clap::value_parser!(u64).range(1..HOSTS_MAX))]
     id: u64,
     /// Address to listen on, for clients and peers
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     listen: String,
+    /// Address at which clients and peers reach this host. Defaults to the listen address
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable)]
+    advertise: Option<String>,
     /// Data directory; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Hosts of the cluster to join. Without this flag, the host bootstraps a new cluster
+    /// Hosts of the cluster to join. Without this flag, an empty host bootstraps a new cluster
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_port)]
     join: Vec<String>,
     /// Reach peers through other addresses, such as tunnels or proxies
@@ -69,6 +78,12 @@ pub struct ServeArgs {
     /// Address of the web dashboard
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     dashboard: Option<String>,
+    /// Address for /metrics (Prometheus) and /health
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    metrics: Option<String>,
+    /// With less free disk space, the host gets no new replicas, and its replicas move to other hosts
+    #[arg(long, default_value_t = 128, value_name = "MIB")]
+    min_free_mib: u32,
     /// Allow listening on non-loopback addresses without TLS
     #[arg(long)]
     insecure: bool,
@@ -83,37 +98,26 @@ pub struct ServeArgs {
 /// The host could not start, or its database failed.
 pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let tls = args.tls.tls("shards", false)?;
+    tls.iter().try_for_each(|tls| tls.check_own(Subject::AnyNode)).map_err(Failure::usage)?;
     let page = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
+    let monitor = Port::bind(args.metrics.as_deref(), "the metrics", args.insecure).await?;
     let port = GrpcServer::bind(&args.listen).await.map_err(Failure::refused)?;
     if tls.is_none() && !args.insecure && !port.local_addr().ip().is_loopback() {
         let what = format!("{} is not a loopback address: configure TLS or pass --insecure", args.listen);
         return Err(Failure::usage(what));
     }
-    let address = port.local_addr().to_string();
+    let address = args.advertise.clone().unwrap_or_else(|| port.local_addr().to_string());
+    if args.advertise.is_none() && port.local_addr().ip().is_unspecified() {
+        tracing::warn!(address, "other machines cannot reach this address: pass --advertise");
+    }
     let port = if let Some(tls) = tls.clone() { port.with_tls(tls) } else { port };
-    let config = GrpcConfig::new("shards");
-    let network = match tls.clone() {
-        Some(tls) => GrpcNetwork::<Shard>::with_connector(config, tls, args.id),
-        None => GrpcNetwork::new(config, args.id),
-    };
-    let network = network.map_err(Failure::refused)?;
 
+    tracing::info!(dir = %args.data_dir.display(), "verifying the data directory");
     let replicas = data_dir::open(&args.data_dir, args.id, args.cache_mib)?;
     let store = replicas.store().clone();
-    let tuning = Tuning { write_stall_timeout_ms: 1000, ..Tuning::default() };
-    let config = Config {
-        election_timeout_ms: 500,
-        lease_clock_drift_ppm_max: Some(args.lease_drift_ppm).filter(|ppm| 0 < *ppm),
-        forward_writes: false,
-        tuning,
-        ..Config::default()
-    };
-    let detours: BTreeMap<String, String> = args.peer_via.into_iter().collect();
-    let via = Via { network: network.clone(), detours: detours.clone() };
-    let host = Host::start(args.id, config, TokioRuntime, via, replicas.clone()).await;
-    let host = host.map_err(Failure::refused)?;
+    let (host, network) = start_host(&args, tls.clone(), &replicas).await?;
 
-    let info = HostInfo { address: address.clone(), zone: args.zone, leaves: false };
+    let info = HostInfo { address: address.clone(), zone: args.zone.clone(), leaves: false };
     let goals = Goals {
         region_bytes_max: args.region_mib << 20,
         gone_after: args.gone_after,
@@ -121,9 +125,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         ..Goals::default()
     };
     let directory = if args.join.is_empty() { vec![address.clone()] } else { args.join.clone() };
-    let grpc = Grpc::new(tls).via(detours);
-    // A host that joins knows the others, and later all who keep the directory are known.
-    let dashboard = Dashboard::new(grpc.client(directory.clone()));
+    let grpc = Grpc::new(tls.clone()).via(args.peer_via.iter().cloned().collect());
     let transport = (TokioRuntime, grpc);
     let server = Server::start(host.clone(), info, replicas, transport, directory, goals);
     let serving = port.serve(
@@ -131,20 +133,22 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         Some(crate::api::services(server.clone()).with(service(server.clone()))),
     );
     if args.join.is_empty() {
+        if server.is_empty()? && !has_any_port(&args.listen) {
+            TokioRuntime.sleep_until(TokioRuntime.now() + BOOTSTRAP_DELAY).await;
+        }
         server.begin().await.map_err(Failure::refused)?;
     }
-    let page = page.map(|page| page.serve(dashboard)).transpose()?;
-    let shown =
-        page.as_ref().map_or_else(String::new, |page| format!(", dashboard at http://{}/", page.address()));
-    let mut signals = cli_common::signals::Signals::new()?;
-    cli_common::outcome::announce(format!("ready: host {} at {address}{shown}", args.id));
+    let page = page.map(|page| page.serve(Dashboard::new(server.gateway().clone()))).transpose()?;
+    let monitor = monitor.map(|port| port.serve(Monitor { server: server.clone(), tls })).transpose()?;
+    let mut ready = format!("ready: host {} at {address}", args.id);
+    ready.extend(monitor.as_ref().map(|port| format!(", metrics at http://{}/metrics", port.address())));
+    ready.extend(page.as_ref().map(|page| format!(", dashboard at http://{}/", page.address())));
+    let mut signals = Signals::new()?;
+    cli_common::outcome::announce(ready);
 
     let exit = tokio::select! {
         _ = signals.next() => Ok(Exit::Done),
-        error = store.failed() => {
-            let file = args.data_dir.join(data_dir::DATABASE);
-            Err(Failure::fatal(format!("{}: {}", file.display(), data_dir::with_remedy(&error, args.id))))
-        }
+        failure = supervise(&args, &server, &store) => Err(failure),
     };
     tracing::info!("stopping");
     if exit.is_ok() {
@@ -153,4 +157,62 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     host.shutdown().await;
     serving.shutdown().await;
     exit
+}
+
+async fn start_host<L: Logs>(
+    args: &ServeArgs,
+    tls: Option<Tls>,
+    replicas: &Replicas<L>,
+) -> Result<(Host<Shard>, GrpcNetwork<Shard>)> {
+    let config = GrpcConfig::new("shards");
+    let network = match tls {
+        Some(tls) => GrpcNetwork::<Shard>::with_connector(config, tls, args.id),
+        None => GrpcNetwork::new(config, args.id),
+    };
+    let network = network.map_err(Failure::refused)?;
+    let detours: BTreeMap<String, String> = args.peer_via.iter().cloned().collect();
+    let addresses = replicas.addresses().clone();
+    let network = network.with_resolver(move |host, listed: &str| {
+        let current = addresses.get(host);
+        detours.get(current.as_deref().unwrap_or(listed)).cloned().or(current)
+    });
+    let Identity { store, deployment } = replicas.store().identify(Identity::new(&TokioRuntime)).await?;
+    let options = HostOptions::default().store(store).deployment(deployment.unwrap_or_default());
+    let host = Host::start_with(
+        args.id,
+        raft_config(args),
+        TokioRuntime,
+        network.clone(),
+        replicas.clone(),
+        options,
+    );
+    Ok((host.await.map_err(Failure::refused)?, network))
+}
+
+fn raft_config(args: &ServeArgs) -> Config {
+    let tuning = Tuning { write_stall_timeout_ms: 1000, ..Tuning::default() };
+    Config {
+        election_timeout_ms: 500,
+        lease_clock_drift_ppm_max: Some(args.lease_drift_ppm).filter(|ppm| 0 < *ppm),
+        forward_writes: false,
+        tuning,
+        ..Config::default()
+    }
+}
+
+/// Watches the storage until it fails.
+async fn supervise<L: Logs>(
+    args: &ServeArgs,
+    server: &Server<TokioRuntime, L, Grpc>,
+    store: &Store,
+) -> Failure {
+    let dir = &args.data_dir;
+    Failure::fatal(tokio::select! {
+        biased;
+        error = store.failed() => {
+            format!("{}: {}", dir.join(data_dir::DATABASE).display(), data_dir::with_remedy(&error, args.id))
+        }
+        (group, fatal) = storage_failure(server) => format!("{}: region {group}: {fatal}", dir.display()),
+        never = watch_disk(server, dir, u64::from(args.min_free_mib) << 20) => never,
+    })
 }

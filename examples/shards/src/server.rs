@@ -8,35 +8,39 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::channel::mpsc::{Sender, UnboundedReceiver, channel};
-use openconsensus::{AsyncRuntime, GroupId, Host, InitializeError, Raft, RaftMetrics, RoleName, WriteError};
+use openconsensus::{AsyncRuntime, GroupId, Host, Raft, RaftMetrics, RoleName, WriteError};
 
 use crate::Shard;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::command::{Answer, Command};
 use crate::desk::Desk;
-use crate::directory::{DIRECTORY, HostInfo, replica_id};
+use crate::directory::{DIRECTORY, HostInfo};
 use crate::heat::Heat;
 use crate::limits::invalid;
 use crate::merging::close;
 use crate::protocol::{Failure, Reply, Request, Transport};
-use crate::region::Region;
 use crate::replica::Born;
 use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
 
+mod bootstrap;
+mod control;
 mod data;
 mod gc;
+mod health;
 mod oracle;
+mod peers;
 mod reads;
 mod reporting;
 mod writes;
 
+use control::Control;
 use data::DataPlane;
 use reporting::Led;
 
 /// The group of the first region, which has all keys.
-const FIRST_REGION: GroupId = 1;
+pub(crate) const FIRST_REGION: GroupId = 1;
 
 /// So long a request waits for the end of an election.
 const CANDIDACY_MAX: Duration = Duration::from_millis(50);
@@ -54,6 +58,7 @@ struct Inner<R, L, T> {
     /// Asks the directory.
     client: Client<R, T>,
     clocks: Mutex<BTreeMap<GroupId, Arc<Clock>>>,
+    control: Control,
     desk: Desk,
     goals: Goals,
     /// The latest time that the directory has told, and what it was when this host looked for old locks last.
@@ -86,8 +91,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         goals: Goals,
     ) -> Self {
         let born = replicas.born();
-        let client = Client::new(runtime.clone(), transport, directory);
-        client.learn_directory(replicas.store().read().and_then(|view| view.hosts()).unwrap_or_default());
+        // The stored hosts come first, because `directory` may name another deployment.
+        let stored = replicas.store().read().and_then(|view| view.hosts()).unwrap_or_default();
+        let client = Client::new(runtime.clone(), transport, stored);
+        client.learn_directory(directory);
+        let control = Control::new(replicas.store(), &runtime);
         let desk = Desk::new(replicas.directory(), goals);
         let (clocks, led) = (Mutex::default(), Mutex::default());
         let (data, queues) = DataPlane::new(&goals);
@@ -99,6 +107,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             runtime: runtime.clone(),
             client,
             clocks,
+            control,
             desk,
             goals,
             time: AtomicU64::new(0),
@@ -111,6 +120,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             data,
         };
         let server = Self { inner: Arc::new(inner) };
+        server.start_control();
         queues.serve(&server);
         if let Some(born) = born {
             runtime.spawn(server.clone().open_born(born));
@@ -118,35 +128,6 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         runtime.spawn(server.clone().watch());
         runtime.spawn(server.clone().report_always(has_news));
         server
-    }
-
-    /// Begins the store: the directory and a region with all keys, on this host alone. More hosts join it. Does nothing if that was done before.
-    ///
-    /// # Errors
-    ///
-    /// What is wrong with the host.
-    pub async fn begin(&self) -> Result<(), String> {
-        for group in [DIRECTORY, FIRST_REGION] {
-            let id = replica_id(2, self.id());
-            let view = self.inner.replicas.store().read().map_err(|error| error.to_string())?;
-            if view.was_removed(group, id).map_err(|error| error.to_string())? {
-                // It was begun, and has left this host since.
-                continue;
-            }
-            drop(view);
-            let raft = self.inner.host.open(group, id).await.map_err(|error| error.to_string())?;
-            match raft.initialize([(id, self.inner.info.address.clone())].into()).await {
-                Ok(()) => {}
-                Err(InitializeError::AlreadyInitialized { .. }) => continue,
-                Err(error) => return Err(error.to_string()),
-            }
-            if group == FIRST_REGION {
-                let begin = Command::Begin(Region::of_all_keys(group));
-                let begun = raft.write(begin).await.map_err(|error| error.to_string())?;
-                begun.map_err(|error| error.to_string())?;
-            }
-        }
-        Ok(())
     }
 
     /// The number of the host.
@@ -174,7 +155,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 close(&self.raft(region).await?, region, self.inner.replicas.store()).await
             }
             Request::Time => self.issue_timestamp().await.map(Reply::Time),
-            Request::Locate(_) | Request::Map | Request::Report(_) | Request::Why(_) | Request::Wish(_) => {
+            Request::Report(report) => self.take_report_without_id(report).await,
+            Request::Locate(_) | Request::Map | Request::Why(_) | Request::Wish(_) => {
                 let raft = self.directory()?;
                 self.inner.desk.answer(&raft, self.inner.runtime.now(), request).await
             }

@@ -5,8 +5,9 @@ use kv::format::escape;
 use openconsensus::GroupId;
 use serde::Serialize;
 
+use crate::control::{HostState, Overview};
 use crate::directory::HOSTS_MAX;
-use crate::protocol::Map;
+use crate::scheduler::Goals;
 
 /// The hosts and the regions of a store.
 #[derive(Debug, Serialize)]
@@ -31,6 +32,11 @@ pub(crate) struct Host {
     leads: usize,
     /// The data of its replicas, about.
     bytes: u64,
+    state: HostState,
+    /// Listed replicas that do not run on it.
+    missing: u64,
+    free_bytes: Option<u64>,
+    deployment: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -46,12 +52,25 @@ pub(crate) struct Region {
     hosts: Vec<u64>,
     /// What it is doing, and why.
     doing: Option<String>,
+    /// Hosts whose replica is missing, stalled or unreachable.
+    unhealthy: Vec<u64>,
+    healthy_voters: usize,
+}
+
+impl Region {
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.leader.is_none() || self.healthy_voters < Goals::default().replicas
+    }
 }
 
 impl Status {
-    pub(crate) fn of(map: &Map) -> Self {
-        let leader =
-            |region: &GroupId| map.conditions.get(region).map(|condition| condition.leader % HOSTS_MAX);
+    pub(crate) fn of(overview: &Overview) -> Self {
+        let map = &overview.map;
+        let health = |host: &u64| overview.hosts.get(host).copied().unwrap_or_default();
+        let leader = |region: &GroupId| {
+            Some(map.conditions.get(region)?.leader % HOSTS_MAX)
+                .filter(|host| health(host).state != HostState::Down)
+        };
         let bytes = |region: &GroupId| map.conditions.get(region).map_or(0, |condition| condition.bytes);
         let hosts = map.directory.hosts.iter().map(|(id, info)| {
             // The replicas on this host: of which region each is, and whether it votes.
@@ -68,10 +87,18 @@ impl Status {
                 copying: here.iter().filter(|(.., votes)| !votes).count(),
                 leads: map.conditions.keys().filter(|region| leader(region) == Some(*id)).count(),
                 bytes: here.iter().map(|(region, ..)| bytes(region)).sum(),
+                state: health(id).state,
+                missing: health(id).missing,
+                free_bytes: health(id).free_bytes,
+                deployment: overview.deployment.map(|id| format!("{:032x}", id.bits())),
             }
         });
         let regions = map.directory.map().into_values().map(|placed| {
             let id = placed.region.id;
+            let is_unhealthy = |replica: &&u64| {
+                health(&(*replica % HOSTS_MAX)).state == HostState::Down
+                    || map.conditions.get(&id).is_some_and(|condition| condition.silent.contains(replica))
+            };
             Region {
                 id,
                 start: escape(&placed.region.start).to_string(),
@@ -80,13 +107,21 @@ impl Status {
                 leader: leader(&id),
                 hosts: placed.hosts().collect(),
                 doing: map.orders.get(&id).cloned(),
+                unhealthy: placed.replicas.keys().filter(is_unhealthy).map(|id| id % HOSTS_MAX).collect(),
+                healthy_voters: placed
+                    .replicas
+                    .iter()
+                    .filter(|(id, votes)| **votes && !is_unhealthy(id))
+                    .count(),
             }
         });
         Self { hosts: hosts.collect(), regions: regions.collect() }
     }
 
     pub(crate) fn host_table(&self) -> Table {
-        let mut table = table(&["host", "address", "zone", "regions", "leads", "MiB", ""]);
+        let mut table = table(&[
+            "host", "address", "zone", "regions", "leads", "MiB", "state", "missing", "free MiB", "",
+        ]);
         for host in &self.hosts {
             let note = if host.leaves { "leaves" } else { "" };
             table.add_row([
@@ -96,6 +131,9 @@ impl Status {
                 &host.regions.to_string(),
                 &host.leads.to_string(),
                 &(host.bytes >> 20).to_string(),
+                &host.state.to_string(),
+                &host.missing.to_string(),
+                &host.free_bytes.map_or_else(|| "?".into(), |bytes| (bytes >> 20).to_string()),
                 note,
             ]);
         }
@@ -103,16 +141,17 @@ impl Status {
     }
 
     pub(crate) fn region_table(&self) -> Table {
-        let mut table = table(&["region", "from", "to", "MiB", "leader", "hosts", ""]);
+        let mut table = table(&["region", "from", "to", "MiB", "leader", "hosts", "unhealthy", ""]);
         for region in &self.regions {
-            let hosts: Vec<String> = region.hosts.iter().map(u64::to_string).collect();
+            let list = |hosts: &[u64]| hosts.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
             table.add_row([
                 &region.id.to_string(),
                 &region.start,
                 &region.end,
                 &(region.bytes >> 20).to_string(),
                 &region.leader.map_or_else(|| "?".into(), |leader| leader.to_string()),
-                &hosts.join(" "),
+                &list(&region.hosts),
+                &list(&region.unhealthy),
                 region.doing.as_deref().unwrap_or_default(),
             ]);
         }
@@ -133,6 +172,7 @@ mod tests {
 
     use super::*;
     use crate::directory::{Directory, HostInfo, Placed, replica_id};
+    use crate::protocol::Map;
     use crate::scheduler::Condition;
 
     #[test]
@@ -156,7 +196,8 @@ mod tests {
                 .insert(region.id, Condition { leader, bytes: 10 * region.id, ..Default::default() });
             map.directory.regions.insert(region.id, Placed { region, replicas, members_at: 1 });
         }
-        let Status { hosts, regions } = Status::of(&map);
+        let Status { hosts, regions } =
+            Status::of(&Overview { deployment: None, map, hosts: BTreeMap::new() });
         let sum = |of: fn(&Host) -> usize| hosts.iter().map(of).sum::<usize>();
         assert_eq!((sum(|host| host.regions), sum(|host| host.leads), sum(|host| host.copying)), (24, 8, 8));
         assert!(hosts.iter().all(|host| (host.regions, host.leads, host.copying) == (6, 2, 2)));

@@ -25,11 +25,13 @@ use crate::versions::{
 };
 
 mod fault;
+mod identity;
 mod open;
 mod view;
 mod writer;
 
 use fault::Fault;
+pub(crate) use identity::Identity;
 pub(crate) use open::{CACHE_MIB, Checked};
 pub(crate) use view::View;
 use writer::{Answer, Job, Mode, Shared, begin, write_all};
@@ -113,7 +115,15 @@ impl Store {
     ///
     /// None is known.
     pub fn in_memory() -> io::Result<Self> {
-        let backend = redb::backends::InMemoryBackend::new();
+        Self::simulated(redb::backends::InMemoryBackend::new())
+    }
+
+    /// Like [`in_memory`](Self::in_memory), on a simulated disk.
+    ///
+    /// # Errors
+    ///
+    /// The backend fails.
+    pub fn simulated(backend: impl redb::StorageBackend) -> io::Result<Self> {
         let database = Database::builder().create_with_backend(backend).map_err(io::Error::other)?;
         Self::with(database, Writer::Here(Arc::default()))
     }

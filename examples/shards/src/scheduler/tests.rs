@@ -324,3 +324,27 @@ fn orders_change_one_replica_at_a_time_and_come_to_an_end() {
         }
     }
 }
+
+#[test]
+fn an_unhealthy_replica_moves_first_and_never_leads() {
+    let mut world = World::new(4);
+    (1..=6).for_each(|region| world.region(region, &[0, 1, 2].map(|place| 1 + (region + place) % 3), 10));
+    let unhealthy = replica_id(1, 2);
+    assert_eq!(world.plan(6), Some(Plan::Replace(replica_id(1, 3), 4)));
+    world.regions.get_mut(&6).unwrap().silent.insert(unhealthy);
+    assert_eq!(world.plan(6), Some(Plan::Replace(unhealthy, 4)));
+    let mut order = [4, 5, 6];
+    Known::new(world.directory.clone(), world.regions.clone(), Ages::default(), (world.goals, false))
+        .sort_by_urgency(&mut order);
+    assert_eq!(order, [6, 4, 5]);
+    world.info(1).leaves = true;
+    assert_eq!(world.plan(6), Some(Plan::Lead(replica_id(1, 3))));
+}
+
+#[test]
+fn a_drain_without_a_target_does_not_block_splits() {
+    let mut world = World::new(3);
+    world.region(1, &[1, 2, 3], 65 << 20);
+    world.info(3).leaves = true;
+    assert_eq!(world.plan(1), Some(Plan::Split(None)));
+}

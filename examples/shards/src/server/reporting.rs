@@ -12,7 +12,7 @@ use openconsensus::{AsyncRuntime, GroupId, MembershipAt, RoleName, Standing};
 use super::{Inner, Server, lock};
 use crate::directory::Placed;
 use crate::order::Order;
-use crate::protocol::{Reply, Report, Request, Transport};
+use crate::protocol::{Reply, Report, Transport};
 use crate::region::Region;
 use crate::replicas::Logs;
 use crate::scheduler::Condition;
@@ -69,13 +69,16 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         lock(&self.inner.leaderless).remove(&group);
         let raft = self.inner.host.get(group)?;
         let metrics = raft.metrics().latest();
-        if metrics.standing == Standing::Removed {
+        let is_removed = metrics.standing == Standing::Removed;
+        let MembershipAt { log_id, membership } = &metrics.membership;
+        // A new leader can overwrite an uncommitted removal. In that case the directory decides.
+        if is_removed && !membership.is_member(raft.id()) && (1..=metrics.committed).contains(&log_id.index) {
             self.remove(group, raft.id());
         }
-        if metrics.leader.is_none() {
+        if metrics.leader.is_none() || is_removed || metrics.fatal.is_some() {
             lock(&self.inner.leaderless).insert(group);
         }
-        if metrics.role != RoleName::Leader {
+        if metrics.role != RoleName::Leader || metrics.fatal.is_some() {
             return None;
         }
         let region = Region { id: group, ..Region::default() };
@@ -110,12 +113,15 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             let is_due = next_look <= begun;
             if is_due {
                 next_look = begun + LOOK_INTERVAL;
+                self.sample_progress();
+                self.complete_bootstrap();
             }
             let has_changed =
                 self.look_for_silent(is_due) | self.inner.has_changed.swap(false, Ordering::Relaxed);
             let before = std::mem::replace(&mut commits, self.inner.replicas.store().commits());
             // A thousand regions that nobody uses cost next to nothing.
-            let is_quiet = !(are_all || is_due || was_used || has_changed || before != commits);
+            let has_doubts = !lock(&self.inner.leaderless).is_empty();
+            let is_quiet = !(has_doubts || are_all || is_due || was_used || has_changed || before != commits);
             are_all = self.report(are_all, is_quiet).await;
             runtime.sleep_until(begun + REPORT_PAUSE).await;
             let pause = Box::pin(runtime.sleep_until(begun + REPORT_INTERVAL));
@@ -132,7 +138,10 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             let is_wanted = are_all || !led.silent.is_empty();
             let Some(raft) = self.inner.host.get(*group).filter(|_| is_wanted) else { continue };
             let peers = raft.metrics().latest().peers.clone();
-            let silent = peers.into_iter().filter_map(|(id, peer)| (!peer.active).then_some(id)).collect();
+            let unhealthy = peers.into_iter().filter(|(id, peer)| {
+                !peer.active || peer.replaced || peer.other_cluster.is_some() || self.is_stalled(*group, *id)
+            });
+            let silent = unhealthy.map(|(id, _)| id).collect();
             has_changed |= std::mem::replace(&mut led.silent, silent) != led.silent;
         }
         has_changed
@@ -160,15 +169,12 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 client.resolve(&old_locks).await;
             });
         }
-        let reply = client.ask_directory(|| Request::Report(report.clone())).await;
-        let Ok(Reply::Orders { orders, directory, wants_all, over, time, collect_before }) = reply else {
+        let reply = self.send_report(&report, &self.evidence(!is_quiet)).await;
+        let Some(Reply::Orders { orders, directory, wants_all, over, time, collect_before }) = reply else {
             return true;
         };
         self.inner.time.fetch_max(time, Ordering::Relaxed);
-        if let Some(known) = client.learn_directory(directory) {
-            // For the next start: those that it has joined may be gone by then. If it fails, they are learned again.
-            drop(self.inner.replicas.store().write(false, move |tables| tables.put_hosts(&known)).await);
-        }
+        self.remember_directory(directory).await;
         self.has_reported(report);
         self.collect(self.safe_point(collect_before));
         over.into_iter().for_each(|(group, id)| self.remove(group, id));
@@ -204,21 +210,10 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
 
     /// What has changed since the last report, and locks whose clients must be gone.
     fn survey(&self, view: &View, are_all: bool) -> (Report, Vec<Locked>) {
-        let Inner { led, leaderless, .. } = &*self.inner;
+        let Inner { led, .. } = &*self.inner;
         let time = self.inner.time.load(Ordering::Relaxed);
         let (mut regions, mut lost, mut old_locks) = (Vec::new(), Vec::new(), Vec::new());
-        // Where all rest, nobody notices that the leader of a closed region is not there any more.
-        let leaderless = lock(leaderless).clone();
-        let replicas = view.replicas().unwrap_or_default().into_iter();
-        let doubtful =
-            replicas.filter(|(group, replica)| replica.region.is_closed || leaderless.contains(group));
-        let doubtful = doubtful.filter_map(|(group, replica)| {
-            // Its log may know more than it has applied. If it has become a member since, others may count on what it has.
-            let MembershipAt { log_id, .. } = self.inner.host.get(group)?.metrics().latest().membership;
-            let region = Region { id: group, ..replica.region };
-            Some((replica.id, region, log_id.index))
-        });
-        let doubtful = doubtful.collect();
+        let doubtful = self.doubtful(view);
         let mut has_seen_all = true;
         for (group, led) in lock(led).iter_mut() {
             let Some((placed, condition)) = &mut led.now else {

@@ -25,6 +25,10 @@ impl Checked {
         Ok(Self(verified))
     }
 
+    pub(crate) fn view(&self) -> io::Result<View> {
+        View::new(self.0.database().begin_read().map_err(io::Error::other)?).map_err(table_error)
+    }
+
     /// Starts writing to the database.
     pub(crate) fn accept(self) -> io::Result<Store> {
         let integrity = self.0.integrity();
@@ -48,7 +52,9 @@ fn check(database: &Database) -> io::Result<()> {
     // Format 1 has no such row.
     let found: u64 = row.map_or(Ok(1), |row| decode(row.value()))?;
     if found == FORMAT_NOW {
-        return View::new(transaction).map_err(table_error)?.decode_all();
+        let view = View::new(transaction).map_err(table_error)?;
+        view.identity()?;
+        return view.decode_all();
     }
     let remedy = if FORMAT_NOW < found {
         "run the newer version of shards that wrote it"

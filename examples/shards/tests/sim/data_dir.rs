@@ -82,7 +82,7 @@ fn flip(dir: &Path, target: &[u8]) {
     }
 }
 
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let read = |path: PathBuf| {
         if path.is_dir() { files(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() }
     };
@@ -154,6 +154,14 @@ async fn a_killed_host_restarts_without_reporting_an_error() {
     drop(Host::with_data(dir.path()).await);
     let host = Host::start(dir.path());
     assert!(host.address.is_some() && !host.stderr().contains("ERROR"), "{}", host.stderr());
+}
+
+#[tokio::test]
+async fn a_log_without_its_database_is_rejected_unchanged() {
+    let dir = tempdir().unwrap();
+    drop(Host::start(dir.path()));
+    fs::remove_file(dir.path().join(DATABASE)).unwrap();
+    assert_advises_replacement(&rejected(dir.path()).await);
 }
 
 /// Creates a data directory whose database has one more row.

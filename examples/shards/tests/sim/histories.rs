@@ -7,6 +7,7 @@ use openconsensus_tests::linearizability::{Call, KvModel, KvRequest, KvResponse,
 use openconsensus_tests::sim_runtime::{Disturbances, Sim, for_seeds};
 use shards::client::Error;
 
+use crate::control::{is_healthy, pass, until};
 use crate::world::{SimClient, World};
 use crate::{REPEAT, small};
 
@@ -125,4 +126,34 @@ fn one_order_explains_all_that_clients_see_of_a_key_whatever_goes_wrong() {
         world.hosts.check();
     }
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn histories_are_linearizable_across_a_lost_disk_cut_clients_and_a_power_loss() {
+    async fn run(sim: &Sim) {
+        let world = World::start(sim, 4, small()).await;
+        let calls = Recorder::with_clock(world.hosts.world().clock());
+        let mut random = world.hosts.world().generator();
+        until(&world, "replication", is_healthy).await;
+        let faults = async {
+            pass(&world, random.u64(..2000)).await;
+            world.wipe(random.u64(1..=4)).await;
+            for _ in 0..3 {
+                world.cut_clients(&[random.u64(1..=4)]);
+                pass(&world, random.u64(..1500)).await;
+            }
+            world.cut_clients(&[]);
+            (1..=4).for_each(|host| world.hosts.kill(host));
+            join_all((1..=4).map(|host| world.hosts.start(host))).await;
+        };
+        let clients = join_all((0..4).map(|number| work(&world, number, &calls)));
+        futures::join!(clients, world.reshape(&["key1", "key3", "key4"], DISTURBED), faults);
+        until(&world, "the repair", is_healthy).await;
+        scan(&world.client(), 9, &calls).await;
+        assert!(100 < calls.counts().returned, "{:?}", calls.counts());
+        check(&KvModel::new(), &calls.history(), &Limits::default()).assert_linearizable();
+        world.hosts.check();
+    }
+    crate::scenario(|sim| sim.run(run(sim)));
 }

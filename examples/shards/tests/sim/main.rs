@@ -2,9 +2,11 @@
 
 mod backup;
 mod bank;
+mod control;
 mod data_dir;
 mod histories;
 mod isolation;
+mod operations;
 mod oracle;
 mod page;
 mod retries;

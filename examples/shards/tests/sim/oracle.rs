@@ -17,6 +17,11 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
+    /// A host that restarts may have lost unsynced state, which it applies again.
+    pub(crate) fn restart(&mut self, host: u64) {
+        self.directories.remove(&host);
+    }
+
     /// # Panics
     ///
     /// Something does not hold.

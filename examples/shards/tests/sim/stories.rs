@@ -557,8 +557,7 @@ fn hosts_find_the_directory_after_a_restart_when_the_first_host_has_left() {
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
 
         world.hosts.start(1).await;
-        let server = || world.server(1).filter(|server| !server.host().has_stopped());
-        world.hosts.until(Duration::from_secs(5), "host 1", server).await.begin().await.unwrap();
+        world.running(1).await.begin().await.unwrap();
         client.ask_directory(|| Request::Wish(Wish::Leave(1, false))).await.unwrap();
         until(&world, "host 1 to get something", |now| !is_without_1(now)).await;
         world.hosts.check();

@@ -1,6 +1,6 @@
 //! Hosts in a simulation, each with its server, and clients that reach them over links that lose what they are given.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use openconsensus::{AsyncRuntime, BoxFuture, Config};
 use openconsensus_tests::sim_runtime::{Sim, SimHosts, SimOptions, SimRuntime};
 use shards::Shard;
 use shards::client::Client;
+use shards::control::{ControlRequest, ControlResponse, Delivery, DeploymentId, LinkError};
 use shards::directory::HostInfo;
 use shards::protocol::{Failure, Reply, Request, Transport, Wish};
 use shards::replicas::{MemLogs, Replicas};
@@ -19,6 +20,10 @@ use shards::server::Server;
 use shards::store::Store;
 
 use crate::oracle::Oracle;
+
+mod disk;
+
+use disk::Disk;
 
 pub(crate) type SimClient = Client<SimRuntime, Links>;
 type SimServer = Server<SimRuntime, MemLogs, Links>;
@@ -35,6 +40,8 @@ pub(crate) struct Links {
     random: Arc<Mutex<fastrand::Rng>>,
     /// How many of a hundred questions or answers are lost.
     loses: Arc<Mutex<u8>>,
+    /// Addresses whose requests and responses are all lost. Raft messages still pass.
+    cut: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl fmt::Debug for Links {
@@ -48,9 +55,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Links {
-    fn is_lost(&self) -> bool {
+    fn is_lost(&self, address: &str) -> bool {
         let loses = *lock(&self.loses);
-        lock(&self.random).u8(..100) < loses
+        lock(&self.random).u8(..100) < loses || lock(&self.cut).contains(address)
     }
 
     async fn travel(&self) {
@@ -61,34 +68,59 @@ impl Links {
 
 impl Transport for Links {
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(self.bring(address, request))
+        Box::pin(async move { self.ask_in(None, address, request).await? })
+    }
+
+    fn ask_in<'a>(
+        &'a self,
+        deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, Delivery<Reply>> {
+        Box::pin(self.bring(address, move |server| async move {
+            server.check_deployment(deployment)?;
+            Ok(server.answer(request).await)
+        }))
+    }
+
+    fn control<'a>(
+        &'a self,
+        deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: ControlRequest,
+    ) -> BoxFuture<'a, Delivery<ControlResponse>> {
+        Box::pin(self.bring(address, move |server| async move { server.control(deployment, request).await }))
     }
 }
 
 impl Links {
-    async fn bring(&self, address: &str, request: Request) -> Result<Reply, Failure> {
+    async fn bring<V: Send + 'static, F: Future<Output = Delivery<V>> + Send + 'static>(
+        &self,
+        address: &str,
+        handle: impl FnOnce(SimServer) -> F,
+    ) -> Delivery<V> {
         self.travel().await;
         let server = lock(&self.servers).get(address).cloned();
         let Some((server, process)) = server.filter(|(_, process)| !process.is_killed()) else {
-            // Its port is closed.
-            return Err(Failure::NotLeader(None));
+            return Err(LinkError::Unreachable("connection refused".into()));
         };
         let (answer, answered) = oneshot::channel();
-        if !self.is_lost() {
+        if !self.is_lost(address) {
             // It dies with the host.
-            process.spawn(async move { drop(answer.send(server.answer(request).await)) });
+            let response = handle(server);
+            process.spawn(async move { drop(answer.send(response.await)) });
         }
         let late = Box::pin(self.world.sleep_until(self.world.now() + TIMEOUT));
         match select(answered, late).await {
-            Either::Left((Ok(reply), _)) if !self.is_lost() => {
+            Either::Left((Ok(reply), _)) if !self.is_lost(address) => {
                 self.travel().await;
                 reply
             }
             Either::Left((Ok(_), late)) => {
                 late.await;
-                Err(Failure::Unknown)
+                Err(LinkError::NoResponse("timed out".into()))
             }
-            Either::Left((Err(_), _)) | Either::Right(_) => Err(Failure::Unknown),
+            Either::Left((Err(_), _)) | Either::Right(_) => Err(LinkError::NoResponse("timed out".into())),
         }
     }
 }
@@ -98,6 +130,9 @@ pub(crate) struct World {
     pub(crate) hosts: SimHosts<Shard, Replicas<MemLogs>>,
     pub(crate) links: Links,
     goals: Goals,
+    disks: Arc<Mutex<BTreeMap<u64, (Disk, MemLogs)>>>,
+    started: Arc<Mutex<BTreeMap<u64, Replicas<MemLogs>>>>,
+    oracle: Arc<Mutex<Oracle>>,
 }
 
 fn address(host: u64) -> String {
@@ -107,21 +142,31 @@ fn address(host: u64) -> String {
 impl World {
     /// Starts hosts 1 to `count`. The first one begins, and the others join it.
     pub(crate) async fn start(sim: &Sim, count: u64, goals: Goals) -> Self {
+        let this = Self::empty(sim, count, goals).await;
+        this.running(1).await.begin().await.unwrap();
+        this
+    }
+
+    /// Starts hosts 1 to `count` without bootstrapping.
+    pub(crate) async fn empty(sim: &Sim, count: u64, goals: Goals) -> Self {
         let world = sim.world();
         let links = Links {
             world: world.clone(),
             servers: Arc::default(),
             random: Arc::new(Mutex::new(world.generator())),
             loses: Arc::default(),
+            cut: Arc::default(),
         };
-        let disks: BTreeMap<u64, _> = (1..=count)
-            .map(|host| (host, (Store::in_memory().expect("memory"), MemLogs::default())))
-            .collect();
+        let disks: Arc<Mutex<BTreeMap<u64, (Disk, MemLogs)>>> = Arc::default();
+        let oracle: Arc<Mutex<Oracle>> = Arc::default();
         let started: Arc<Mutex<BTreeMap<u64, Replicas<MemLogs>>>> = Arc::default();
-        let latest = started.clone();
+        let (latest, stored, watcher) = (started.clone(), disks.clone(), oracle.clone());
         let open = move |host: u64| {
-            let (store, logs) = disks[&host].clone();
-            let replicas = Replicas::new(store, logs);
+            let mut disks = lock(&stored);
+            let (disk, logs) = disks.entry(host).or_default();
+            *disk = disk.after_power_loss();
+            lock(&watcher).restart(host);
+            let replicas = Replicas::new(Store::simulated(disk.clone()).unwrap(), logs.clone());
             lock(&latest).insert(host, replicas.clone());
             replicas
         };
@@ -135,15 +180,44 @@ impl World {
         };
         let addresses = (1..=count).map(|host| (host, address(host))).collect();
         let hosts = SimHosts::start_all(sim, SimOptions { config, ..options }, addresses, open).await;
-        let this = Self { hosts, links, goals };
+        let this = Self { hosts, links, goals, disks, started: started.clone(), oracle };
         world.spawn(this.serve(started));
-        this.hosts
-            .until(Duration::from_secs(5), "the first server", || this.server(1))
-            .await
-            .begin()
-            .await
-            .unwrap();
         this
+    }
+
+    /// Waits for the server of a host that was started.
+    pub(crate) async fn running(&self, host: u64) -> SimServer {
+        let server = || {
+            lock(&self.links.servers).get(&address(host)).filter(|(_, process)| !process.is_killed()).cloned()
+        };
+        self.hosts.until(Duration::from_secs(5), "a server", server).await.0
+    }
+
+    pub(crate) fn store(&self, host: u64) -> Store {
+        lock(&self.started)[&host].store().clone()
+    }
+
+    /// Kills a host and restarts it with an empty disk.
+    pub(crate) async fn wipe(&self, host: u64) {
+        let replicas = self.hosts.host(host).nodes();
+        self.hosts.kill(host);
+        lock(&self.disks).remove(&host);
+        self.hosts.start(host).await;
+        for (group, raft) in replicas {
+            // Tells the harness, which would otherwise reopen the replica.
+            self.hosts.host(host).remove(group, raft.id()).await.unwrap();
+        }
+    }
+
+    /// Routes requests for the address of `host` to host 1 of another deployment, until `host` restarts.
+    pub(crate) fn cross(&self, host: u64, other: &Self) {
+        let foreign = lock(&other.links.servers)[&address(1)].clone();
+        lock(&self.links.servers).insert(address(host), foreign);
+    }
+
+    /// Cuts the client traffic of exactly these hosts.
+    pub(crate) fn cut_clients(&self, hosts: &[u64]) {
+        *lock(&self.links.cut) = hosts.iter().copied().map(address).collect();
     }
 
     /// Gives each host its server, also when it is started again, and looks whether all is right.
@@ -152,9 +226,10 @@ impl World {
         started: Arc<Mutex<BTreeMap<u64, Replicas<MemLogs>>>>,
     ) -> impl Future<Output = ()> + use<> {
         let (hosts, links, goals) = (self.hosts.clone(), self.links.clone(), self.goals);
+        let oracle = self.oracle.clone();
         async move {
             let mut serving: BTreeMap<u64, SimRuntime> = BTreeMap::new();
-            let (mut oracle, mut steps) = (Oracle::default(), 0_u64);
+            let mut steps = 0_u64;
             loop {
                 for id in hosts.hosts_running() {
                     let process = hosts.runtime(id);
@@ -163,8 +238,10 @@ impl World {
                     }
                     let info = HostInfo { address: address(id), zone: String::new(), leaves: false };
                     let replicas = lock(&started)[&id].clone();
-                    // All have joined the first one, and are started again in the same way.
-                    let first = vec![address(1)];
+                    // Every host joins the first, which needs another one after a wipe.
+                    let is_wiped =
+                        serving.contains_key(&id) && replicas.store().regions().unwrap().is_empty();
+                    let first = (1..=1 + u64::from(id == 1 && is_wiped)).map(address).collect();
                     let server = Server::start(
                         hosts.host(id),
                         info,
@@ -178,7 +255,7 @@ impl World {
                 }
                 steps += 1;
                 if steps % 10 == 0 {
-                    oracle.look(&lock(&started));
+                    lock(&oracle).look(&lock(&started));
                 }
                 hosts.world().let_pass(Duration::from_millis(2)).await;
             }

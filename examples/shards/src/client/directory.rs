@@ -1,0 +1,88 @@
+//! Finds the directory's leader.
+
+use std::collections::BTreeMap;
+
+use openconsensus::AsyncRuntime;
+
+use super::{Client, Error, lock};
+use crate::control::{LinkError, Outcome, Overview, Query};
+use crate::protocol::{Failure, Reply, Request, Transport};
+
+impl<R: AsyncRuntime, T: Transport> Client<R, T> {
+    /// Sends a request to the directory's leader.
+    ///
+    /// # Errors
+    ///
+    /// The request timed out, or the client's hosts belong to different deployments.
+    pub async fn ask_directory(&self, request: impl Fn() -> Request) -> Result<Reply, Error> {
+        self.with_directory(|host| {
+            let request = request();
+            async move { self.transport().ask(&host, request).await }
+        })
+        .await
+    }
+
+    /// The regions and hosts of the deployment, with their health.
+    ///
+    /// # Errors
+    ///
+    /// As for [`ask_directory`](Self::ask_directory).
+    pub async fn overview(&self) -> Result<Overview, Error> {
+        let link = self.transport();
+        self.with_directory(|host| async move {
+            match link.control(&host, Query::Overview).await {
+                Err(LinkError::Unsupported) => match link.ask(&host, Request::Map).await? {
+                    Reply::Map(map) => Ok(Overview { deployment: None, map: *map, hosts: BTreeMap::new() }),
+                    _ => Err(Failure::Unknown),
+                },
+                delivery => match link.flatten(&host, delivery)? {
+                    Outcome::Overview(overview) => Ok(*overview),
+                    _ => Err(Failure::Unknown),
+                },
+            }
+        })
+        .await
+    }
+
+    /// The hosts at which this client looks for the directory.
+    pub(crate) fn directory_hosts(&self) -> Vec<String> {
+        lock(&self.inner.directory).clone()
+    }
+
+    /// Calls `attempt` with one address after another, following redirects, until it succeeds.
+    pub(crate) async fn with_directory<V, F: Future<Output = Result<V, Failure>>>(
+        &self,
+        attempt: impl Fn(String) -> F,
+    ) -> Result<V, Error> {
+        let mut attempts = self.attempts();
+        let mut causes = BTreeMap::new();
+        loop {
+            let hosts = self.directory_hosts();
+            self.transport().discover(&self.inner.runtime, &hosts).await?;
+            for host in hosts {
+                let result = attempt(host.clone()).await;
+                let mut hosts = lock(&self.inner.directory);
+                hosts.retain(|other| *other != host);
+                let failure = match result {
+                    Ok(value) => {
+                        hosts.insert(0, host);
+                        return Ok(value);
+                    }
+                    Err(failure) => failure,
+                };
+                causes.insert(host.clone(), self.transport().describe(&host, &failure));
+                // Its redirect may be stale, so all other hosts come before it is asked again.
+                hosts.push(host);
+                if let Failure::NotLeader(Some(leader)) = failure {
+                    hosts.retain(|other| *other != leader);
+                    hosts.insert(0, leader);
+                    break;
+                }
+            }
+            if !self.may_try_again(&mut attempts).await {
+                let causes = causes.into_values().collect::<Vec<_>>().join("; ");
+                return Err(Error::Unavailable(format!("the request to the directory failed: {causes}")));
+            }
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Control messages: the identity, addresses and health of hosts.
+//!
+//! A deployment's id is the Raft cluster id of its directory group. Each host stores it once and never changes it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+pub use openconsensus::DeploymentId;
+use openconsensus::{GroupId, StoreId};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::{Failure, Map, Reply, Report};
+
+/// The outcome of a request: the host's response, or why there is none.
+pub type Delivery<V> = Result<Result<V, Failure>, LinkError>;
+
+/// Why a request got no response from a host of its deployment.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LinkError {
+    /// The request was not sent.
+    #[error("cannot connect: {0}")]
+    Unreachable(String),
+    /// The request may have been applied.
+    #[error("no response: {0}")]
+    NoResponse(String),
+    /// The host rejected the request.
+    #[error("the host belongs to deployment {found}, not to {expected}")]
+    OtherDeployment {
+        /// The sender's deployment.
+        expected: DeploymentId,
+        /// The host's deployment.
+        found: DeploymentId,
+    },
+    /// The host cannot decode the request.
+    #[error("the host does not support the request: upgrade it")]
+    Unsupported,
+}
+
+/// The host that sends a control request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sender {
+    pub(crate) host: u64,
+    /// Identifies its data directory.
+    pub(crate) store: StoreId,
+    pub(crate) address: String,
+}
+
+/// The space on a host's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    /// Bytes available to the host.
+    pub free_bytes: u64,
+    /// Whether the host's replicas should move elsewhere.
+    pub is_full: bool,
+}
+
+/// A replica that runs on a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Running {
+    pub(crate) id: u64,
+    /// It has committed entries and does not apply them.
+    pub(crate) is_stalled: bool,
+}
+
+/// What a host observes about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Evidence {
+    pub(crate) disk: Option<Disk>,
+    /// `None` if unchanged since the last report.
+    pub(crate) replicas: Option<BTreeMap<GroupId, Running>>,
+}
+
+/// A control request. A transport passes it to [`Server::control`](crate::server::Server::control).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ControlRequest(pub(crate) Query);
+
+/// The response to a [`ControlRequest`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ControlResponse(pub(crate) Outcome);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Asks any host for its identity. A host also announces its own address.
+    Hello(Option<Sender>),
+    /// Asks the directory for the deployment id, in order to adopt it.
+    Join(Sender),
+    Report(Sender, Evidence, Box<Report>),
+    Overview,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Hello {
+        deployment: Option<DeploymentId>,
+        host: u64,
+        address: String,
+        peers: BTreeMap<u64, String>,
+    },
+    Joined(DeploymentId),
+    /// The response to a report, and the addresses of all hosts.
+    Orders(Box<Reply>, BTreeMap<u64, String>),
+    Overview(Box<Overview>),
+    /// A live host at this address has the sender's host id and another data directory.
+    Duplicate(String),
+}
+
+/// The directory's view of a deployment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Overview {
+    /// `None` if the directory's leader runs a version without deployment ids.
+    pub deployment: Option<DeploymentId>,
+    /// The regions. `Condition::silent` lists every replica that is missing, stalled or unreachable.
+    pub map: Map,
+    /// By host id.
+    pub hosts: BTreeMap<u64, HostHealth>,
+}
+
+/// The directory's view of a host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HostHealth {
+    /// A summary.
+    pub state: HostState,
+    /// Free disk space at its last report.
+    pub free_bytes: Option<u64>,
+    /// Replicas that are assigned to it and do not run there.
+    pub missing: u64,
+}
+
+/// Whether a host can hold replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum HostState {
+    /// The directory's leader is new and has no report from it yet.
+    #[default]
+    Unknown,
+    /// It reports.
+    Up,
+    /// It has stopped reporting.
+    Down,
+    /// Its disk is almost full.
+    Full,
+    /// It has lost its data directory, and some of its replicas are not replaced yet.
+    Wiped,
+}
+
+impl fmt::Display for HostState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unknown => "unknown",
+            Self::Up => "up",
+            Self::Down => "down",
+            Self::Full => "full",
+            Self::Wiped => "wiped",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Identity;
+    use crate::versions::encode;
+
+    #[test]
+    fn version_1_keeps_its_bytes() {
+        let (store, deployment) = (StoreId::new(8), DeploymentId::new(9));
+        let sender = Sender { host: 7, store, address: "a".into() };
+        let replicas = Some([(4, Running { id: 5, is_stalled: false })].into());
+        let evidence = Evidence { disk: Some(Disk { free_bytes: 3, is_full: true }), replicas };
+        let peers = BTreeMap::from([(2, "b".to_owned())]);
+        let hello = Outcome::Hello { deployment: Some(deployment), host: 7, address: "a".into(), peers };
+        let health = HostHealth { state: HostState::Wiped, free_bytes: Some(3), missing: 2 };
+        for (actual, golden) in [
+            (encode(&Identity { store, deployment: Some(deployment) }), &[8, 1, 9][..]),
+            (encode(&Query::Hello(None)), &[0, 0]),
+            (encode(&Query::Join(sender)), &[1, 7, 8, 1, b'a']),
+            (encode(&Query::Overview), &[3]),
+            (encode(&evidence), &[1, 3, 1, 1, 1, 4, 5, 0]),
+            (encode(&hello), &[0, 1, 9, 7, 1, b'a', 1, 2, 1, b'b']),
+            (encode(&Outcome::Joined(deployment)), &[1, 9]),
+            (encode(&Outcome::Orders(Box::new(Reply::Done), BTreeMap::new())), &[2, 9, 0]),
+            (encode(&Outcome::Duplicate("a".into())), &[4, 1, b'a']),
+            (encode(&health), &[4, 1, 3, 2]),
+        ] {
+            assert_eq!(actual.unwrap(), golden);
+        }
+    }
+}

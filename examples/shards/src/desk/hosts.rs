@@ -1,0 +1,201 @@
+//! Admits hosts, and compares the replicas that they run with those that the directory lists.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use openconsensus::{GroupId, Raft};
+
+use super::{Desk, State};
+use crate::Shard;
+use crate::control::{
+    DeploymentId, Disk, Evidence, HostHealth, HostState, Outcome, Overview, Query, Running, Sender,
+};
+use crate::directory::{Directory, HOSTS_MAX, Placed};
+use crate::protocol::{Failure, Map, Report};
+use crate::scheduler::{Condition, SILENT};
+
+/// How long a live host may lack a replica. It may be about to apply the split that creates it.
+const MISSING_MAX: Duration = Duration::from_secs(5);
+
+/// A little more than the interval between reports.
+const OVERDUE_AFTER: Duration = Duration::from_millis(650);
+
+/// What a host has reported about itself in this term.
+#[derive(Debug)]
+pub(super) struct Reported {
+    sender: Sender,
+    at: Instant,
+    disk: Option<Disk>,
+    running: Option<BTreeMap<GroupId, Running>>,
+    /// Its listed replicas that do not run, and since when.
+    missing: BTreeMap<(GroupId, u64), Instant>,
+    /// Its listed replicas that do not apply entries, and since when.
+    stalled: BTreeMap<(GroupId, u64), Instant>,
+    is_wiped: bool,
+}
+
+impl Reported {
+    fn new(
+        old: Option<Self>,
+        sender: Sender,
+        evidence: Evidence,
+        directory: &Directory,
+        now: Instant,
+    ) -> Self {
+        let is_wiped = old.as_ref().is_some_and(|old| old.is_wiped || old.sender.store != sender.store);
+        let (running, was_missing, was_stalled) =
+            old.map(|old| (old.running, old.missing, old.stalled)).unwrap_or_default();
+        let running = evidence.replicas.or(running);
+        let (mut missing, mut stalled) = (BTreeMap::new(), BTreeMap::new());
+        for (group, placed) in &directory.regions {
+            let id = placed.replicas.keys().find(|id| *id % HOSTS_MAX == sender.host);
+            let Some((id, running)) = id.zip(running.as_ref()) else { continue };
+            let (faulty, before) = match running.get(group).filter(|replica| replica.id == *id) {
+                None => (&mut missing, &was_missing),
+                Some(replica) if replica.is_stalled => (&mut stalled, &was_stalled),
+                Some(_) => continue,
+            };
+            faulty.insert((*group, *id), before.get(&(*group, *id)).copied().unwrap_or(now));
+        }
+        let is_wiped = !missing.is_empty() && (is_wiped || running.as_ref().is_some_and(BTreeMap::is_empty));
+        Self { sender, at: now, disk: evidence.disk, running, missing, stalled, is_wiped }
+    }
+
+    fn is_full(&self) -> bool {
+        self.disk.is_some_and(|disk| disk.is_full)
+    }
+}
+
+impl State {
+    pub(super) fn full_hosts(&self) -> BTreeSet<u64> {
+        self.hosts.iter().filter(|(_, host)| host.is_full()).map(|(id, _)| *id).collect()
+    }
+
+    /// How long each replica has been unhealthy. A replica that does not exist will not return, so its age is infinite.
+    pub(super) fn unhealthy_for(&self, now: Instant) -> BTreeMap<(GroupId, u64), Duration> {
+        let mut ages = BTreeMap::new();
+        let own = self.hosts.values().flat_map(|host| host.missing.iter().chain(&host.stalled));
+        for (replica, since) in self.silent.iter().chain(own) {
+            let age: &mut Duration = ages.entry(*replica).or_default();
+            *age = now.saturating_duration_since(*since).max(*age);
+        }
+        for host in self.hosts.values() {
+            let lost = host.missing.iter().filter(|(_, since)| **since + MISSING_MAX <= host.at);
+            ages.extend(lost.map(|(replica, _)| (*replica, Duration::MAX)));
+        }
+        ages
+    }
+
+    fn is_down(&self, host: u64, now: Instant) -> bool {
+        self.heard.get(&host).map(|(at, _)| *at).or(self.begun).is_some_and(|at| at + SILENT <= now)
+    }
+
+    /// The leaders' reports, with the evidence from the replicas' own hosts added.
+    pub(super) fn conditions(&self, directory: &Directory, now: Instant) -> BTreeMap<GroupId, Condition> {
+        let mut conditions = self.regions.clone();
+        for (group, placed) in &directory.regions {
+            let Some(condition) = conditions.get_mut(group) else { continue };
+            condition.silent.extend(placed.replicas.keys().filter(|id| {
+                let (host, replica) = (*id % HOSTS_MAX, (*group, **id));
+                let is_faulty = |host: &Reported| {
+                    host.missing.contains_key(&replica) || host.stalled.contains_key(&replica)
+                };
+                self.is_down(host, now) || self.hosts.get(&host).is_some_and(is_faulty)
+            }));
+        }
+        conditions
+    }
+
+    fn health(&self, host: u64, now: Instant) -> HostHealth {
+        let reported = self.hosts.get(&host);
+        let state = match reported {
+            _ if self.is_down(host, now) => HostState::Down,
+            _ if !self.heard.contains_key(&host) => HostState::Unknown,
+            Some(host) if host.is_full() => HostState::Full,
+            Some(host) if host.is_wiped => HostState::Wiped,
+            _ => HostState::Up,
+        };
+        let free_bytes = reported.and_then(|host| host.disk).map(|disk| disk.free_bytes);
+        HostHealth { state, free_bytes, missing: reported.map_or(0, |host| host.missing.len() as u64) }
+    }
+}
+
+/// The addresses of the hosts that have replicas.
+fn addresses_in_use(directory: &Directory) -> BTreeMap<u64, String> {
+    let hosts: BTreeSet<u64> = directory.regions.values().flat_map(Placed::hosts).collect();
+    hosts.into_iter().filter_map(|host| Some((host, directory.address(host)?.clone()))).collect()
+}
+
+impl Desk {
+    /// Handles a control request whose deployment id was checked.
+    pub(crate) async fn control(
+        &self,
+        raft: &Raft<Shard>,
+        now: Instant,
+        deployment: DeploymentId,
+        query: Query,
+    ) -> Result<Outcome, Failure> {
+        self.check_leader(raft, now)?;
+        if let Query::Join(sender) | Query::Report(sender, ..) = &query
+            && let Some(other) = self.duplicate_of(sender, now)
+        {
+            return Ok(Outcome::Duplicate(other));
+        }
+        match query {
+            Query::Hello(_) => Err(Failure::NotHere),
+            Query::Join(_) => Ok(Outcome::Joined(deployment)),
+            Query::Report(sender, evidence, report) => {
+                {
+                    let (mut state, directory) = self.state_and_directory();
+                    let old = state.hosts.remove(&sender.host);
+                    state.hosts.insert(sender.host, Reported::new(old, sender, evidence, &directory, now));
+                }
+                let reply = self.take(raft, now, *report).await?;
+                Ok(Outcome::Orders(Box::new(reply), addresses_in_use(&self.directory())))
+            }
+            Query::Overview => {
+                let (map, state) = (self.map(now), self.state());
+                let hosts =
+                    map.directory.hosts.keys().map(|host| (*host, state.health(*host, now))).collect();
+                Ok(Outcome::Overview(Box::new(Overview { deployment: Some(deployment), map, hosts })))
+            }
+        }
+    }
+
+    pub(super) fn map(&self, now: Instant) -> Map {
+        let (state, directory) = self.state_and_directory();
+        let orders = state.orders.iter().map(|(region, given)| (*region, given.to_string())).collect();
+        Map { directory: directory.clone(), conditions: state.conditions(&directory, now), orders }
+    }
+
+    /// The address of another host that has the sender's id and may be alive.
+    fn duplicate_of(&self, sender: &Sender, now: Instant) -> Option<String> {
+        let state = self.state();
+        let other = &state.hosts.get(&sender.host).filter(|other| now < other.at + SILENT)?.sender;
+        (other.store != sender.store && other.address != sender.address).then(|| other.address.clone())
+    }
+
+    /// Accepts a report without a deployment id only from a registered host at its registered address, for rolling upgrades.
+    pub(crate) fn admit_without_id(&self, report: &Report) -> Result<(), Failure> {
+        let (mut state, directory) = self.state_and_directory();
+        if directory.address(report.host) != Some(&report.info.address) {
+            let reason =
+                format!("the report of unknown host {} has no deployment id: upgrade that host", report.host);
+            return Err(Failure::Unavailable(reason));
+        }
+        // It was rolled back, and its evidence would go stale.
+        state.hosts.remove(&report.host);
+        Ok(())
+    }
+
+    /// The addresses of hosts that have replicas and have missed a report. Empty unless this host receives the reports.
+    pub(crate) fn overdue(&self, now: Instant) -> Vec<String> {
+        let (state, directory) = self.state_and_directory();
+        let is_overdue = |host: &u64| state.heard.get(host).is_none_or(|(at, _)| *at + OVERDUE_AFTER < now);
+        if state.heard.keys().all(is_overdue) || !directory.hosts.keys().any(is_overdue) {
+            return Vec::new();
+        }
+        let hosts = addresses_in_use(&directory).into_iter();
+        hosts.filter(|(host, _)| is_overdue(host)).map(|(_, address)| address).collect()
+    }
+}

@@ -1,0 +1,158 @@
+//! Watches a host's storage, and serves `/metrics` and `/health`.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use hyper::StatusCode;
+use kv::http::{Pages, Reply, reply, text};
+use openconsensus::{Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
+use openconsensus_network_grpc::Tls;
+use serde_json::json;
+
+use crate::Shard;
+use crate::control::{Disk, HostState};
+use crate::grpc::Grpc;
+use crate::replicas::Logs;
+use crate::scheduler::SILENT;
+use crate::server::Server;
+use crate::status::Status;
+
+const DISK_INTERVAL: Duration = Duration::from_millis(500);
+
+const ROUTES: &str = "the metrics are at /metrics, and the health check at /health\n";
+
+/// Keeps the host's report of its disk space current.
+pub(crate) async fn watch_disk<L: Logs>(
+    server: &Server<TokioRuntime, L, Grpc>,
+    dir: &Path,
+    free_bytes_min: u64,
+) -> ! {
+    let (mut was_full, mut ticks) = (false, tokio::time::interval(DISK_INTERVAL));
+    loop {
+        ticks.tick().await;
+        let Ok(free_bytes) = openconsensus_store_common::room::free_bytes(dir) else { continue };
+        // The margin keeps replicas from returning as soon as their departure has freed some space.
+        let is_full = free_bytes < free_bytes_min + if was_full { free_bytes_min / 2 } else { 0 };
+        if is_full && !was_full {
+            tracing::warn!(free_bytes, "the disk is almost full; replicas move to other hosts if possible");
+        }
+        was_full = is_full;
+        server.set_disk(Disk { free_bytes, is_full });
+    }
+}
+
+/// Waits until the log or the database fails. All replicas share them, so the host cannot continue.
+pub(crate) async fn storage_failure<L: Logs>(server: &Server<TokioRuntime, L, Grpc>) -> (GroupId, Fatal) {
+    let mut changes = server.host().changes();
+    loop {
+        for group in changes.next().await {
+            let fatal = server.host().get(group).and_then(|raft| raft.metrics().latest().fatal.clone());
+            if let Some(fatal @ (Fatal::LogStorage(_) | Fatal::StateMachine(_))) = fatal {
+                return (group, fatal);
+            }
+        }
+    }
+}
+
+pub(crate) struct Monitor<L> {
+    pub(crate) server: Server<TokioRuntime, L, Grpc>,
+    pub(crate) tls: Option<Tls>,
+}
+
+impl<L: Logs> Pages for Monitor<L> {
+    async fn at(&self, path: &str) -> Reply {
+        match path {
+            "/metrics" => text(StatusCode::OK, self.metrics().await),
+            "/health" => self.health().await,
+            "/" => text(StatusCode::OK, ROUTES),
+            _ => text(StatusCode::NOT_FOUND, ROUTES),
+        }
+    }
+}
+
+impl<L: Logs> Monitor<L> {
+    async fn problems(&self) -> Vec<String> {
+        let (vitals, mut problems) = (self.server.vitals(), Vec::new());
+        if vitals.report_age.is_none_or(|age| SILENT <= age) {
+            problems.push(vitals.report_error.unwrap_or_else(|| "no contact with the directory".into()));
+        }
+        if vitals.disk.is_some_and(|disk| disk.is_full) {
+            problems.push("the disk is almost full".into());
+        }
+        for (group, raft) in self.server.host().nodes() {
+            problems
+                .extend(raft.metrics().latest().fatal.iter().map(|fatal| format!("region {group}: {fatal}")));
+        }
+        if let Some(tls) = &self.tls {
+            problems.extend(tls.status().await.error);
+        }
+        problems
+    }
+
+    async fn health(&self) -> Reply {
+        let problems = self.problems().await;
+        let status = if problems.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let deployment = self.server.deployment().map(|id| format!("{:032x}", id.bits()));
+        let body = json!({ "healthy": problems.is_empty(), "deployment": deployment, "problems": problems });
+        reply(status, "application/json", format!("{body}\n"))
+    }
+
+    /// The number of series does not grow with the number of regions.
+    async fn metrics(&self) -> String {
+        let (mut page, host) = (String::new(), self.server.id());
+        let mut gauge = |name: &str, help: &str, value: u64| {
+            // Writing to a string cannot fail.
+            let _ = writeln!(page, "# HELP shards_{name} {help}\n# TYPE shards_{name} gauge");
+            let _ = writeln!(page, "shards_{name}{{host=\"{host}\"}} {value}");
+        };
+        let nodes: Vec<_> =
+            self.server.host().nodes().iter().map(|(_, raft)| raft.metrics().latest()).collect();
+        let sum = |of: fn(&RaftMetrics<Shard>) -> u64| nodes.iter().map(|node| of(node)).sum();
+        gauge("healthy", "Whether /health succeeds.", self.problems().await.is_empty().into());
+        gauge("replicas", "Replicas on the host.", nodes.len() as u64);
+        gauge("replicas_leading", "Replicas that lead.", sum(|node| (node.role == RoleName::Leader).into()));
+        gauge(
+            "replicas_leaderless",
+            "Replicas that know no leader.",
+            sum(|node| node.leader.is_none().into()),
+        );
+        gauge("replicas_quiesced", "Replicas that are quiesced.", sum(|node| node.is_resting.into()));
+        let unapplied = sum(|node| node.committed.saturating_sub(node.applied.index));
+        gauge("unapplied_entries", "Committed entries that are not applied.", unapplied);
+        gauge("log_bytes", "Size of the Raft logs.", sum(|node| node.log_bytes));
+        if let Some(disk) = self.server.vitals().disk {
+            gauge("disk_free_bytes", "Free space for the data directory.", disk.free_bytes);
+        }
+        if let Some(tls) = &self.tls {
+            let status = tls.status().await;
+            let seconds = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            gauge(
+                "tls_certificate_expiry_timestamp_seconds",
+                "When the certificate expires.",
+                seconds(status.certificate_expires),
+            );
+            if let Some(at) = status.ca_expires {
+                gauge("tls_ca_expiry_timestamp_seconds", "When the CA expires.", seconds(at));
+            }
+            gauge(
+                "tls_reload_failed",
+                "Whether a TLS file is unusable.",
+                status.error.or(status.reload_error).is_some().into(),
+            );
+        }
+        if let Some(overview) = self.server.overview().await {
+            for state in [HostState::Up, HostState::Down, HostState::Full, HostState::Wiped] {
+                let is_retired = |id: &u64| overview.map.directory.hosts[id].leaves;
+                let count =
+                    overview.hosts.iter().filter(|(id, host)| host.state == state && !is_retired(id)).count();
+                gauge(&format!("hosts_{state}"), "Hosts in this state, except drained ones.", count as u64);
+            }
+            let regions = Status::of(&overview).regions;
+            let degraded = regions.iter().filter(|region| region.is_degraded()).count();
+            gauge("regions", "Regions of the deployment.", regions.len() as u64);
+            gauge("regions_degraded", "Regions that lack a leader or three healthy voters.", degraded as u64);
+        }
+        page
+    }
+}

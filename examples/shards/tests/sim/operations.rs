@@ -1,0 +1,158 @@
+//! An operator's commands against real processes.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::data_dir::files;
+use crate::page::{Killed, get};
+
+struct Site(TempDir);
+
+struct Host {
+    _process: Killed,
+    address: String,
+    metrics: String,
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + Duration::from_secs(90);
+    while !holds() {
+        assert!(Instant::now() < end, "still waiting for {what}");
+        std::thread::sleep(Duration::from_millis(100)); // paces the polling
+    }
+}
+
+impl Site {
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
+        command.current_dir(&self.0).args(line.split_whitespace());
+        command
+    }
+
+    /// Standard output, or standard error if the command fails.
+    fn run(&self, line: &str) -> Result<String, String> {
+        let output = self.command(line).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    fn ask(&self, host: &Host, line: &str) -> Result<String, String> {
+        self.run(&format!("{line} --hosts {}", host.address))
+    }
+
+    fn list(&self, host: &Host, what: &str) -> Vec<Value> {
+        self.ask(host, &format!("{what} --json"))
+            .map(|json| serde_json::from_str(&json).unwrap())
+            .unwrap_or_default()
+    }
+
+    /// Starts a host on a new port.
+    fn serve(&self, args: &str, join: Option<&Host>) -> Host {
+        let join = join.map_or_else(String::new, |host| format!("--join {}", host.address));
+        let mut command =
+            self.command(&format!("serve {args} {join} --listen 127.0.0.1:0 --metrics 127.0.0.1:0"));
+        let mut process = Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut ready = String::new();
+        BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+        let mut addresses =
+            ready.split([' ', ',', '/']).filter(|word| word.starts_with("127.")).map(str::to_owned);
+        Host {
+            _process: process,
+            address: addresses.next().expect("the host starts"),
+            metrics: addresses.next().unwrap(),
+        }
+    }
+
+    /// Starts or restarts three hosts in the directories `PREFIX1` to `PREFIX3`, and waits until all groups have three healthy voters.
+    fn three_hosts(&self, prefix: &str) -> [Host; 3] {
+        let first = self.serve(&format!("1 --data-dir {prefix}1"), None);
+        let [second, third] =
+            [2, 3].map(|id| self.serve(&format!("{id} --data-dir {prefix}{id}"), Some(&first)));
+        until("replication", || {
+            let (hosts, regions) = (self.list(&first, "status"), self.list(&first, "regions"));
+            let is_whole = |host: &&Value| {
+                host["state"] == "up" && host["regions"] == regions.len() + 1 && host["copying"] == 0
+            };
+            hosts.iter().filter(is_whole).count() == 3 && !regions.is_empty()
+        });
+        [first, second, third]
+    }
+
+    fn fill(&self, host: &Host) {
+        until("the split", || self.ask(host, "split m").is_ok() && self.list(host, "regions").len() == 2);
+        until("a commit", || self.ask(host, "txn a=1 z=2").is_ok());
+    }
+
+    fn assert_has_data(&self, host: &Host) {
+        until("the data", || {
+            self.ask(host, "scan").inspect(|pairs| assert_eq!(pairs, "a\t1\nz\t2\n")).is_ok()
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_deployment_survives_new_addresses_on_all_hosts() {
+    let site = Site(TempDir::new().unwrap());
+    site.fill(&site.three_hosts("")[0]);
+    let [first, second, third] = site.three_hosts("");
+    site.assert_has_data(&third);
+    drop(first);
+    until("the dead host to show", || {
+        site.list(&second, "status").first().is_some_and(|host| host["state"] == "down")
+    });
+    site.assert_has_data(&second);
+    let metrics = || [&second, &third].map(|host| get(&host.metrics, "/metrics").1).concat();
+    until("the metric", || {
+        metrics().lines().any(|line| line.starts_with("shards_regions_degraded") && line.ends_with(" 2"))
+    });
+    assert!(site.ask(&second, "drain 1").unwrap_err().contains("no other host can take"));
+    let fourth = site.serve("4 --data-dir 4", Some(&second));
+    until("health", || get(&fourth.metrics, "/health").0.contains("200"));
+    until("the drain", || site.ask(&second, "drain 1 --wait").is_ok());
+    assert_eq!(site.list(&second, "status")[0]["regions"], 0);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn one_survivor_of_three_recovers_the_deployment() {
+    let site = Site(TempDir::new().unwrap());
+    let [first, second, third] = site.three_hosts("");
+    drop(third);
+    // Every write now needs host 2.
+    site.fill(&first);
+    drop(first);
+    until("the health check to fail", || get(&second.metrics, "/health").0.contains("503"));
+    let recover = |dirs| site.run(&format!("recover {dirs} --data-dir new1 --address 127.0.0.1:1"));
+    recover("2").expect_err("host 2 is running");
+    drop(second);
+    drop(site.serve("1 --data-dir other", None));
+    assert!(recover("2 other").unwrap_err().contains("belongs to deployment"));
+    let before = files(&site.0.path().join("2"));
+    recover("2").unwrap();
+    assert!(before == files(&site.0.path().join("2")));
+    assert!(recover("2").unwrap_err().contains("not empty"));
+
+    let [first, second, _third] = site.three_hosts("new");
+    let old = site.serve("3 --data-dir 3", Some(&first));
+    let both = format!("get a --hosts {},{}", second.address, old.address);
+    until("the disagreement", || site.run(&both).is_err_and(|error| error.contains("the hosts disagree")));
+    drop(first);
+    site.assert_has_data(&second);
+    site.fill(&second);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_second_host_with_the_same_id_is_rejected() {
+    let site = Site(TempDir::new().unwrap());
+    let first = site.serve("1 --data-dir 1", None);
+    site.fill(&first);
+    let twin = site.serve("1 --data-dir twin", Some(&first));
+    until("the rejection", || get(&twin.metrics, "/health").1.contains("host 1 already runs at"));
+    site.assert_has_data(&first);
+}
