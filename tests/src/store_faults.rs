@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use crate::any_runtime::AnyRuntime;
 
@@ -15,7 +15,8 @@ use crate::any_runtime::AnyRuntime;
 pub struct StoreFaults {
     runtime: AnyRuntime,
     plan: Arc<Mutex<Plan>>,
-    is_stalled: watch::Sender<bool>,
+    /// Not a `watch` channel, which wakes its receivers in random order.
+    released: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -29,6 +30,7 @@ struct Plan {
     /// Whether a write that fails has reached the disk all the same.
     fails_late: bool,
     is_full: bool,
+    is_stalled: bool,
     /// How long each of the two halves of a write takes.
     latency: Range<Duration>,
     /// Whether a crash in the middle of an append may leave a start of its entries.
@@ -53,12 +55,13 @@ impl StoreFaults {
             failing: None,
             fails_late: false,
             is_full: false,
+            is_stalled: false,
             latency: Duration::ZERO..Duration::ZERO,
             is_torn: false,
             failed: 0,
             random: fastrand::Rng::with_seed(seed),
         };
-        Self { runtime, plan: Arc::new(Mutex::new(plan)), is_stalled: watch::Sender::new(false) }
+        Self { runtime, plan: Arc::new(Mutex::new(plan)), released: Arc::default() }
     }
 
     /// The `nth` write from now on fails; the next one is the first. Nothing of it reaches the disk.
@@ -105,12 +108,13 @@ impl StoreFaults {
 
     /// No write is begun until [`release`](Self::release).
     pub fn stall(&self) {
-        self.is_stalled.send_replace(true);
+        self.lock().is_stalled = true;
     }
 
     /// Ends a [`stall`](Self::stall).
     pub fn release(&self) {
-        self.is_stalled.send_replace(false);
+        self.lock().is_stalled = false;
+        self.released.notify_waiters();
     }
 
     /// How many writes were begun so far.
@@ -136,8 +140,13 @@ impl StoreFaults {
             self.note(what, "fails");
             return Err(failure);
         }
-        // The sender is a field of `self`, so there is always a value to wait for.
-        let _ = self.is_stalled.subscribe().wait_for(|stalled| !stalled).await;
+        loop {
+            let released = self.released.notified();
+            if !self.lock().is_stalled {
+                break;
+            }
+            released.await;
+        }
         self.take_time().await;
         let mut plan = self.lock();
         if plan.is_full {
