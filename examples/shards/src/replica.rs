@@ -296,6 +296,8 @@ impl RaftStateMachine<Shard> for RegionMachine {
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Shard>>> {
+        // The node may purge its log up to this snapshot, so it must be durable.
+        self.store.write(true, |_| Ok(())).await?;
         let view = self.store.read()?;
         let (applied, replica) = (self.store.applied(self.group)?, view.replica(self.group)?);
         let Some(replica) = replica.filter(|_| applied != AppliedState::default()) else { return Ok(None) };

@@ -78,11 +78,15 @@ fn the_applied_index_matches_the_data_after_a_crash_or_a_close() {
     block_on(machine.build_snapshot()).unwrap();
     apply(&mut machine, write(3, 0..1)).unwrap();
     assert_eq!(state(&store), (2, 2));
-    assert_eq!(block_on(machine.current_snapshot()).unwrap().unwrap().meta.last.index, 2);
     std::fs::copy(&file, &copy).unwrap();
     assert_eq!(state(&Store::open(&copy).unwrap()), (1, 1));
+    assert_eq!(block_on(machine.current_snapshot()).unwrap().unwrap().meta.last.index, 2);
+    let later = dir.path().join("later");
+    std::fs::copy(&file, &later).unwrap();
+    assert_eq!(state(&Store::open(&later).unwrap()), (2, 2), "a snapshot is durable");
+    apply(&mut machine, write(5, 0..1)).unwrap();
     drop((machine, store));
-    assert_eq!(state(&Store::open(&file).unwrap()), (2, 2));
+    assert_eq!(state(&Store::open(&file).unwrap()), (3, 3));
 }
 
 #[test]

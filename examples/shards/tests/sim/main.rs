@@ -12,6 +12,7 @@ mod page;
 mod retries;
 mod snapshots;
 mod stories;
+mod transfer;
 mod workload;
 mod world;
 

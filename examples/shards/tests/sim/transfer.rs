@@ -45,6 +45,10 @@ fn any_keys_survive_export_import_and_compaction() {
     assert_eq!(succeeded(run(&to, "export")), lines);
     #[cfg(unix)]
     for name in ["pairs.jsonl", "b", "b/regions.redb"] {
-        assert_eq!(std::os::unix::fs::MetadataExt::mode(&dir.join(name).metadata().unwrap()) & 0o77, 0, "{name}");
+        assert_eq!(
+            std::os::unix::fs::MetadataExt::mode(&dir.join(name).metadata().unwrap()) & 0o77,
+            0,
+            "{name}"
+        );
     }
 }
