@@ -80,16 +80,30 @@ impl Campaign {
     ///
     /// Whatever the store must not do, and whatever keeps the campaign from telling.
     pub async fn run(&self, progress: impl FnMut(&str)) -> Result<Summary, Failed> {
+        self.run_delayed(Duration::ZERO, progress).await
+    }
+
+    /// Like [`run`](Self::run), but delays the traffic of the clients of `shards`, which lowers the load on the machine.
+    ///
+    /// # Errors
+    ///
+    /// As for [`run`](Self::run).
+    pub async fn run_delayed(&self, delay: Duration, progress: impl FnMut(&str)) -> Result<Summary, Failed> {
         match self.against {
-            Against::Kv => self.run_on::<Cluster>(progress).await,
-            Against::Shards => self.run_on::<Sharded>(progress).await,
+            Against::Kv => self.run_on::<Cluster>(delay, progress).await,
+            Against::Shards => self.run_on::<Sharded>(delay, progress).await,
         }
     }
 
-    async fn run_on<T: Target>(&self, mut progress: impl FnMut(&str)) -> Result<Summary, Failed> {
+    async fn run_on<T: Target>(
+        &self,
+        delay: Duration,
+        mut progress: impl FnMut(&str),
+    ) -> Result<Summary, Failed> {
         let early = |error| Failed { error, history: None, report: None };
         let mut target =
             T::start(&self.program, &self.folder, NODES, RECOVERY_TIMEOUT).await.map_err(early)?;
+        target.processes().delay_clients(delay);
         let mut result = self.run_with(&mut target, &mut progress).await;
         if let Err(failed) = &mut result
             && let Err(error) = target.processes().keep_disk().await
@@ -167,7 +181,15 @@ impl Campaign {
             return Err("no write was acknowledged before the first fault".into());
         }
         while load.now() < self.duration {
-            let count = if rng.u32(0..3) == 0 { 2 } else { 1 };
+            let own = target.inject_own(log.after_healing.len(), &mut rng, RECOVERY_TIMEOUT).await?;
+            let count = match own {
+                Some(name) => {
+                    progress(&format!("{:7.3} s  {name}", load.now().as_secs_f32()));
+                    0
+                }
+                None if rng.u32(0..3) == 0 => 2,
+                None => 1,
+            };
             for _ in 0..count {
                 // Each fault once, in a new order every time, so that a short campaign misses none of them by chance.
                 if faults.is_empty() {

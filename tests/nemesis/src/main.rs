@@ -22,6 +22,9 @@ struct Args {
     /// How many clients there are
     #[arg(long, default_value_t = 10, value_name = "N")]
     clients: u64,
+    /// Delay the traffic of the clients of shards, to use less CPU
+    #[arg(long, default_value_t = 0, value_name = "MS")]
+    client_delay_ms: u64,
     /// Keep data, logs and history here, also when nothing is wrong; must be new or empty
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
@@ -84,7 +87,9 @@ fn campaign(args: &Args) -> Result<String, String> {
     eprintln!("seed {seed}, {} s, data and logs in {}", args.seconds, folder.display());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("threads cannot be started: {error}"))?;
-    match runtime.block_on(campaign.run(|what| eprintln!("{what}"))) {
+    match runtime.block_on(
+        campaign.run_delayed(Duration::from_millis(args.client_delay_ms), |what| eprintln!("{what}")),
+    ) {
         Ok(summary) => Ok(summary.to_string()),
         Err(Failed { error, history, .. }) => {
             let _ = temporary.keep();
@@ -92,10 +97,11 @@ fn campaign(args: &Args) -> Result<String, String> {
             let against =
                 args.against.to_possible_value().map_or_else(String::new, |value| value.get_name().into());
             let again = format!(
-                "data, logs and history are kept in {}\nto try again:   {program} --against {against} --seconds {} --seed {seed} --clients {}",
+                "data, logs and history are kept in {}\nto try again:   {program} --against {against} --seconds {} --seed {seed} --clients {} --client-delay-ms {}",
                 folder.display(),
                 args.seconds,
-                args.clients
+                args.clients,
+                args.client_delay_ms
             );
             let check = history.map(|path| format!("\nto check again: {program} --check {}", path.display()));
             Err(format!("{error}\n\n{again}{}", check.unwrap_or_default()))

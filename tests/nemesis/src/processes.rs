@@ -21,6 +21,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The room of a small disk. Much more than a node needs, so that it is full only when a filler takes the rest.
 const DISK_MIB: u32 = 512;
 
+/// Stands for the clients as the sender on a link.
+pub(crate) const CLIENTS: u64 = 0;
+
 /// The name of the filler.
 const FILLER: &str = "filler";
 
@@ -41,6 +44,8 @@ pub(crate) struct Processes {
     nodes: BTreeMap<u64, Node>,
     links: BTreeMap<(u64, u64), Link>,
     small: Option<Small>,
+    /// The state of the clients' links when there is no fault.
+    client_links: LinkState,
 }
 
 /// A node that has a small disk for itself.
@@ -68,12 +73,12 @@ impl Processes {
             nodes.insert(id, Node { address, data: folder.join(name), process, is_paused: false });
         }
         let mut links = BTreeMap::new();
-        for from in 1..=count {
+        for from in CLIENTS..=count {
             for to in (1..=count).filter(|to| *to != from) {
                 links.insert((from, to), Link::new(nodes[&to].address).await.map_err(io)?);
             }
         }
-        Ok(Self { nodes, links, small: None })
+        Ok(Self { nodes, links, small: None, client_links: LinkState::Open })
     }
 
     /// Gives the last node, which has no folder yet, a small disk for itself. Where the system does not allow that, it has none, unless
@@ -159,7 +164,7 @@ impl Processes {
         self.nodes[&id].address.to_string()
     }
 
-    /// Where all nodes are reached by clients, who do not pass the links.
+    /// Where all nodes listen.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.keys().map(|id| self.address(*id)).collect()
     }
@@ -224,6 +229,12 @@ impl Processes {
         }
     }
 
+    /// Delays all traffic on the clients' links from now on.
+    pub(crate) fn delay_clients(&mut self, delay: Duration) {
+        self.client_links = if delay.is_zero() { LinkState::Open } else { LinkState::Slow(delay) };
+        self.set_links(&[CLIENTS], &self.ids(), self.client_links);
+    }
+
     /// Ends all connections between nodes. New ones can be made at once.
     pub(crate) fn reset_links(&self) {
         self.links.values().for_each(Link::reset);
@@ -232,8 +243,8 @@ impl Processes {
     /// All links open, nobody is paused, and there is room on all disks. Returns those that do not run.
     pub(crate) async fn heal(&mut self) -> Result<Vec<u64>, Error> {
         self.empty_disk().await?;
-        for link in self.links.values() {
-            link.set(LinkState::Open);
+        for ((from, _), link) in &self.links {
+            link.set(if *from == CLIENTS { self.client_links } else { LinkState::Open });
         }
         for id in self.ids() {
             self.resume(id)?;

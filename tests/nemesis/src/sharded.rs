@@ -1,5 +1,6 @@
 //! `Sharded`: hosts of `shards`, whose regions split and move while money goes from one to the other.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::Error;
 use crate::load::Reads;
-use crate::processes::Processes;
+use crate::processes::{CLIENTS, Processes};
 use crate::target::Target;
 use client::ShardsClient;
+use mishap::Mishap;
 use money::Money;
 use operator::Operator;
 
 mod client;
+mod mishap;
 mod money;
 mod operator;
 
@@ -27,6 +30,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A host that was drained stays so for so long. In less time it would lose few of its regions.
 const DRAINED_FOR: Duration = Duration::from_secs(10);
+
+/// One round of so many has a [`Mishap`].
+const MISHAP_ROUNDS: usize = 4;
 
 /// How many replicas each region has, when all is well.
 const REPLICAS: usize = 3;
@@ -42,6 +48,9 @@ pub(crate) struct Sharded {
     drained: Vec<(u64, Instant)>,
     money: Option<Money>,
     operator: Option<Operator>,
+    /// The host whose place a process of another deployment has taken.
+    stranger: Option<u64>,
+    mishaps: BTreeMap<Mishap, u64>,
 }
 
 /// All that the directory knows.
@@ -83,6 +92,9 @@ fn trouble(map: &Map, hosts: usize) -> Result<(), Error> {
         if voters.len() != REPLICAS || placed.replicas.len() != REPLICAS {
             return Err(format!("region {group} has the replicas {:?}", placed.replicas));
         }
+        if let Some(id) = map.conditions.get(group).and_then(|condition| condition.silent.first()) {
+            return Err(format!("replica {id} of region {group} is unhealthy"));
+        }
         if !leader.is_some_and(|leader| voters.contains(&leader)) {
             return Err(format!("region {group} with the voters {voters:?} is led by {leader:?}"));
         }
@@ -92,7 +104,7 @@ fn trouble(map: &Map, hosts: usize) -> Result<(), Error> {
 
 impl Sharded {
     fn spawn(&mut self, id: u64) -> Result<(), Error> {
-        let (address, first) = (self.processes.address(id), self.processes.address(1));
+        let address = self.processes.address(id);
         let via =
             self.processes.links_from(id).map(|(to, at)| format!("{}={at}", self.processes.address(to)));
         let via = via.collect::<Vec<_>>().join(",");
@@ -102,8 +114,8 @@ impl Sharded {
                 .to_vec();
         args.extend(["--data-dir".into(), self.processes.data(id).as_os_str().to_owned()]);
         args.extend(SETTINGS.map(OsString::from));
-        if id != 1 {
-            args.extend(["--join", &first].map(OsString::from));
+        if id != 1 || self.mishaps.contains_key(&Mishap::LoseDisk) {
+            args.extend(["--join", &self.processes.addresses().join(",")].map(OsString::from));
         }
         self.processes.start(id, &args)
     }
@@ -138,7 +150,15 @@ impl Target for Sharded {
     fn begin(mut processes: Processes) -> Result<Self, Error> {
         processes.mount_small_disk()?;
         let client = Grpc::default().client(processes.addresses());
-        let mut hosts = Self { processes, client, drained: Vec::new(), money: None, operator: None };
+        let mut hosts = Self {
+            processes,
+            client,
+            drained: Vec::new(),
+            money: None,
+            operator: None,
+            stranger: None,
+            mishaps: BTreeMap::new(),
+        };
         for id in hosts.processes.ids() {
             hosts.spawn(id)?;
         }
@@ -171,7 +191,10 @@ impl Target for Sharded {
         seed: u64,
     ) -> Result<(Vec<ShardsClient>, Vec<ShardsClient>), Error> {
         let addresses = self.processes.addresses();
-        let connect = || Grpc::default().client(addresses.clone());
+        let links = self.processes.links_from(CLIENTS);
+        let via: BTreeMap<_, _> =
+            links.map(|(to, at)| (self.processes.address(to), at.to_string())).collect();
+        let connect = || Grpc::default().via(via.clone()).client(addresses.clone());
         self.money = Some(Money::open(connect()).await?);
         self.operator = Some(Operator::start(connect(), seed));
         Ok(((0..count).map(|_| ShardsClient::new(connect(), reads)).collect(), Vec::new()))
@@ -213,6 +236,27 @@ impl Target for Sharded {
         self.undrain(DRAINED_FOR).await
     }
 
+    async fn inject_own(
+        &mut self,
+        round: usize,
+        rng: &mut fastrand::Rng,
+        timeout: Duration,
+    ) -> Result<Option<&'static str>, Error> {
+        if !(round + 1).is_multiple_of(MISHAP_ROUNDS) {
+            return Ok(None);
+        }
+        let mishap = Mishap::ALL[round / MISHAP_ROUNDS % Mishap::ALL.len()];
+        *self.mishaps.entry(mishap).or_default() += 1;
+        self.cause(mishap, rng, timeout).await?;
+        Ok(Some(mishap.name()))
+    }
+
+    async fn end_own(&mut self) -> Result<(), Error> {
+        let Some(id) = self.stranger.take() else { return Ok(()) };
+        self.processes.check_running()?;
+        self.processes.kill(id).await
+    }
+
     /// The operator looks all the time.
     async fn look(&mut self) {}
 
@@ -236,7 +280,9 @@ impl Target for Sharded {
 
     fn seen(&self) -> String {
         let operator = self.operator.as_ref().map(Operator::to_string).unwrap_or_default();
-        format!("{operator}\n{}", self.money())
+        let mishaps = Mishap::ALL
+            .map(|mishap| format!("{}: {}", mishap.name(), self.mishaps.get(&mishap).unwrap_or(&0)));
+        format!("{}\n{operator}\n{}", mishaps.join(", "), self.money())
     }
 
     fn missing(&self) -> Vec<&'static str> {

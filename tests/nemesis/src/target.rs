@@ -102,8 +102,24 @@ pub(crate) trait Target: Sized {
         }
     }
 
+    /// Injects a fault that is specific to this store, if it has one for this round, and returns its name. No other fault joins it.
+    async fn inject_own(
+        &mut self,
+        _round: usize,
+        _rng: &mut fastrand::Rng,
+        _timeout: Duration,
+    ) -> Result<Option<&'static str>, Error> {
+        Ok(None)
+    }
+
+    /// Ends what [`heal`](Self::heal) would leave of such a fault.
+    async fn end_own(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// All links open, all nodes run.
     async fn heal(&mut self) -> Result<(), Error> {
+        self.end_own().await?;
         for id in self.processes().heal().await? {
             self.restart(id)?;
         }

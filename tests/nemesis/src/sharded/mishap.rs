@@ -1,0 +1,101 @@
+//! Faults that only `shards` is subjected to.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use shards::grpc::Grpc;
+use shards::protocol::Wish;
+
+use super::{Sharded, map, wish};
+use crate::Error;
+use crate::link::LinkState;
+use crate::processes::CLIENTS;
+use crate::target::{POLL_INTERVAL, Target};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mishap {
+    /// Clients cannot reach two hosts, which still reach each other.
+    CutClients,
+    /// A host restarts with an empty data directory.
+    LoseDisk,
+    /// A host of another deployment takes the id and address of a host, and names this deployment in `--join`.
+    CrossDeployments,
+}
+
+impl Mishap {
+    pub(super) const ALL: [Self; 3] = [Self::CrossDeployments, Self::LoseDisk, Self::CutClients];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::CutClients => "cut client traffic",
+            Self::LoseDisk => "lose a disk",
+            Self::CrossDeployments => "cross two deployments",
+        }
+    }
+}
+
+impl Sharded {
+    pub(super) async fn cause(
+        &mut self,
+        mishap: Mishap,
+        rng: &mut fastrand::Rng,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let mut hosts = self.processes.ids();
+        rng.shuffle(&mut hosts);
+        let victim = hosts[0];
+        match mishap {
+            Mishap::CutClients => {
+                let cut = if rng.bool() { LinkState::Cut } else { LinkState::Stalled };
+                self.processes.set_links(&[CLIENTS], &hosts[..2], cut);
+            }
+            Mishap::LoseDisk => {
+                self.wait_healthy("three healthy replicas of every region", timeout).await?;
+                self.processes.kill(victim).await?;
+                wipe(self.processes.data(victim))
+                    .map_err(|error| format!("cannot wipe host {victim}: {error}"))?;
+            }
+            Mishap::CrossDeployments => {
+                self.processes.kill(victim).await?;
+                self.stranger = Some(victim);
+                let created = tokio::time::timeout(timeout, self.create_stranger(victim)).await;
+                created.map_err(|_| "the other deployment did not split its region")??;
+                let (address, join) = (self.processes.address(victim), self.processes.address(hosts[1]));
+                self.start_stranger(victim, &["--listen", &address, "--join", &join])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a deployment whose region and replica ids collide with those under test.
+    async fn create_stranger(&mut self, id: u64) -> Result<(), Error> {
+        let address = kv::process::free_addresses(1).map_err(|error| error.to_string())?[0].to_string();
+        self.start_stranger(id, &["--listen", &address])?;
+        let client = Grpc::default().client(vec![address]);
+        for key in [b"4", b"8"].map(Vec::from) {
+            while !map(&client).await.is_ok_and(|map| map.directory.map().contains_key(&key)) {
+                // The loop retries a failure.
+                let _ = wish(&client, &Wish::Split(key.clone())).await;
+                tokio::time::sleep(POLL_INTERVAL).await; // paces the polling
+            }
+        }
+        self.processes.kill(id).await
+    }
+
+    fn start_stranger(&mut self, id: u64, flags: &[&str]) -> Result<(), Error> {
+        let mut args: Vec<OsString> =
+            ["shards", "serve", &id.to_string()].iter().chain(flags).map(OsString::from).collect();
+        args.extend(["--data-dir".into(), self.processes.data(id).with_extension("stranger").into()]);
+        self.processes.start(id, &args)
+    }
+}
+
+/// Keeps `dir` itself, which may be a mount point.
+fn wipe(dir: &Path) -> std::io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| {
+        let path = entry?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    })
+}
