@@ -66,6 +66,8 @@ struct Inner<C: TypeConfig> {
     id: C::NodeId,
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
+    /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
+    blocked: Mutex<BTreeMap<GroupId, C::NodeId>>,
     /// Groups that are being opened or removed, and who waits for them.
     opening: Mutex<BTreeMap<GroupId, Vec<Waiter<C>>>>,
     /// The host was shut down: nothing is opened any more.
@@ -158,6 +160,7 @@ impl<C: TypeConfig> Host<C> {
             id,
             nodes: RwLock::default(),
             stored: Mutex::new(stored.clone()),
+            blocked: Mutex::default(),
             opening: Mutex::default(),
             is_closed: AtomicBool::new(false),
             interval,
@@ -193,12 +196,12 @@ impl<C: TypeConfig> Host<C> {
         self.inner.id
     }
 
-    /// The local node of `group`, if it is running.
+    /// The local node of `group`, even if it has [stopped](crate::RaftMetrics::fatal). [`open`](Self::open) restarts it.
     pub fn get(&self, group: GroupId) -> Option<Raft<C>> {
         self.inner.nodes().get(&group).cloned()
     }
 
-    /// All running nodes, with their groups.
+    /// All local nodes, including stopped ones, with their groups.
     pub fn nodes(&self) -> Vec<(GroupId, Raft<C>)> {
         self.inner.nodes().iter().map(|(group, raft)| (*group, raft.clone())).collect()
     }
@@ -260,6 +263,7 @@ impl<C: TypeConfig> Host<C> {
         lock(&self.inner.stored).insert(group, Stored::PartlyRemoved);
         self.inner.opener.remove(group).await?;
         lock(&self.inner.stored).remove(&group);
+        lock(&self.inner.blocked).remove(&group);
         Ok(())
     }
 

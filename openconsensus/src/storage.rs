@@ -383,8 +383,11 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
 
     /// Whether polling [`apply`](Self::apply) may hold its thread for long: by blocking I/O, a contended lock or heavy computation.
     ///
-    /// With the default, `true`, it runs in a task of the node's own, and delays neither elections nor other groups. Return `false` if
-    /// `apply` only makes short changes in memory, or awaits another thread. The worker then polls it directly, which is faster.
+    /// With the default, `true`, it runs in a task of the node's own. That task still holds a runtime thread, and as many blocked
+    /// calls as there are threads stall every node of the process. Move long work to `spawn_blocking` or a thread of your own.
+    ///
+    /// Return `false` if `apply` only makes short changes in memory, or awaits another thread. The worker then polls it directly,
+    /// which is faster.
     fn apply_may_block(&self) -> bool {
         true
     }

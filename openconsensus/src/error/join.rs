@@ -31,7 +31,7 @@ pub enum JoinError<C: TypeConfig> {
         reason: Option<String>,
     },
     /// The node is reachable but was rejected, or rejected this one: for example a wrong cluster name, address,
-    /// certificate or schema.
+    /// certificate, schema or deployment id.
     #[error("node {id} cannot become a member before this is corrected: {reason}")]
     Refused {
         /// The node.

@@ -72,9 +72,11 @@ impl<C: TypeConfig> Host<C> {
             });
         }
         let is_rejected = !messages.is_empty() && !monitor.admits(from);
+        let local = monitor.identity.deployment;
         drop(monitor);
         if is_rejected {
-            messages.clear();
+            // A host whose deployment id was corrected may send no heartbeat until it has joined a group.
+            messages.retain(|message| message.has_deployment_tag(local));
         }
         self.inner.miss(silent);
     }

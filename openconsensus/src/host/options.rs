@@ -14,7 +14,7 @@ pub struct HostOptions {
 }
 
 impl HostOptions {
-    /// Sets how many tasks drive the groups, at least one. The default is half of the runtime's
+    /// Sets how many tasks drive the groups; 0 means 1. The default is half of the runtime's
     /// [threads](crate::AsyncRuntime::threads), at most 16.
     #[must_use]
     pub fn workers(mut self, workers: usize) -> Self {

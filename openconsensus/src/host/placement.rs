@@ -10,7 +10,7 @@ use anyerror::AnyError;
 use futures::{StreamExt, stream};
 
 use crate::driver::watchers::Unread;
-use crate::error::TransferError;
+use crate::error::{ChangeMembershipError, TransferError};
 use crate::membership::{Membership, MembershipChange};
 use crate::metrics::Standing;
 use crate::raft::Raft;
@@ -72,8 +72,8 @@ impl<C: TypeConfig> Host<C> {
     }
 
     /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time, and deletes their stores.
-    /// For each group, `successor` returns an unused node id on another host and its address, or `None` to shrink the
-    /// group.
+    /// For each group, `successor` returns an unused node id on a host without a replica of it, and its address, or
+    /// `None` to shrink the group.
     ///
     /// Returns the groups that remain, with the reason: for example a sole member without a successor, or a replacement
     /// that did not finish within `timeout`. Their data is kept and replacements continue, so call it again.
@@ -110,13 +110,30 @@ impl<C: TypeConfig> Host<C> {
                 ));
             }
             Standing::Voter | Standing::Learner => match successor(group, &metrics.membership.membership) {
-                Some((id, node)) => raft.replace(raft.id(), id, node, timeout).await.map(drop),
+                Some((id, node)) => {
+                    let replaced = raft.replace(raft.id(), id, node, timeout).await;
+                    if let Err(ChangeMembershipError::Join(_)) = replaced {
+                        check_vacant(&metrics.membership.membership, id)?;
+                    }
+                    replaced.map(drop)
+                }
                 None => {
                     raft.change_membership(MembershipChange::Remove([raft.id()].into()), None).await.map(drop)
                 }
             },
         };
-        changed.map_err(|error| AnyError::new(&error))?;
-        self.remove(group, raft.id()).await.map_err(|error| AnyError::new(&error))
+        changed.map_err(AnyError::error)?;
+        self.remove(group, raft.id()).await.map_err(AnyError::error)
+    }
+}
+
+/// Fails if another member is on the host of `successor`.
+fn check_vacant<C: TypeConfig>(membership: &Membership<C>, successor: C::NodeId) -> Result<(), AnyError> {
+    let host = C::host(successor);
+    match membership.nodes().keys().find(|id| **id != successor && C::host(**id) == host) {
+        Some(present) => Err(AnyError::error(format!(
+            "cannot add node {successor}: host {host} already has node {present} of this group; choose another host"
+        ))),
+        None => Ok(()),
     }
 }

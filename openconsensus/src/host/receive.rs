@@ -47,7 +47,14 @@ impl<C: TypeConfig> Host<C> {
                 let (host, id) = (self.clone(), present.id());
                 self.inner.opener.spawn(Box::pin(async move { host.make_room(group, id).await }));
             }
-            Some(_) => {}
+            Some(present) => {
+                if lock(&self.inner.blocked).insert(group, nodes.to) != Some(nodes.to) {
+                    tracing::warn!(
+                        name: "raft.host.occupied", host = %self.id(), group, node = %nodes.to, present = %present.id(),
+                        "ignored an invitation: the group has another node here; remove it from the host if it is no longer a member"
+                    );
+                }
+            }
             None => {
                 if let Found::Absent(_answer) = self.inner.find(group) {
                     self.inner.opener.open(self.inner.clone(), group, nodes.to);
@@ -86,8 +93,10 @@ impl<C: TypeConfig> Host<C> {
         raft.receive_snapshot(request, data).await
     }
 
-    /// Calls [`Raft::report_unreachable`] for `host` on all nodes that are not quiesced.
+    /// Calls [`Raft::report_unreachable`] for `host` on all nodes that are not quiesced. For a few seconds, heartbeats also
+    /// take that host's inbound route, in case it has moved.
     pub fn report_unreachable(&self, host: C::NodeId) {
+        lock(&self.inner.common.monitor).report_unreachable(host);
         let nodes = self.inner.nodes();
         nodes.values().filter(|raft| !raft.is_resting()).for_each(|raft| raft.report_unreachable(host));
     }

@@ -108,6 +108,10 @@ impl<C: TypeConfig> Message<C> {
         }
     }
 
+    pub(crate) fn has_deployment_tag(&self, deployment: DeploymentId) -> bool {
+        self.is_handshake() && self.recipient.store == tag(deployment)
+    }
+
     pub(crate) fn is_of_other_deployment(&self, local: DeploymentId) -> bool {
         let found = self.recipient.store;
         self.is_handshake() && !local.is_none() && found.bits() >> 64 == TAG_MARKER && found != tag(local)

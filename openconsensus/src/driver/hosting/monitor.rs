@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
-use crate::identity::{HostIdentity, StoreId};
+use crate::identity::{DeploymentId, HostIdentity, StoreId};
 use crate::message::Message;
 use crate::message::host::HostMessage;
 use crate::type_config::{GroupId, TypeConfig};
@@ -23,6 +23,8 @@ use peer::{Foreign, Peer};
 const GROUPS_PER_TICK: usize = 512;
 /// A rejected sender that ignores this many requests for a heartbeat is another process, of version 0, and is admitted.
 const UNANSWERED_REQUESTS_MAX: u32 = 20;
+/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats its report.
+pub(in crate::driver) const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
 /// Why a local replica is interested in another host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +208,20 @@ impl<C: TypeConfig> Monitor<C> {
         }
     }
 
+    /// The deployment of `host`, if only a foreign process currently responds under that id.
+    pub(crate) fn foreign_deployment(&self, now: Instant, host: C::NodeId) -> Option<DeploymentId> {
+        let peer = self.peers.get(&host).filter(|peer| !peer.is_alive(now, self.timeout))?;
+        let foreign = peer.foreign.as_ref()?;
+        (now < foreign.heard_at + self.timeout).then_some(foreign.deployment)
+    }
+
+    /// The network cannot reach the address of `host`, which may have moved.
+    pub(crate) fn report_unreachable(&mut self, host: C::NodeId) {
+        if let Some(peer) = self.peers.get_mut(&host) {
+            peer.unreachable_until = self.ticked_at + self.timeout + UNREACHABLE_FOR;
+        }
+    }
+
     /// Call once per heartbeat interval.
     pub(crate) fn tick(&mut self, now: Instant) -> Actions<C> {
         let (identity, timeout) = (self.identity, self.timeout);
@@ -229,6 +245,10 @@ impl<C: TypeConfig> Monitor<C> {
             if 0 < peer.links {
                 let mut messages = vec![heartbeat(true)];
                 messages.extend(peer.quiesced.messages(identity.incarnation).map(HostMessage::encode));
+                // A host that has moved is still heard, over its own connection.
+                if now < peer.unreachable_until && peer.is_alive(now, timeout) {
+                    actions.send.push(Outgoing { host, address: None, messages: messages.clone() });
+                }
                 actions.send.push(Outgoing { host, address: peer.address.clone(), messages });
             }
             let has_rejected = std::mem::take(&mut peer.has_rejected);

@@ -57,7 +57,7 @@ impl<C: TypeConfig> Replica<C> {
             if let Body::ChangeResponse { answer: Err(error), .. } = &mut message.body
                 && let ChangeMembershipError::Join(error) = &mut **error
             {
-                explain(error, &*round.environment);
+                explain(error, self.hosted.as_ref().map(|(place, _)| place), &*round.environment);
             }
             if let Some((place, _)) = &self.hosted {
                 place.address(*peer, message);
@@ -80,7 +80,7 @@ impl<C: TypeConfig> Replica<C> {
             if let Reply::InitializeFailed(InitializeError::Join(error))
             | Reply::ChangeMembershipFailed(ChangeMembershipError::Join(error)) = &mut reply
             {
-                explain(error, &*round.environment);
+                explain(error, self.hosted.as_ref().map(|(place, _)| place), &*round.environment);
             }
             let appended = self.requests.answer(request, reply, now, read_timeout, times);
             let Some(Appended { first, writers, since }) = appended else { continue };

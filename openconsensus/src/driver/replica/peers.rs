@@ -1,8 +1,10 @@
 //! How a replica reaches its peers.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use crate::driver::Place;
+use crate::driver::monitor::UNREACHABLE_FOR;
 use crate::driver::round::environment::Environment;
 use crate::driver::round::outbox::Outbox;
 use crate::engine::Engine;
@@ -10,10 +12,8 @@ use crate::error::JoinError;
 use crate::membership::MembershipAt;
 use crate::message::Message;
 use crate::network::NetworkError;
+use crate::sync::lock;
 use crate::type_config::TypeConfig;
-
-/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats its report.
-const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
 pub(super) struct Peers<C: TypeConfig> {
     /// The membership at the previous [`update`](Self::update).
@@ -66,9 +66,23 @@ impl<C: TypeConfig> Peers<C> {
     }
 }
 
-/// Adds the network's reason to an error about silent nodes, unless the node that contacted them has given one.
-pub(super) fn explain<C: TypeConfig>(error: &mut JoinError<C>, environment: &dyn Environment<C>) {
+/// Adds the host's or network's reason to an error about silent nodes, unless the node that contacted them has given one.
+pub(super) fn explain<C: TypeConfig>(
+    error: &mut JoinError<C>,
+    place: Option<&Place<C>>,
+    environment: &dyn Environment<C>,
+) {
     let JoinError::Silent { nodes, reason: reason @ None } = error else { return };
+    if let Some(place) = place {
+        let (now, monitor) = (environment.now(), lock(&place.common.monitor));
+        let foreign = nodes.iter().find_map(|id| Some((*id, monitor.foreign_deployment(now, C::host(*id))?)));
+        if let Some((id, other)) = foreign {
+            let local = monitor.identity.deployment;
+            let reason = format!("its host belongs to deployment {other}, not {local}; check its address");
+            *error = JoinError::Refused { id, reason };
+            return;
+        }
+    }
     match nodes.iter().find_map(|id| Some((*id, environment.failure(C::host(*id))?))) {
         Some((id, NetworkError::Refused(reason))) => {
             *error = JoinError::Refused { id, reason: reason.to_string() };

@@ -48,6 +48,8 @@ pub(super) struct Fleet {
     pub(super) network: MemNetwork<Counter>,
     pub(super) disks: BTreeMap<u64, Disk>,
     filter: Arc<Mutex<Filter>>,
+    /// The machine that messages reach only along its inbound routes.
+    pub(super) moved: Arc<Mutex<Option<u64>>>,
     running: RefCell<BTreeMap<u64, (SimRuntime, Program)>>,
 }
 
@@ -83,6 +85,7 @@ impl Fleet {
             network,
             disks,
             filter: Arc::new(filter.into()),
+            moved: Arc::default(),
             running: RefCell::default(),
         };
         for machine in MACHINES {
@@ -128,7 +131,13 @@ impl Fleet {
     }
 
     fn port(&self, machine: u64, node: Option<(GroupId, u64)>) -> Port {
-        Port { machine, inner: self.network.node(machine), node, filter: self.filter.clone() }
+        Port {
+            machine,
+            inner: self.network.node(machine),
+            node,
+            filter: self.filter.clone(),
+            moved: self.moved.clone(),
+        }
     }
 
     pub(super) fn set_filter(

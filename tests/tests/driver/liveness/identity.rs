@@ -1,4 +1,4 @@
-//! Hosts of other deployments, and wiped hosts.
+//! Hosts of other deployments, and wiped or moved hosts.
 
 use openconsensus::{DeploymentId, HostOptions, InstallSnapshot, Recipient, SnapshotPart, StoreId};
 
@@ -16,9 +16,10 @@ fn an_invitation_of_another_deployment_creates_no_replica() {
                 fleet.restart_with(machine, HostOptions::default().deployment(deployment)).await;
             }
             let leader = fleet.bootstrap(1, &[1]).await;
-            leader.add_learner(2, (), None).await.unwrap_err();
+            let error = leader.add_learner(2, (), None).await.unwrap_err().to_string();
             assert!(fleet.replica(1, 2).is_none());
             if !loses_heartbeats {
+                assert!(error.contains(&format!("deployment {THEIRS}, not {OURS}")), "{error}");
                 assert_eq!(fleet.host(1).peers()[&2].rejected, Some(THEIRS));
                 assert_eq!(fleet.host(2).peers()[&1].rejected, Some(OURS));
             }
@@ -76,5 +77,43 @@ fn a_wiped_host_is_recognised_at_its_first_heartbeat() {
         leader.replace(3, 13, (), TIMEOUT * 10).await.unwrap();
         fleet.host(1).expect_store(3, new);
         assert_eq!(peer().lost_store, None);
+    });
+}
+
+#[test]
+fn a_host_joins_at_once_after_its_deployment_id_is_corrected() {
+    on_hosts(async |fleet| {
+        fleet.host(1).set_deployment(OURS).unwrap();
+        fleet.host(2).set_deployment(THEIRS).unwrap();
+        // Over gRPC, host 1 has no route for heartbeats until the two share a group.
+        fleet.set_filter(|from, _, message| from != 1 || message.between.is_some());
+        let leader = fleet.bootstrap(1, &[1]).await;
+        leader.add_learner(2, (), None).await.unwrap_err();
+        fleet.restart_with(2, HostOptions::default().deployment(OURS)).await;
+        fleet.within(TIMEOUT, "node 2 to join", leader.add_learner(2, (), None)).await.unwrap();
+        fleet.set_filter(|_, _, _| true);
+        leader.write(1).await.unwrap();
+        fleet.soon("node 2 to catch up", || fleet.replica(1, 2).unwrap().count.get() == 1).await;
+        fleet.soon("the rejection to end", || fleet.host(1).peers()[&2].rejected.is_none()).await;
+    });
+}
+
+#[test]
+fn a_moved_host_stays_quiesced_and_receives_writes() {
+    on_hosts(async |fleet| {
+        let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
+        *fleet.moved.lock().unwrap() = Some(3);
+        fleet.restart(3).await;
+        for step in 0..60 {
+            (1..=2).for_each(|machine| fleet.host(machine).report_unreachable(3));
+            fleet.world.let_pass(TIMEOUT).await;
+            if (20..40).contains(&step) {
+                assert!(fleet.host(3).peers()[&1].is_alive);
+                assert!(fleet.metrics(1).all(|node| node.is_resting));
+            } else if step == 40 {
+                leader.write(1).await.unwrap();
+            }
+        }
+        assert_eq!(fleet.replica(1, 3).unwrap().count.get(), 1);
     });
 }

@@ -77,3 +77,20 @@ fn an_interrupted_removal_is_finished_and_never_reopened() {
         assert!(fleet.replica(1, 1).is_none() && fleet.host(1).nodes().is_empty());
     });
 }
+
+#[test]
+fn a_successor_needs_a_host_without_a_node_of_its_group() {
+    on_hosts(async |fleet| {
+        let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
+        fleet.quiesced(1).await;
+        fleet.kill(5);
+        for (id, start) in [(12, "cannot add node 12: host 2 already has node 2"), (5, "nodes {5} are")] {
+            let error = fleet.host(3).drain(1, TIMEOUT * 10, |_, _| Some((id, ()))).await[&1].to_string();
+            assert!(error.starts_with(start), "{error}");
+        }
+        leader.replace(3, 4, (), TIMEOUT * 10).await.unwrap();
+        leader.replace(4, 13, (), TIMEOUT * 10).await.unwrap_err();
+        fleet.remove(1, 3).await;
+        leader.replace(4, 13, (), TIMEOUT * 10).await.unwrap();
+    });
+}

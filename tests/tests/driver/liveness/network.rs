@@ -20,10 +20,15 @@ pub(super) struct Port {
     /// The group and id of a standalone node. A host routes its messages itself.
     pub(super) node: Option<(GroupId, u64)>,
     pub(super) filter: Arc<Mutex<Filter>>,
+    /// The machine that messages reach only along its inbound routes.
+    pub(super) moved: Arc<Mutex<Option<u64>>>,
 }
 
 impl RaftNetwork<Counter> for Port {
     fn send(&self, peer: u64, node: Option<&()>, mut messages: Vec<Message<Counter>>) {
+        if node.is_some() && *self.moved.lock().unwrap() == Some(peer) {
+            return;
+        }
         messages.retain_mut(|message| {
             if let Some((group, from)) = self.node {
                 (message.recipient.group, message.between) = (group, Some(Between { from, to: peer }));

@@ -62,6 +62,8 @@ pub(super) struct Foreign {
 
 pub(super) struct Peer<C: TypeConfig> {
     pub(super) address: Option<C::Node>,
+    /// Until when that address counts as unreachable.
+    pub(super) unreachable_until: Instant,
     /// How many links local replicas have to it.
     pub(super) links: usize,
     /// Its latest accepted heartbeat.
@@ -90,6 +92,7 @@ impl<C: TypeConfig> Peer<C> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             address: None,
+            unreachable_until: now,
             links: 0,
             heartbeat: None,
             expected_store: StoreId::NONE,
