@@ -124,6 +124,7 @@ impl Groups<Counter> for Counters {
     type StateMachine = Sum;
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        // By default a node has its host's id. If you override `TypeConfig::host`, store the id that `open` gets.
         Ok(self.log.groups().into_iter().map(|group| (group, self.host)).collect())
     }
 
@@ -133,11 +134,22 @@ impl Groups<Counter> for Counters {
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
         let file = self.folder.join(group.to_string());
+        let (marker, directory) = (file.with_extension("removing"), fs::File::open(&self.folder)?);
+        fs::File::create(&marker)?;
+        directory.sync_all()?;
         if file.exists() {
             fs::remove_file(file)?;
+            directory.sync_all()?;
         }
-        // The log goes last: after a crash the host reopens the group, and the caller can remove it again.
-        self.log.remove(group).await
+        self.log.remove(group).await?;
+        fs::remove_file(marker)?;
+        directory.sync_all()
+    }
+
+    async fn unfinished_removals(&self) -> io::Result<Vec<GroupId>> {
+        let files = fs::read_dir(&self.folder)?.collect::<io::Result<Vec<_>>>()?;
+        let marked = |file: &fs::DirEntry| file.file_name().to_str()?.strip_suffix(".removing")?.parse().ok();
+        Ok(files.iter().filter_map(marked).collect())
     }
 }
 
