@@ -14,7 +14,7 @@ use crate::stderr;
 /// The options of an export.
 #[derive(Clone, Debug, clap::Args)]
 pub struct OutputArgs {
-    /// The file; `-` for standard output
+    /// The file, which is replaced if it exists; `-` for standard output
     #[arg(default_value = "-")]
     file: PathBuf,
     /// The line format. Default: JSON lines for .jsonl, .ndjson and .json, otherwise tab-separated

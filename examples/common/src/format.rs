@@ -106,7 +106,13 @@ pub enum Backslashes {
 
 fn parse_tsv(line: &[u8], backslashes: Backslashes) -> Result<Pair, String> {
     let Some(tab) = line.iter().position(|byte| *byte == b'\t') else {
-        let hint = if line.starts_with(b"{") { "; for JSON lines, pass --format jsonl" } else { "" };
+        let hint = if line.starts_with(b"{") {
+            "; for JSON lines, pass --format jsonl"
+        } else if line.starts_with(b"\"") != line.ends_with(b"\"") {
+            "; a quoted field cannot span lines"
+        } else {
+            ""
+        };
         return Err(format!("there is no tab between key and value{hint}"));
     };
     let (key, value) = (&line[..tab], &line[tab + 1..]);

@@ -87,7 +87,9 @@ fn read_until_closed(
     };
     let mut batch = Batch::default();
     let mut warned = Vec::new();
-    for (line, read) in (1..).zip(Lines::with_limit(input, reading.line_bytes)) {
+    let mut lines = Lines::with_limit(input, reading.line_bytes);
+    for line in 1.. {
+        let Some(read) = lines.next() else { break };
         let text = match read {
             Ok(read) => read.text,
             Err(error) => return batch.send(events).and_then(|()| failed(line, error)),
@@ -97,7 +99,11 @@ fn read_until_closed(
         }
         let parsed = text.and_then(|text| {
             let pair = reading.format.parse_pair(&text, reading.backslashes, reading.keys)?;
-            if let Some(warning) = reading.warning(&text, &pair).filter(|warning| !warned.contains(warning)) {
+            let escapes = reading.escape_warning(&text, lines.is_crlf);
+            for warning in reading.warning(&text, &pair).into_iter().chain(escapes) {
+                if warned.contains(&warning) {
+                    continue;
+                }
                 warned.push(warning);
                 tracing::warn!(line, "{warning}");
             }
@@ -129,13 +135,25 @@ impl Reading {
     /// Why a well-formed line may not mean what its author intended.
     pub(super) fn warning(&self, line: &[u8], (key, value): &Pair) -> Option<&'static str> {
         let is_quoted = |field: &[u8]| matches!(field, [b'"', .., b'"']);
+        let is_unclosed = |field: &[u8]| {
+            field.starts_with(b"\"") && field.split(|byte| *byte == b'"').count().is_multiple_of(2)
+        };
         if str::from_utf8(line).is_err() {
             Some("the input is not UTF-8; values are stored byte for byte")
         } else if self.format == Format::Tsv && (is_quoted(key) || is_quoted(value)) {
             Some("a field is quoted, as spreadsheets write it; the quotes are stored as data")
+        } else if self.format == Format::Tsv && is_unclosed(value) {
+            Some("a quoted field does not end on its line; a multi-line cell is cut there, so use JSON lines")
         } else {
             None
         }
+    }
+
+    /// An export never has CRLF, so backslashes in such a line are probably those of Windows paths.
+    fn escape_warning(&self, line: &[u8], is_crlf: bool) -> Option<&'static str> {
+        let has_escapes = self.format == Format::Tsv && self.backslashes == Backslashes::Escape;
+        (is_crlf && has_escapes && line.contains(&b'\\'))
+            .then_some(r"backslashes are read as escapes; to keep a path such as C:\temp, pass --raw")
     }
 
     /// Whether the line is only whitespace, and not the export of a pair of whitespace.

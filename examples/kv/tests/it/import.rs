@@ -50,3 +50,16 @@ async fn an_import_stops_when_the_cluster_cannot_be_written_to() {
     assert!(ended.out.contains("imported 0 lines"), "{ended:?}");
     ended.fails(3, "stopped at line 1");
 }
+
+#[tokio::test]
+async fn multi_line_cells_and_windows_paths_get_a_warning() {
+    let (address, _) = server(vec![]).await;
+    let ended = import(&address, &[], "a\t\"one\ntwo\"\r\n".into()).await;
+    assert!(ended.err.contains("multi-line cell"), "{ended:?}");
+    ended.fails(1, "a quoted field cannot span lines");
+    for (args, end, warns) in [(&[][..], "\r\n", true), (&[], "\n", false), (&["--raw"], "\r\n", false)] {
+        let ended = import(&address, args, format!(r"a{}C:\temp\new{end}", '\t')).await;
+        assert_eq!(ended.err.contains("--raw"), warns, "{ended:?}");
+        ended.ok();
+    }
+}
