@@ -11,7 +11,8 @@ use std::str::FromStr;
 ///
 /// What is wrong with it, and what would be right.
 pub fn parse_address(text: &str) -> Result<String, String> {
-    let (peers, clients) = split(text);
+    // The slashes of a URL do not separate two ports.
+    let (peers, clients) = if text.contains("://") { (text, None) } else { split(text) };
     parse_port(peers)?;
     clients.map_or(Ok(String::new()), parse_port)?;
     Ok(text.to_owned())
@@ -36,6 +37,9 @@ pub fn for_clients(address: &str) -> &str {
 pub fn parse_port(text: &str) -> Result<String, String> {
     let wrong =
         |reason: &str| format!("{text:?} is not an address: {reason}; write host:port, as in 127.0.0.1:7001");
+    if text.contains("://") {
+        return Err(wrong("it is a URL"));
+    }
     let (host, port) = text.rsplit_once(':').ok_or_else(|| wrong("it has no port"))?;
     if host.is_empty() {
         return Err(wrong("it has no host"));

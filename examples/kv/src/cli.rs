@@ -114,7 +114,7 @@ pub struct ClientArgs {
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
         required = true,
-        value_parser = parse_address
+        value_parser = |text: &str| parse_address(text.trim())
     )]
     endpoints: Vec<String>,
     /// Deadline of a request in seconds, including retries

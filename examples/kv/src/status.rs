@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use comfy_table::{LineStyle, Table, TableStyle};
+use futures::future::join_all;
 use openconsensus_network_grpc::cluster::format_id;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
+use crate::address::for_clients;
 use crate::cli::ClientArgs;
 use crate::client::{Client, ClientError, Member, NodeStatus};
 use crate::outcome::{Exit, Result, say};
@@ -61,6 +63,9 @@ pub async fn cluster_status(client: &Client, patience: Duration) -> Result<Clust
         asked.spawn(async move { ask(&client, member, cluster).await });
     }
     let mut all: Vec<MemberStatus> = asked.join_all().await;
+    if all.iter().any(|one| one.status.is_none()) {
+        find_moved(&client.with_timeout(patience), &mut all, first.cluster_id.as_deref()).await;
+    }
     all.sort_by_key(|one| one.member.id);
     // Of two that believe to lead, the one with the higher term is right.
     let leads = |one: &&MemberStatus| one.status.as_ref().is_some_and(|status| status.role == "leader");
@@ -70,6 +75,26 @@ pub async fn cluster_status(client: &Client, patience: Duration) -> Result<Clust
         .max_by_key(|one| one.status.as_ref().map(|status| status.term))
         .map(|one| one.member.id);
     Ok(ClusterStatus { leader, members: all })
+}
+
+/// Looks among the endpoints for members that now advertise another address.
+async fn find_moved(client: &Client, all: &mut [MemberStatus], cluster: Option<&str>) {
+    let mut endpoints = client.endpoints().to_vec();
+    endpoints
+        .retain(|endpoint| all.iter().all(|one| for_clients(&one.member.address) != for_clients(endpoint)));
+    let found = join_all(endpoints.iter().map(|endpoint| client.status(endpoint))).await;
+    for status in found.into_iter().flatten().filter(|status| status.cluster_id.as_deref() == cluster) {
+        let NodeStatus { id, address, .. } = &status;
+        let member = all.iter_mut().find(|one| one.member.id == *id);
+        if let Some(one) = member.filter(|one| one.member.address != *address) {
+            one.error = Some(format!(
+                "it runs at {address}, but the membership has {}: run `kv member address {id}={address}`; \
+                 if there is no leader, first restart the nodes with --peer-via",
+                one.member.address
+            ));
+            one.status = Some(status);
+        }
+    }
 }
 
 /// Asks a member of the cluster with the id `cluster`.

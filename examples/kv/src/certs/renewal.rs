@@ -12,6 +12,7 @@ use yasna::parse_der;
 use crate::outcome::{Failure, Result, say};
 
 /// Replaces the certificate that has the name and key of `renewed`, if it expires before the Unix time `needed_until`.
+/// Fails if the file has no such certificate.
 pub(super) fn renew(path: &Path, renewed: &rcgen::Certificate, needed_until: i64) -> Result<()> {
     let failed = |error: io::Error| Failure::negative(format!("cannot renew {}: {error}", path.display()));
     let mut file = fs::read(path).map_err(failed)?;
@@ -20,9 +21,17 @@ pub(super) fn renew(path: &Path, renewed: &rcgen::Certificate, needed_until: i64
         let summary = Summary::of(&CertificateDer::from_pem_slice(&file[range.clone()]).ok()?)?;
         (summary.subject_and_key == own.subject_and_key).then_some((summary.not_after, range))
     });
-    let pem = renewed.pem();
+    let (pem, der) = (renewed.pem(), own.subject_and_key.concat());
     match versions.max_by_key(|(not_after, _)| *not_after) {
-        None => say!("warning: {} has no PEM certificate of the CA that signs", path.display())?,
+        None if file.windows(der.len()).any(|bytes| bytes == der) => {
+            say!("warning: the CA in {} is DER, so it is not renewed", path.display())?;
+        }
+        None => {
+            return Err(Failure::negative(format!(
+                "{} has no certificate that matches ca-key.pem: use the two files of one CA from `kv certs`",
+                path.display()
+            )));
+        }
         Some((not_after, _)) if needed_until <= not_after => {}
         Some((_, range)) => {
             file.splice(range, pem.trim_end().bytes());

@@ -79,7 +79,8 @@ struct Rejections {
     /// The nodes that have rejected the client's certificate or cluster id since the last other outcome.
     addresses: BTreeSet<String>,
     wrong_cluster: Option<String>,
-    has_reached_member: bool,
+    /// The addresses where the latest attempt may have reached a member.
+    members: BTreeSet<String>,
 }
 
 impl Rejections {
@@ -87,7 +88,11 @@ impl Rejections {
         if let Attempt::WrongCluster(reason) = attempt {
             self.wrong_cluster = Some(format!("{address}: {reason}"));
         }
-        self.has_reached_member |= matches!(attempt, Attempt::Again { .. });
+        if matches!(attempt, Attempt::Again { .. }) {
+            self.members.insert(address.to_owned());
+        } else {
+            self.members.remove(address);
+        }
         if matches!(attempt, Attempt::Stranger(_) | Attempt::WrongCluster(_)) {
             self.addresses.insert(address.to_owned());
         } else {
@@ -107,7 +112,7 @@ impl Rejections {
 
     fn into_error(self, waited: Duration, last: String) -> ClientError {
         let last = match self.wrong_cluster {
-            Some(reason) if !self.has_reached_member => return ClientError::Refused(reason),
+            Some(reason) if self.members.is_empty() => return ClientError::Refused(reason),
             Some(reason) if reason != last => format!("{last}; {reason}"),
             Some(_) | None => last,
         };

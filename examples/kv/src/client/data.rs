@@ -185,7 +185,7 @@ impl Client {
     ///
     /// `Unavailable` when that node could not confirm in time that it has them all.
     pub async fn backup(&self, endpoint: &str) -> Result<BackupParts, ClientError> {
-        self.backup_at(endpoint, proto::Consistency::Linearizable).await
+        self.backup_at(Target::Only(endpoint), proto::Consistency::Linearizable).await
     }
 
     /// As [`backup`](Self::backup), but what the node has, without asking any other: it may be old.
@@ -194,16 +194,26 @@ impl Client {
     ///
     /// `Unavailable` when the node does not respond in time.
     pub async fn backup_local(&self, endpoint: &str) -> Result<BackupParts, ClientError> {
-        self.backup_at(endpoint, proto::Consistency::Local).await
+        self.backup_at(Target::Only(endpoint), proto::Consistency::Local).await
+    }
+
+    /// As [`backup`](Self::backup), from the first endpoint that can serve it.
+    pub(crate) async fn backup_from_any(&self) -> Result<BackupParts, ClientError> {
+        // A backup attempt may use the whole timeout, so a short call first skips the endpoints that hang.
+        self.call(self.plan(Target::Any, Safety::Read), |mut node| async move {
+            node.status(proto::StatusRequest {}).await
+        })
+        .await?;
+        self.backup_at(Target::Any, proto::Consistency::Linearizable).await
     }
 
     async fn backup_at(
         &self,
-        endpoint: &str,
+        target: Target<'_>,
         consistency: proto::Consistency,
     ) -> Result<BackupParts, ClientError> {
         let request = proto::BackupRequest { consistency: consistency.into() };
-        self.call(self.plan(Target::Only(endpoint), Safety::LongRead), |mut node| async move {
+        self.call(self.plan(target, Safety::LongRead), |mut node| async move {
             Parts::begin(node.backup(request).await?).await
         })
         .await

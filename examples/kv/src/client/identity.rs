@@ -50,6 +50,12 @@ impl Client {
         self.identity.pin.id()
     }
 
+    /// Checks the endpoints for a command that calls a single node, which would otherwise skip the check.
+    pub(crate) async fn checked(self) -> Result<Self, ClientError> {
+        self.check_endpoints(Target::Any).await?;
+        Ok(self)
+    }
+
     /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster.
     pub(super) async fn check_endpoints(&self, target: Target<'_>) -> Result<(), ClientError> {
         let has_one_node = matches!(target, Target::Once(_)) || self.endpoints().len() < 2;

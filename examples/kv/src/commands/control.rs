@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::address::parse_address;
 use crate::cli::ClientArgs;
+use crate::client::Client;
 use crate::outcome::{Exit, Result, say};
 
 /// Which node is asked.
@@ -23,6 +24,10 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
+    async fn client(&self) -> Result<Client> {
+        Ok(self.client.client()?.checked().await?)
+    }
+
     fn node(&self) -> &str {
         self.node.as_deref().unwrap_or(self.client.first_endpoint())
     }
@@ -120,7 +125,7 @@ fn parse_change(text: &str) -> std::result::Result<(String, String), String> {
 /// Those of the client.
 pub async fn snapshot(args: SnapshotArgs) -> Result<Exit> {
     let args = args.node;
-    let taken = args.client.client()?.snapshot(args.node()).await?;
+    let taken = args.client().await?.snapshot(args.node()).await?;
     let size = taken.size_bytes.map_or_else(String::new, |bytes| format!(" and has {bytes} bytes"));
     let text = format!(
         "{} has a snapshot that ends with entry {} of term {}{size}",
@@ -140,7 +145,7 @@ pub async fn snapshot(args: SnapshotArgs) -> Result<Exit> {
 /// Those of the client.
 pub async fn purge(args: PurgeArgs) -> Result<Exit> {
     let (args, upto) = (args.node, args.upto);
-    let (index, term) = args.client.client()?.purge(args.node(), upto).await?;
+    let (index, term) = args.client().await?.purge(args.node(), upto).await?;
     let text = format!("the log of {} is purged up to entry {index} of term {term}", args.node());
     args.print(&text, &json!({ "index": index, "term": term }))?;
     Ok(Exit::Done)
@@ -153,7 +158,7 @@ pub async fn purge(args: PurgeArgs) -> Result<Exit> {
 /// Those of the client; a negative one when it was not elected.
 pub async fn campaign(args: CampaignArgs) -> Result<Exit> {
     let args = args.node;
-    let term = args.client.client()?.campaign(args.node()).await?;
+    let term = args.client().await?.campaign(args.node()).await?;
     args.print(&format!("{} leads in term {term}", args.node()), &json!({ "term": term }))?;
     Ok(Exit::Done)
 }
@@ -165,7 +170,7 @@ pub async fn campaign(args: CampaignArgs) -> Result<Exit> {
 /// Those of the client.
 pub async fn elections(args: PauseArgs) -> Result<Exit> {
     let (pause, args) = args.split();
-    args.client.client()?.pause_elections(args.node(), pause).await?;
+    args.client().await?.pause_elections(args.node(), pause).await?;
     let what = if pause { "starts no elections on its own" } else { "starts elections on its own again" };
     args.print(&format!("{} {what}", args.node()), &json!({ "elections_paused": pause }))?;
     Ok(Exit::Done)
@@ -178,7 +183,7 @@ pub async fn elections(args: PauseArgs) -> Result<Exit> {
 /// Those of the client.
 pub async fn heartbeats(args: PauseArgs) -> Result<Exit> {
     let (pause, args) = args.split();
-    args.client.client()?.pause_heartbeats(args.node(), pause).await?;
+    args.client().await?.pause_heartbeats(args.node(), pause).await?;
     let what =
         if pause { "sends no heartbeats while it leads" } else { "sends heartbeats again while it leads" };
     args.print(&format!("{} {what}", args.node()), &json!({ "heartbeats_paused": pause }))?;
@@ -192,7 +197,7 @@ pub async fn heartbeats(args: PauseArgs) -> Result<Exit> {
 /// Those of the client.
 pub async fn forget_leader(args: ForgetLeaderArgs) -> Result<Exit> {
     let args = args.node;
-    args.client.client()?.forget_leader(args.node()).await?;
+    args.client().await?.forget_leader(args.node()).await?;
     let text = format!("{} knows of no leader until it hears of one, and may vote for any", args.node());
     args.print(&text, &json!({ "forgotten": true }))?;
     Ok(Exit::Done)
@@ -208,7 +213,7 @@ pub async fn config(args: ConfigArgs) -> Result<Exit> {
         ConfigCommand::Show(node) => (node, BTreeMap::new()),
         ConfigCommand::Set { node, changes } => (node, changes.into_iter().collect()),
     };
-    let values = args.client.client()?.configure(args.node(), changes).await?;
+    let values = args.client().await?.configure(args.node(), changes).await?;
     let lines: Vec<String> = values.iter().map(|(name, value)| format!("{name}={value}")).collect();
     args.print(&lines.join("\n"), &json!(values))?;
     Ok(Exit::Done)

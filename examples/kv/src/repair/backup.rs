@@ -19,13 +19,13 @@ use crate::outcome::{Exit, Failure, Result, say};
 pub struct BackupArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The node to back up; default: the first endpoint
+    /// The node to back up; default: the first available endpoint, or with --local the first endpoint
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     node: Option<String>,
     /// Back up the node's local state, which may lack acknowledged writes. Works without a quorum
     #[arg(long)]
     local: bool,
-    /// The output file; it appears once complete and verified
+    /// The output file; once complete and verified, it replaces any existing file
     file: PathBuf,
 }
 
@@ -57,9 +57,17 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
     let file = &args.file;
     let wrong =
         |error: std::io::Error| Failure::negative(format!("cannot write {}: {error}", file.display()));
-    let node = args.node.as_deref().unwrap_or(args.client.first_endpoint());
+    if file.as_os_str() == "-" {
+        return Err(Failure::usage(
+            "a backup is verified on disk, so it cannot go to standard output: name a file",
+        ));
+    }
     let client = args.client.client()?;
-    let mut parts = if args.local { client.backup_local(node).await? } else { client.backup(node).await? };
+    let mut parts = match (args.node.as_deref(), args.local) {
+        (node, true) => client.backup_local(node.unwrap_or(args.client.first_endpoint())).await?,
+        (Some(node), false) => client.backup(node).await?,
+        (None, false) => client.backup_from_any().await?,
+    };
     let mut output = AtomicFile::create(file).map_err(wrong)?;
     while let Some(part) = parts.next().await? {
         output.write_all(&part).map_err(wrong)?;

@@ -11,8 +11,9 @@ use futures::future::join_all;
 use openconsensus::ClusterId;
 use openconsensus_network_grpc::Tls;
 use openconsensus_network_grpc::cluster::{self, ClusterGuard, format_id, id_in, parse_id};
+use tokio::net::TcpStream;
 
-use crate::address::parse_reachable;
+use crate::address::{for_clients, parse_reachable};
 use crate::client::{Connections, describe};
 use crate::outcome::{Failure, Result};
 
@@ -82,16 +83,30 @@ impl Targets {
                     Ok(Ok(())) => tracing::warn!("fenced the node at {address}, of the old cluster {old}"),
                     // A member of the new cluster has taken over the address.
                     Ok(Err(status)) if id_in(status.metadata()) == Some(own) => break,
-                    Ok(Err(status)) if reported.replace(status.code()) != Some(status.code()) => {
-                        tracing::info!("cannot fence {address}, retrying: {}", describe(&status));
+                    Ok(Err(status)) => report(address, &describe(&status), &mut reported).await,
+                    Err(_) => {
+                        connections.disconnect(address);
+                        report(address, "no response in time", &mut reported).await;
                     }
-                    Ok(Err(_)) => {}
-                    Err(_) => connections.disconnect(address),
                 }
             }
             tokio::time::sleep(INTERVAL).await;
         }
         connections.disconnect(address);
+    }
+}
+
+/// Logs a reason that differs from the last one. An open port is a warning: the old node may be serving clients.
+async fn report(address: &str, reason: &str, last: &mut Option<String>) {
+    // Certificate errors can contain the current time.
+    let kind = reason.replace(|c: char| c.is_ascii_digit(), "");
+    if last.replace(kind.clone()) == Some(kind) {
+        return;
+    }
+    if let Ok(Ok(_)) = tokio::time::timeout(INTERVAL, TcpStream::connect(for_clients(address))).await {
+        tracing::warn!("cannot fence {address}, which accepts connections; retrying: {reason}");
+    } else {
+        tracing::info!("cannot fence {address}, retrying: {reason}");
     }
 }
 

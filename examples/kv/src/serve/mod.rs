@@ -268,7 +268,8 @@ fn client_services(
     raft: &Raft<Kv>,
     service: KvService,
 ) -> (Services, BoxFuture<'static, ClusterId>) {
-    let service = KvServer::new(service).max_decoding_message_size(plan.limits.request_bytes_max);
+    let service = KvServer::new(service.with_tls(plan.tls.clone()))
+        .max_decoding_message_size(plan.limits.request_bytes_max);
     let service = Proxy::new(plan.limits.intake().before(service), raft.clone(), plan);
     let guard = ClusterGuard::for_node(raft);
     let (fence_service, fenced) = guard.fence_service();

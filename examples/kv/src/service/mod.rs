@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use openconsensus::{ChangeMembershipError, Freshness, Index, LogId, MembershipChange, Raft};
 use openconsensus_memstore::kv::{self, Kv};
-use openconsensus_network_grpc::GrpcNetwork;
+use openconsensus_network_grpc::{GrpcNetwork, Tls};
 use openconsensus_redb::kv::KvReader;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::{Request, Response, Status, Streaming};
@@ -67,6 +67,7 @@ pub struct KvService {
     info: NodeInfo,
     settings: Settings,
     outcomes: Outcomes,
+    tls: Option<Tls>,
 }
 
 impl KvService {
@@ -80,7 +81,22 @@ impl KvService {
         settings: Settings,
     ) -> Self {
         let scans = Scans::new(reader.clone(), scan_time_max);
-        Self { raft, reader, scans, changes, network, info, settings, outcomes: Outcomes::default() }
+        Self {
+            raft,
+            reader,
+            scans,
+            changes,
+            network,
+            info,
+            settings,
+            outcomes: Outcomes::default(),
+            tls: None,
+        }
+    }
+
+    /// Reports the faults of `tls` in the node's status.
+    pub(crate) fn with_tls(self, tls: Option<Tls>) -> Self {
+        Self { tls, ..self }
     }
 
     /// How the requests that it serves end.
@@ -244,9 +260,10 @@ impl KvProtocol for KvService {
     }
 
     async fn status(&self, _: Request<proto::StatusRequest>) -> Answered<proto::StatusResponse> {
-        let disk = DiskBytes::of(&self.info).await;
+        let (disk, faults) = tokio::join!(DiskBytes::of(&self.info), status::tls_faults(self.tls.as_ref()));
         let metrics = self.raft.metrics().latest();
-        let status = status::node_status(&metrics, &self.info, &self.network, disk);
+        let mut status = status::node_status(&metrics, &self.info, &self.network, disk);
+        status.conditions.extend(faults);
         Ok(Response::new(proto::StatusResponse { status: Some(status) }))
     }
 

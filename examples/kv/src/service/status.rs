@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openconsensus::{ClusterId, Histograms, PeerMetrics, RaftMetrics, RoleName, Standing, Stranger};
 use openconsensus_memstore::kv::Kv;
-use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls};
+use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls, Tls};
 use openconsensus_store_common::reserve::{Reserve, Room};
 use openconsensus_store_common::room::free_bytes;
 
@@ -86,6 +86,16 @@ fn conditions(metrics: &RaftMetrics<Kv>, reserve: &Reserve, network: &GrpcNetwor
         .chain(impostors(metrics))
         .chain(refused_calls(network))
         .collect()
+}
+
+/// What is wrong with the node's own certificate, key or CA file.
+pub(super) async fn tls_faults(tls: Option<&Tls>) -> Vec<String> {
+    let Some(tls) = tls else { return Vec::new() };
+    let Ok(status) = tokio::time::timeout(DISK_PATIENCE, tls.status()).await else { return Vec::new() };
+    let invalid = status.error.map(|error| format!("its TLS files are invalid: {error}"));
+    let stale =
+        status.reload_error.map(|error| format!("TLS reload failed, so it uses the previous files: {error}"));
+    invalid.into_iter().chain(stale).collect()
 }
 
 /// Callers that were not even listened to.

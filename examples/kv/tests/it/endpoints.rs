@@ -1,6 +1,7 @@
 //! Clients use one cluster, through whichever endpoint they can reach.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 
 use openconsensus::ClusterId;
 use openconsensus_network_grpc::cluster::{fence, parse_id};
@@ -24,6 +25,12 @@ fn endpoints_of_two_clusters_are_an_error_unless_an_id_chooses() {
     });
     let id = id_of(&other.nodes[0]);
     rejected.fails(5, &format!("{} is in {id}", other.endpoints()));
+    for command in [&["snapshot"][..], &["purge"], &["config", "set", "log=info"], &["elections", "resume"]] {
+        until("a node command to be rejected", || {
+            let ended = kv(&[command, &["--endpoints", &both]].concat());
+            if ended.err.contains("different clusters") { Ok(()) } else { Err(format!("{ended:?}")) }
+        });
+    }
     kv(&["put", "k", "v", "--endpoints", &both, "--cluster-id", &id]).ok();
     assert_eq!(other.kv(&["get", "k"]).ok(), "v\n");
     for command in [&["put", "k", "v"][..], &["scan"], &["status"], &["elections", "pause"]] {
@@ -112,4 +119,43 @@ fn one_reachable_follower_is_enough() {
         }
     });
     assert_eq!(follower.kv(&["get", "k"]).ok(), "3\n");
+}
+
+#[test]
+fn a_backup_skips_an_endpoint_that_is_down() {
+    let cluster = Cluster::start(1, &[]);
+    let file = cluster.folder.path().join("backup");
+    let backup = |endpoints: String| kv(&["backup", file.to_str().unwrap(), "--endpoints", &endpoints]);
+    backup(format!("{},{}", free_address(), cluster.endpoints())).ok();
+    backup(format!("{}, {}", cluster.endpoints(), free_address())).ok();
+    backup(format!("http://{}", cluster.endpoints())).fails(2, "it is a URL");
+    cluster.kv(&["backup", "-"]).fails(2, "standard output");
+}
+
+#[test]
+fn status_finds_members_whose_addresses_changed() {
+    let mut cluster = Cluster::start(2, &[]);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes {
+        node.address = free_address();
+        node.start(&[]);
+    }
+    until("both mismatches", || {
+        let out = cluster.kv(&["status"]).out;
+        if out.matches("--peer-via").count() == 2 && !out.contains("unreachable") { Ok(()) } else { Err(out) }
+    });
+}
+
+#[test]
+fn a_watch_is_refused_once_only_another_cluster_responds() {
+    let other = Cluster::start(1, &[]);
+    // Like a fenced node, it drops a call in flight and then closes its port.
+    let old = std::net::TcpListener::bind(free_address()).unwrap();
+    let endpoints = format!("{},{}", old.local_addr().unwrap(), other.endpoints());
+    std::thread::spawn(move || {
+        let bytes = BufReader::new(old.accept().unwrap().0).split(b'~');
+        bytes.take(4).for_each(drop);
+    });
+    kv(&["watch", "~~~~", "--endpoints", &endpoints, "--cluster-id", &"7".repeat(32), "--timeout", "2"])
+        .fails(5, "wrong cluster");
 }

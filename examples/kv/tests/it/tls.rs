@@ -366,3 +366,34 @@ fn the_readme_tells_how_to_try_it_out() {
     let (out, err) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     assert!(ended.status.success() && out.ends_with("hello\n"), "{out}\n{err}");
 }
+
+#[test]
+fn the_key_of_another_ca_issues_no_certificate() {
+    let directory = tempfile::tempdir().unwrap();
+    let [certs, other] = ["certs", "other"].map(|name| Certs::new(&directory.path().join(name), &[]));
+    fs::copy(other.path("ca.pem"), certs.path("ca.pem")).unwrap();
+    kv(&["certs", &certs.path(""), "1"]).fails(1, "matches ca-key.pem");
+    assert!(!certs.0.join("node-1-key.pem").exists());
+}
+
+#[test]
+fn tls_faults_appear_in_the_fencing_log_and_the_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let [certs, other] = ["1", "2"].map(|id| Certs::new(&directory.path().join(id), &[id]));
+    let [mut node, mut old] = [1, 2].map(|id| Node::new(directory.path(), id));
+    let args = [certs.args("node-1"), vec![format!("--init=1={}", node.address)]].concat();
+    node.start(&texts(&args));
+    node.kill();
+    fs::write(node.dir.join("fence-targets"), format!("{} {}\n", "7".repeat(32), old.address)).unwrap();
+    node.start(&texts(&args));
+    let shows = |words: &[&str], text: String| {
+        if text.lines().any(|line| words.iter().all(|word| line.contains(word))) { Ok(()) } else { Err(text) }
+    };
+    until("a closed port", || shows(&["INFO", "cannot fence"], node.log()));
+    old.start(&[&["--join"], &*texts(&other.args("node-2"))].concat());
+    until("an untrusted node", || shows(&["WARN", "cannot fence", "certificate"], node.log()));
+
+    fs::write(certs.path("node-1.pem"), "corrupt").unwrap();
+    let status = || node.kv(&[&["status"], &*texts(&certs.args("client"))].concat()).out;
+    until("a failed reload", || shows(&["node 1: TLS reload failed"], status()));
+}
