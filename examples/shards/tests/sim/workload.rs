@@ -1,12 +1,18 @@
 //! Clients that put their next key or scan all of theirs, while things go wrong. Which ones, each seed draws anew.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::join_all;
-use openconsensus_tests::sim_runtime::{Disturbances, Sim, for_seeds};
+use futures::future::{Either, OptionFuture, join_all, select};
+use openconsensus::{MembershipChange, Raft, RoleName};
+use openconsensus_tests::sim_runtime::{Disturbances, Sim, SimOptions, for_seeds};
+use shards::Shard;
 
+use crate::stories::until;
 use crate::world::World;
 use crate::{REPEAT, small};
+
+mod membership;
 
 /// How long things go wrong.
 const DISTURBED: Duration = Duration::from_secs(4);
@@ -20,7 +26,11 @@ async fn put_and_scan(world: &World, number: u64) -> u64 {
         if random.bool() {
             let (key, value) = pair(number, put);
             // The same again does no harm.
-            while client.put(&key, Some(value.clone())).await.is_err() {}
+            let mut tries = 1;
+            while let Err(error) = client.put(&key, Some(value.clone())).await {
+                assert!(tries < 10, "client {number}: {error}");
+                tries += 1;
+            }
             put += 1;
         } else if let Ok(found) = client.scan(&prefix(number), &prefix(number + 1), 10_000).await {
             assert_eq!(
@@ -42,43 +52,109 @@ fn pair(client: u64, place: u64) -> (Vec<u8>, Vec<u8>) {
     (format!("client{client:02} key{place:05}").into_bytes(), format!("{place:100}").into_bytes())
 }
 
-/// On five hosts, with lost messages, partitions, restarts, small logs, members that change and regions that split, each drawn by chance.
+/// The running replicas of all regions, without those of the directory.
+fn replicas(world: &World) -> Vec<Raft<Shard>> {
+    let nodes = world.hosts.hosts_running().into_iter().flat_map(|host| world.hosts.host(host).nodes());
+    nodes.filter(|(group, _)| *group != 0).map(|(_, raft)| raft).collect()
+}
+
+/// Divides the hosts into two random halves, again and again.
+async fn partition(world: &World) {
+    let (runtime, network) = (world.hosts.world(), world.hosts.network());
+    let (mut random, mut hosts, end) =
+        (runtime.generator(), world.hosts.hosts(), runtime.elapsed() + DISTURBED);
+    while runtime.elapsed() < end {
+        random.shuffle(&mut hosts);
+        network.heal();
+        network.partition(&[&hosts[..2], &hosts[2..]]);
+        runtime.let_pass(Duration::from_millis(random.u64(500..700))).await;
+    }
+}
+
+/// Removes random voters, including leaders, down to one. The scheduler adds new ones. Continues until a removal has succeeded.
+async fn remove_voters(world: &World) {
+    let runtime = world.hosts.world();
+    let (mut random, mut has_removed, end) = (runtime.generator(), false, runtime.elapsed() + DISTURBED);
+    while runtime.elapsed() < end || !has_removed {
+        assert!(runtime.elapsed() < end + Duration::from_secs(30), "no removal succeeded");
+        runtime.let_pass(Duration::from_millis(random.u64(1..200))).await;
+        let mut leaders = replicas(world);
+        leaders.retain(|raft| raft.metrics().latest().role == RoleName::Leader);
+        let Some(raft) = random.choice(leaders) else { continue };
+        let voters = raft.metrics().latest().membership.membership.voters().clone();
+        let Some(voter) = random.choice(&voters).filter(|_| 1 < voters.len()) else { continue };
+        let change = pin!(raft.change_membership(MembershipChange::Remove([*voter].into()), None));
+        let timeout = pin!(runtime.let_pass(Duration::from_secs(1)));
+        has_removed |= matches!(select(change, timeout).await, Either::Left((Ok(_), _)));
+    }
+}
+
+/// Five hosts with small logs and regions. `is_on` decides on each kind of fault.
+async fn run(sim: &Sim, clients: u64, mut is_on: impl FnMut() -> bool) {
+    let world = World::start(sim, 5, small()).await;
+    until(&world, "replication", |now| now.regions.get(&1).is_some_and(|first| 2 < first.replicas.len()))
+        .await;
+    let what = Disturbances {
+        stops: is_on(),
+        pauses: is_on(),
+        cuts: is_on(),
+        messages: is_on(),
+        disks: is_on(),
+        administration: is_on(),
+        ..Disturbances::none()
+    };
+    world.lose(if is_on() { 10 } else { 0 });
+    let (partitions, removals) = (
+        OptionFuture::from(is_on().then(|| partition(&world))),
+        OptionFuture::from(is_on().then(|| remove_voters(&world))),
+    );
+    let working = join_all((0..clients).map(|number| put_and_scan(&world, number)));
+    // The remaining faults are repaired while clients wait for their last puts.
+    let disturbed = async {
+        futures::join!(world.hosts.disturb(what, DISTURBED), partitions);
+        world.lose(0);
+        world.hosts.repair().await;
+    };
+    let (put, (), _) = futures::join!(working, disturbed, removals);
+    if small().region_bytes_max < 100 * put.iter().sum::<u64>() {
+        until(&world, "a split", |now| 1 < now.map().len()).await;
+    }
+    let client = world.client();
+    for (number, put) in (0..clients).zip(put) {
+        let found = client.scan(&prefix(number), &prefix(number + 1), 10_000).await.unwrap();
+        assert_eq!(found, (0..put).map(|place| pair(number, place)).collect::<Vec<_>>(), "client {number}");
+        client.put_all(found.into_iter().map(|(key, _)| (key, None)).collect()).await.unwrap();
+    }
+    assert_eq!(client.scan(b"", b"", 10).await.unwrap(), [], "after a deletion nothing is left");
+    until_logs_are_short(&world).await;
+    world.hosts.check();
+}
+
+/// Every log must shrink to twice the snapshot interval.
+async fn until_logs_are_short(world: &World) {
+    let limit = 2 * SimOptions::default().config.snapshot_after_entries.unwrap();
+    let is_short = |raft: &Raft<Shard>| {
+        let metrics = raft.metrics().latest();
+        metrics.applied.index <= metrics.purged.index + limit
+    };
+    world
+        .hosts
+        .until(Duration::from_secs(30), "log compaction", || {
+            replicas(world).iter().all(is_short).then_some(())
+        })
+        .await;
+}
+
 #[test]
 fn each_client_finds_exactly_what_it_has_put_whatever_goes_wrong() {
-    async fn run(sim: &Sim) {
+    for_seeds(REPEAT, 1, |sim| {
         let mut random = sim.world().generator();
-        let world = World::start(sim, 5, small()).await;
-        let clients = [1, 5, 10][random.usize(..3)];
-        let what = Disturbances {
-            stops: random.bool(),
-            pauses: random.bool(),
-            cuts: random.bool(),
-            messages: random.bool(),
-            disks: random.bool(),
-            administration: random.bool(),
-            ..Disturbances::none()
-        };
-        world.lose(if random.bool() { 10 } else { 0 });
-        let working = join_all((0..clients).map(|number| put_and_scan(&world, number)));
-        // What is still wrong at the end is repaired while clients wait for their last puts.
-        let disturbed = async {
-            world.hosts.disturb(what, DISTURBED).await;
-            world.lose(0);
-            world.hosts.repair().await;
-        };
-        let (put, ()) = futures::join!(working, disturbed);
-        let client = world.client();
-        for (number, put) in (0..clients).zip(put) {
-            let found = client.scan(&prefix(number), &prefix(number + 1), 10_000).await.unwrap();
-            assert_eq!(
-                found,
-                (0..put).map(|place| pair(number, place)).collect::<Vec<_>>(),
-                "client {number}"
-            );
-            client.put_all(found.into_iter().map(|(key, _)| (key, None)).collect()).await.unwrap();
-        }
-        assert_eq!(client.scan(b"", b"", 10).await.unwrap(), [], "after a deletion nothing is left");
-        world.hosts.check();
-    }
-    for_seeds(REPEAT, 1, |sim| sim.run(run(sim)));
+        sim.run(run(sim, [1, 5, 10][random.usize(..3)], || random.bool()));
+    });
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn each_client_finds_exactly_what_it_has_put_under_all_faults_at_once() {
+    for_seeds(REPEAT, 1, |sim| sim.run(run(sim, 5, || true)));
 }
