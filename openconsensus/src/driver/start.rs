@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 
@@ -27,10 +26,6 @@ use super::stores::log::LogWriter;
 use super::stores::machine::Machine;
 use super::worker::{Event, Worker, WorkerHandle};
 use super::write::admission::Admission;
-
-/// How long a commit index may wait for the next append to carry it. On a host, each group's writes are further apart.
-const COMMIT_DELAY: Duration = Duration::from_millis(1);
-const HOSTED_COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 /// Starts a node without a host.
 pub(crate) async fn start_alone<C: TypeConfig>(
@@ -146,7 +141,6 @@ async fn start<C: TypeConfig>(
     let now = runtime.now();
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(damaged)?;
     engine.restore_log_sizes(&sizes);
-    engine.delay_commits(if place.is_some() { HOSTED_COMMIT_DELAY } else { COMMIT_DELAY });
     engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
 
     let admission = Admission::new(&log, network);

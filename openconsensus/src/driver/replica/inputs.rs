@@ -19,6 +19,10 @@ use super::requests::{Asker, Readers};
 /// The most commands in one batch, so that the first do not wait long for the last.
 const COMMANDS_MAX: usize = 4096;
 
+/// How long a commit index may wait for the next append to carry it. On a host, each group's writes are further apart.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
+const HOSTED_COMMIT_DELAY: Duration = Duration::from_millis(20);
+
 /// The readers of one visit: those that need a heartbeat round, and those that accept a lease.
 type Reads<C> = [Option<Readers<C>>; 2];
 
@@ -191,6 +195,10 @@ impl<C: TypeConfig> Replica<C> {
         if hold.is_none()
             && let Some(Taken { commands, writers, since, is_all }) = writes.take(COMMANDS_MAX, bytes_max)
         {
+            // Waiting pays only if the next write comes in time, which the previous gap predicts.
+            let delay = if self.hosted.is_some() { HOSTED_COMMIT_DELAY } else { COMMIT_DELAY };
+            let is_steady = now < std::mem::replace(&mut self.steady_until, now + delay);
+            self.engine.delay_commits(if is_steady { delay } else { Duration::ZERO });
             let request = self.requests.add(Asker::Write(writers, since));
             self.engine.step(now, Input::Write { request, commands });
             if is_all {

@@ -63,6 +63,8 @@ pub(crate) struct Replica<C: TypeConfig> {
     clock_jumps: Option<u64>,
     /// The previous visit has put its timeout off.
     has_deferred: bool,
+    /// A write before this time follows the previous one closely.
+    steady_until: Instant,
     /// The write queue may hold commands.
     has_writes: bool,
     /// Copies of what `shared` holds, which most visits then need not touch.
@@ -115,6 +117,7 @@ impl<C: TypeConfig> Replica<C> {
             timeout: Some(now),
             clock_jumps: None,
             has_deferred: false,
+            steady_until: now,
             has_writes: false,
             is_resting: false,
             is_traced: !shared.span.is_disabled(),

@@ -119,9 +119,6 @@ fn messages_are_counted_by_kind_with_their_bytes() {
     let mut write = node.pending_writes(1);
     node.hear_all_matched(2);
     assert!(node.runtime.run_until(write.remove(0)).unwrap().is_ok());
-    // No append follows that could carry the commit index.
-    node.runtime.advance(Duration::from_millis(1));
-    node.runtime.run();
     let now = node.raft.metrics().latest().counters;
     // To two peers, of which only one has answered, so that only one is told of the commit.
     let bytes = 8 + Entry::<U64>::OVERHEAD_BYTES;
@@ -132,4 +129,20 @@ fn messages_are_counted_by_kind_with_their_bytes() {
     assert_eq!(now.received.append_responses - before.received.append_responses, 1);
     assert_eq!(now.received.messages() - before.received.messages(), 1);
     assert_eq!(now.received.bytes - before.received.bytes, 64);
+}
+
+#[test]
+fn only_the_commit_of_a_write_that_closely_follows_another_is_delayed() {
+    let node = Node::leader_of_three(at_once(Config::default()));
+    node.hear_all_matched(2);
+    let commits = || node.raft.metrics().latest().counters.sent.commits;
+    let before = commits();
+    for _ in 0..2 {
+        let _write = node.pending_writes(1);
+        node.hear_all_matched(2);
+        assert_eq!(commits(), before + 1);
+    }
+    node.runtime.advance(Duration::from_millis(1));
+    node.runtime.run();
+    assert_eq!(commits(), before + 2);
 }

@@ -93,9 +93,20 @@ impl<C: TypeConfig> Engine<C> {
     /// Sets the timer that a quiesced leader needs. Runs after every transition, so no handler can forget it.
     #[inline(always)]
     pub(in crate::engine) fn schedule_owed(&mut self, now: Instant) {
-        if self.as_leader().is_some() && self.is_resting() && !self.timers.is_set(Timer::Tick) {
+        if self.as_leader().is_some()
+            && self.is_resting()
+            && (!self.timers.is_set(Timer::Tick) || self.has_finished_work(now))
+        {
             self.schedule(now);
         }
+    }
+
+    /// Whether the pending tick would find nothing to do. While a commit is delayed, more work is expected, so the tick stays.
+    #[inline(always)]
+    fn has_finished_work(&self, now: Instant) -> bool {
+        self.log.committed() == self.log.last().index
+            && !self.timers.is_set(Timer::Commit)
+            && self.owed(now) < Owed::Work
     }
 
     #[inline(never)]
@@ -104,14 +115,21 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = &mut self.role else { return };
         let checkpoint = Checkpoint { at: now, last: self.log.last().index, round: leader.round };
         leader.checkpoint = (owed == Owed::Work).then_some(checkpoint);
+        let probes = leader.peers.values().any(|peer| peer.presence == Presence::Absent);
         if owed == Owed::Work {
             self.timers.set(Timer::Tick, now + self.tick_interval());
+        } else {
+            self.timers.stop(Timer::Tick);
         }
+        let period = millis(self.config.election_timeout_ms_max());
+        let confirms_at = self.activity.last + 2 * period;
         // Also with work pending, so that steady writes do not starve the probes.
         if owed == Owed::Nothing {
             self.timers.stop(Timer::Settle);
+        } else if !probes && now < confirms_at {
+            self.timers.set(Timer::Settle, confirms_at);
         } else if !self.timers.is_set(Timer::Settle) {
-            self.timers.set(Timer::Settle, now + millis(self.config.election_timeout_ms_max()));
+            self.timers.set(Timer::Settle, now + period);
         }
         if owed < Owed::Commit {
             self.release_memory();
