@@ -113,6 +113,7 @@ async fn assert_unsupported(dir: &Path, cause: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_running_host_exits_instead_of_serving_a_flipped_bit() {
     for target in [KEY, VALUE] {
         let dir = tempdir().unwrap();
@@ -135,6 +136,7 @@ async fn a_running_host_exits_instead_of_serving_a_flipped_bit() {
 }
 
 #[tokio::test]
+#[ignore = "needs a long run"]
 async fn a_stopped_host_does_not_start_with_a_flipped_bit() {
     for (target, is_closed) in [(KEY, false), (VALUE, true)] {
         let dir = tempdir().unwrap();

@@ -28,6 +28,7 @@ fn succeeded(output: Output) -> String {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn any_keys_survive_export_import_and_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

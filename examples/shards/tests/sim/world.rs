@@ -254,7 +254,7 @@ impl World {
                     serving.insert(id, process);
                 }
                 steps += 1;
-                if steps % 10 == 0 {
+                if steps.is_multiple_of(10) {
                     lock(&oracle).look(&lock(&started));
                 }
                 hosts.world().let_pass(Duration::from_millis(2)).await;
