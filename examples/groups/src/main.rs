@@ -135,12 +135,9 @@ impl Groups<Counter> for Counters {
     async fn remove(&self, group: GroupId) -> io::Result<()> {
         let file = self.folder.join(group.to_string());
         let (marker, directory) = (file.with_extension("removing"), fs::File::open(&self.folder)?);
-        fs::File::create(&marker)?;
+        // The snapshot becomes the marker, so one atomic step removes it and records the removal.
+        if file.exists() { fs::rename(file, &marker) } else { fs::write(&marker, "") }?;
         directory.sync_all()?;
-        if file.exists() {
-            fs::remove_file(file)?;
-            directory.sync_all()?;
-        }
         self.log.remove(group).await?;
         fs::remove_file(marker)?;
         directory.sync_all()
