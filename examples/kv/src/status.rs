@@ -87,8 +87,10 @@ async fn find_moved(client: &Client, all: &mut [MemberStatus], cluster: Option<&
         let NodeStatus { id, address, .. } = &status;
         let member = all.iter_mut().find(|one| one.member.id == *id);
         if let Some(one) = member.filter(|one| one.member.address != *address) {
+            let other = one.error.take().filter(|error| error.starts_with("wrong node"));
+            let other = other.map_or_else(String::new, |error| error + "; ");
             one.error = Some(format!(
-                "it runs at {address}, but the membership has {}: run `kv member address {id}={address}`; \
+                "{other}it runs at {address}, but the membership has {}: run `kv member address {id}={address}`; \
                  if there is no leader, first restart the nodes with --peer-via",
                 one.member.address
             ));
