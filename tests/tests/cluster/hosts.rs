@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use futures::future::join_all;
 use openconsensus::{
     AppliedState, ApplyBatch, Between, Body, BoxFuture, Config, Fatal, GroupId, Groups, Host,
@@ -338,39 +339,72 @@ async fn start_disturbed(
     (network, hosts)
 }
 
-/// The messages of a connection were handed to one node after the other, and each waited until the node had room.
+/// Blocks `apply` until dropped. A runtime cannot shut down while one of its threads is blocked, so a failed test would hang.
+struct Blocked(Arc<AtomicBool>);
+
+impl Blocked {
+    fn new(blocks: Arc<AtomicBool>) -> Self {
+        blocks.store(true, Ordering::Relaxed);
+        Self(blocks)
+    }
+}
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_node_that_does_not_get_on_holds_up_no_other_on_its_host() {
+async fn an_apply_that_blocks_its_thread_delays_no_other_group() {
     let tuning = Tuning { receive_bytes_max: 1 << 20, append_bytes_max: 64 << 10, ..Tuning::default() };
-    let config = Config { election_timeout_ms: 1000, tuning, ..Config::default() };
+    let config = Config { election_timeout_ms: 5000, tuning, ..Config::default() };
     let disturbed = Disturbed::new();
     let blocks = disturbed.blocks.clone();
     let (_network, hosts) = start_disturbed(2, &config, disturbed).await;
     let members = BTreeMap::from([(1, "1".to_owned()), (2, "2".to_owned())]);
     for group in 1..=2 {
-        let raft = hosts[0].open(group, 1).await.unwrap();
-        raft.initialize(members.clone()).await.unwrap();
-        raft.wait(PATIENCE).leader().await.unwrap();
+        hosts[0].open(group, 1).await.unwrap().initialize(members.clone()).await.unwrap();
     }
-    blocks.store(true, Ordering::Relaxed);
-    let stuck = hosts[0].get(1).unwrap();
-    // The other node learns that it is committed, and gets no further.
-    stuck.write(put("first", "")).await.unwrap();
-    let flood = tokio::spawn(async move {
-        join_all((0..100).map(|n| stuck.write(put(n.to_string(), vec![0; 50_000])))).await.len()
-    });
-    eventually("more to be on its way than the host may keep", || {
-        let sent = hosts[0].get(1).unwrap().metrics().latest().peers[&2].inflight_bytes;
-        if 2 << 20 <= sent { Ok(()) } else { Err(sent) }
-    })
-    .await;
-    let other = hosts[0].get(2).unwrap();
-    for n in 0..20 {
-        let written = tokio::time::timeout(PATIENCE, other.write(put("k", n.to_string()))).await;
-        written.expect("the other group goes on").unwrap();
+    let _blocked = Blocked::new(blocks);
+    let writes = async {
+        // The blocked follower receives five times as much as its host may queue.
+        let flooded = hosts[0].get(1).unwrap();
+        for written in join_all((0..100).map(|n| flooded.write(put(n.to_string(), vec![0; 50_000])))).await {
+            written.unwrap();
+        }
+        // A forwarded write completes only once the blocked node's neighbour has applied it.
+        let neighbour = hosts[1].get(2).unwrap();
+        for n in 0..20 {
+            neighbour.write(put("k", n.to_string())).await.unwrap();
+        }
+    };
+    tokio::time::timeout(PATIENCE, writes).await.expect("both groups accept writes");
+}
+
+/// The idle threads of tokio leave timers and sockets to the thread that has polled them last, even if that thread now blocks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_apply_that_blocks_its_thread_does_not_stop_the_timers_of_an_idle_runtime() {
+    let disturbed = Disturbed::new();
+    let blocks = disturbed.blocks.clone();
+    let (_network, hosts) = start_disturbed(1, &Config::default(), disturbed).await;
+    let raft = hosts[0].open(1, 1).await.unwrap();
+    raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
+    let pause = || tokio::time::sleep(Duration::from_millis(20)); // paces the steps, so that the runtime is idle
+    for _ in 0..10 {
+        let blocked = Blocked::new(blocks.clone());
+        let (fired, timer) = std::sync::mpsc::channel();
+        let raft = raft.clone();
+        let write = tokio::spawn(async move {
+            pause().await;
+            let later = pause().map(|()| fired.send(()));
+            futures::join!(raft.write(put("k", "v")), later).0
+        });
+        // The test's thread is no worker of the runtime, and its deadline must not depend on one.
+        timer.recv_timeout(PATIENCE).expect("a timer fires");
+        drop(blocked);
+        write.await.unwrap().unwrap();
     }
-    blocks.store(false, Ordering::Relaxed);
-    flood.await.unwrap();
 }
 
 /// Each group that was in use found out by itself, after 5 seconds, and those at rest not before somebody wrote.

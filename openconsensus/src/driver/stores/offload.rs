@@ -58,13 +58,15 @@ impl<T: MaybeSend + 'static> Offload<T> {
 impl<T> End<T> {
     /// Completes at most one future. An executor may keep the tasks that it woke on this thread, where the next could block them.
     fn serve(&self, running: &mut Option<BoxFuture<'static, T>>, cx: &mut Context<'_>) -> Poll<()> {
-        let future = match running {
-            Some(future) => future,
-            None => {
-                let mut exchange = lock(&self.0);
-                let Some(next) = exchange.next.take() else { return exchange.wait(cx) };
-                running.insert(next)
-            }
+        let Some(future) = running else {
+            let mut exchange = lock(&self.0);
+            let Some(next) = exchange.next.take() else { return exchange.wait(cx) };
+            drop(exchange);
+            *running = Some(next);
+            // This may be the only thread that is awake, and then it alone serves the executor's timers and sockets. A yield makes
+            // tokio wake another one, which takes them over if the future blocks.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         };
         let output = ready!(poll_guarded(future, cx));
         *running = None;
