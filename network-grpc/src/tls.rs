@@ -160,7 +160,8 @@ impl Tls {
     }
 
     /// Checks that the local certificate names `subject`, and that neither it nor its CA is expired or revoked. Call it at start-up:
-    /// otherwise the node starts, and its peers reject every call.
+    /// otherwise the node starts, and its peers reject every call. An issuer that the CA file lacks only logs a warning, because the
+    /// peers may have other CA files.
     ///
     /// # Errors
     ///

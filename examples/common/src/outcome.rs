@@ -106,6 +106,11 @@ pub fn write_line(line: fmt::Arguments<'_>) -> Result<()> {
     unless_closed(writeln!(io::stdout().lock(), "{line}")).map(drop)
 }
 
+/// Writes a warning to standard error, and ignores a failure to do so.
+pub fn warn(text: fmt::Arguments<'_>) {
+    let _ = writeln!(io::stderr(), "warning: {text}");
+}
+
 /// Writes a server's status line to standard output, after what it has logged so far. Never blocks.
 pub fn announce(line: String) {
     let write = move || {

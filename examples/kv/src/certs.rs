@@ -70,7 +70,14 @@ impl Authority {
     /// The one of the folder, or a new one.
     fn open(args: &CertsArgs) -> Result<Self> {
         let key_file = args.folder.join("ca-key.pem");
+        let ca_file = args.folder.join("ca.pem");
         let is_new = !key_file.exists();
+        if is_new && ca_file.exists() {
+            return Err(Failure::negative(format!(
+                "{} is missing: copy it there to sign with the CA in ca.pem, or name an empty directory for a new CA",
+                key_file.display()
+            )));
+        }
         let text = if is_new {
             // CRLs are matched by subject, so two CAs that overlap during a rotation need different ones.
             let key = KeyPair::generate().map_err(Failure::negative)?;
@@ -88,11 +95,10 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(Failure::negative)?;
-        let ca_file = args.folder.join("ca.pem");
         if is_new {
             write_new(&key_file, &text)?;
         }
-        if is_new || !ca_file.exists() {
+        if !ca_file.exists() {
             write_new(&ca_file, &certificate.pem())?;
         } else {
             renewal::renew(&ca_file, &certificate, needed_until)?;
@@ -153,6 +159,17 @@ mod tests {
         // The first common name: its OID, the tag of a UTF-8 string, and then the length.
         let at = der.windows(6).position(|bytes| bytes == [6, 3, 0x55, 4, 3, 12]).unwrap() + 6;
         der[at + 1..][..der[at].into()].to_vec()
+    }
+
+    #[test]
+    fn a_ca_without_its_key_is_rejected_and_gets_no_other_key() {
+        let dir = tempfile::tempdir().unwrap();
+        issuer(dir.path());
+        fs::remove_file(dir.path().join("ca-key.pem")).unwrap();
+        let args = CertsArgs { folder: dir.path().into(), nodes: vec![1], cluster: "kv".into(), days: 1 };
+        let error = run(&args).unwrap_err().to_string();
+        assert!(error.contains("ca-key.pem is missing"), "{error}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use openconsensus::ConfigError;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
@@ -116,7 +116,15 @@ impl Loaded {
         };
         names::check_certificate(&self.identity.leaf.der, subject, &config.cluster)
             .and_then(|()| sides.iter().try_for_each(|side| self.identity.check(&self.trust, *side)))
-            .map_err(|reason| content(&config.cert, reason))
+            .map_err(|reason| content(&config.cert, reason))?;
+        if self.trust.verify(&self.identity.chain(), sides[0], UnixTime::now()).is_err() {
+            tracing::warn!(
+                "{} was issued by a CA that is not in {}; peers with the same CA file will reject it",
+                config.cert.display(),
+                config.ca.display()
+            );
+        }
+        Ok(())
     }
 
     pub(super) fn connector(&self) -> TlsConnector {

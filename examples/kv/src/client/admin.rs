@@ -146,7 +146,7 @@ impl Client {
         response.await.ok()?.status
     }
 
-    fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
+    pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
         status.id == member.id && self.is_ours(status)
     }
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use cli_common::outcome::warn;
 use serde_json::json;
 
 use crate::address::{NodeAddress, parse_address};
 use crate::cli::{ClientArgs, parse_seconds};
-use crate::client::{Client, MemberChange};
+use crate::client::{Client, Member, MemberChange};
 use crate::outcome::{Exit, Result, say};
 
 /// `kv member`.
@@ -167,12 +168,26 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
             }
         }
         MemberCommand::Address { change: args, node } => {
-            let change = args.client()?.member_move(node.id, &node.address).await?;
+            let client = args.client()?;
+            let change = client.member_move(node.id, &node.address).await?;
             args.print(&change, &format!("node {} is at {}", node.id, node.address))?;
+            check_address(&client, node).await;
         }
         MemberCommand::List { client, json } => print_members(&client.client()?, json).await?,
     }
     Ok(Exit::Done)
+}
+
+/// Only warns, because the node may move to its new address later.
+async fn check_address(client: &Client, NodeAddress { id, address }: NodeAddress) {
+    let member = Member { id, address, ..Member::default() };
+    let problem = match client.member_status(&member).await {
+        Ok(status) if client.is_member(&status, &member) => return,
+        Ok(status) if status.id == id => "a node of another cluster responds there".to_owned(),
+        Ok(status) => format!("node {} responds there", status.id),
+        Err(error) => error.to_string(),
+    };
+    warn(format_args!("node {id} does not respond at {}: {problem}", member.address));
 }
 
 fn list(ids: &[u64]) -> String {

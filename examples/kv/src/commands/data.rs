@@ -9,17 +9,36 @@ use serde_json::json;
 
 use crate::cli::{ClientArgs, parse_seconds};
 use crate::client::{Command, Response};
-use crate::format::{escape, hex, json_value, unhex};
+use crate::format::{escape, hex, json_value, unescape, unhex};
 use crate::outcome::{Exit, Failure, Result, say, unless_closed};
+
+#[derive(Clone, Debug, Args)]
+struct KeyArgs {
+    /// The key
+    #[arg(value_parser = parse_key)]
+    key: String,
+    /// The key has backslash escapes, as `kv scan` prints them
+    #[arg(long)]
+    escaped: bool,
+}
+
+impl KeyArgs {
+    fn parse(self) -> Result<String> {
+        if !self.escaped {
+            return Ok(self.key);
+        }
+        let bytes = unescape(self.key.as_bytes()).map_err(Failure::usage)?;
+        String::from_utf8(bytes).map_err(|_| Failure::usage("the key is not UTF-8"))
+    }
+}
 
 /// `kv put`.
 #[derive(Clone, Debug, Args)]
 pub struct PutArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The key
-    #[arg(value_parser = parse_key)]
-    key: String,
+    #[command(flatten)]
+    key: KeyArgs,
     /// The value; `-` to read it from standard input
     value: String,
     /// The value is given in hexadecimal
@@ -41,9 +60,8 @@ pub struct PutArgs {
 pub struct GetArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The key
-    #[arg(value_parser = parse_key)]
-    key: String,
+    #[command(flatten)]
+    key: KeyArgs,
     /// Print the value in hexadecimal
     #[arg(long, conflicts_with_all = ["raw", "json"])]
     hex: bool,
@@ -92,9 +110,8 @@ impl FreshnessArgs {
 pub struct DeleteArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The key
-    #[arg(value_parser = parse_key)]
-    key: String,
+    #[command(flatten)]
+    key: KeyArgs,
     /// Print the previous value as JSON
     #[arg(long)]
     json: bool,
@@ -105,9 +122,8 @@ pub struct DeleteArgs {
 pub struct CasArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The key
-    #[arg(value_parser = parse_key)]
-    key: String,
+    #[command(flatten)]
+    key: KeyArgs,
     /// The value that the key must have
     #[arg(long, value_name = "VALUE", required_unless_present = "absent", conflicts_with = "absent")]
     expect: Option<String>,
@@ -152,7 +168,7 @@ pub async fn put(args: PutArgs) -> Result<Exit> {
     } else {
         parse_value(args.value, args.hex)?
     };
-    let (client, command) = (args.client.client()?, Command::Put { key: args.key, value });
+    let (client, command) = (args.client.client()?, Command::Put { key: args.key.parse()?, value });
     let response =
         if args.no_wait { client.apply_at_once(command).await? } else { client.apply(command).await? };
     print_previous(&response, args.json)?;
@@ -165,7 +181,7 @@ pub async fn put(args: PutArgs) -> Result<Exit> {
 ///
 /// Those of the client.
 pub async fn delete(args: DeleteArgs) -> Result<Exit> {
-    let response = args.client.client()?.apply(Command::Delete { key: args.key }).await?;
+    let response = args.client.client()?.apply(Command::Delete { key: args.key.parse()? }).await?;
     print_previous(&response, args.json)?;
     Ok(Exit::Done)
 }
@@ -192,17 +208,17 @@ fn not_understood(response: &Response) -> Failure {
 ///
 /// Those of the client; a negative one when the key is absent.
 pub async fn get(args: GetArgs) -> Result<Exit> {
-    let client = args.client.client()?;
+    let (key, client) = (args.key.parse()?, args.client.client()?);
     let value = match args.freshness.freshness() {
-        Freshness::Local => client.get_local(args.client.first_endpoint(), &args.key).await?,
-        freshness => client.get_with(&args.key, freshness).await?,
+        Freshness::Local => client.get_local(args.client.first_endpoint(), &key).await?,
+        freshness => client.get_with(&key, freshness).await?,
     };
     if args.json {
         say!("{}", json_value(value.as_deref()))?;
         return Ok(if value.is_some() { Exit::Done } else { Exit::Negative });
     }
     let Some(value) = value else {
-        return Err(Failure::negative(format!("the key {} is absent", escape(args.key.as_bytes()))));
+        return Err(Failure::negative(format!("the key {} is absent", escape(key.as_bytes()))));
     };
     if args.raw {
         let mut out = io::stdout().lock();
@@ -226,7 +242,7 @@ pub async fn get(args: GetArgs) -> Result<Exit> {
 pub async fn cas(args: CasArgs) -> Result<Exit> {
     let expected = args.expect.map(|text| parse_value(text, args.hex)).transpose()?;
     let value = args.set.map(|text| parse_value(text, args.hex)).transpose()?;
-    let command = Command::CompareAndSet { key: args.key, expected, value };
+    let command = Command::CompareAndSet { key: args.key.parse()?, expected, value };
     let response = args.client.client()?.apply(command).await?;
     let (set, actual, text) = match response {
         Response::Compared { set, actual: None } => (set, json_value(None), "the key is absent".to_owned()),

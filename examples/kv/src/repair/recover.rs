@@ -66,7 +66,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
     let mut survivors = look(args.folders)?;
     let Some(latest) = Survivor::latest(&survivors).map_err(Failure::refused)? else {
         return Err(Failure::refused(
-            "none of these directories has an intact log or state: restore a backup with `kv restore`",
+            "none of these directories has an intact state: pass a backup, or a file of their snapshots/, to `kv restore`",
         ));
     };
     let Survivor { folder, identity, log_lost, .. } = survivors.swap_remove(latest.place);

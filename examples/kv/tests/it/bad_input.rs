@@ -188,7 +188,9 @@ fn a_wrong_address_of_a_member_is_shown_as_that_until_it_is_corrected() {
     let leader = ours.leader();
     let moved = (leader + 1) % 3;
     let (id, right, wrong) = (moved + 1, &ours.nodes[moved].address, &other.nodes[moved].address);
-    ours.kv(&["member", "address", &format!("{id}={wrong}")]).ok();
+    let moving = ours.kv(&["member", "address", &format!("{id}={wrong}")]);
+    assert!(moving.err.contains("a node of another cluster responds there"), "{moving:?}");
+    moving.ok();
     let status_with = |cluster: &Cluster, says: &str| {
         until("the status to say it", || {
             let status = cluster.kv(&["status"]).ok();

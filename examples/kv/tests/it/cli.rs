@@ -36,6 +36,19 @@ fn values_of_any_bytes_are_kept_and_shown() {
 }
 
 #[test]
+fn a_key_that_scan_prints_can_be_read_and_deleted() {
+    let cluster = Cluster::start(1, &[]);
+    cluster.kv_with_input(&["import", "-"], b"city\\x00\tv\n").ok();
+    let line = cluster.kv(&["scan", "--prefix", "city"]).ok();
+    let (key, _) = line.split_once('\t').unwrap();
+    cluster.kv(&["get", key]).fails(1, "absent");
+    assert_eq!(cluster.kv(&["get", key, "--escaped"]).ok(), "v\n");
+    cluster.kv(&["get", r"\xff", "--escaped"]).fails(2, "not UTF-8");
+    cluster.kv(&["delete", key, "--escaped"]).ok();
+    assert_eq!(cluster.kv(&["scan", "--prefix", "city"]).ok(), "");
+}
+
+#[test]
 fn a_value_is_replaced_only_if_it_is_as_expected() {
     let cluster = Cluster::start(1, &[]);
     cluster.kv(&["cas", "k", "--absent", "--set", "1"]).ok();
