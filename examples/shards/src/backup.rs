@@ -66,6 +66,11 @@ fn check(path: &Path) -> Result<u64> {
 }
 
 pub(crate) async fn backup(BackupArgs { store, file }: BackupArgs) -> Result<()> {
+    if file.as_os_str() == "-" {
+        return Err(Failure::usage(
+            "a backup is verified on disk, so it cannot go to standard output: name a file",
+        ));
+    }
     let mut writer = AtomicFile::create(&file).and_then(file::Writer::new).map_err(in_file(&file))?;
     let snapshot = store.client()?.begin().await?;
     let (mut cursor, progress) = (snapshot.cursor(b"", b"", usize::MAX), Progress::new("pairs", None));

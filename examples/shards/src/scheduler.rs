@@ -244,21 +244,23 @@ pub fn decide(known: &Known, region: GroupId) -> Decision {
     let next = next_leader(known, placed, condition);
     let leaving = placed.replicas.keys().filter_map(|id| Some((*id, known.is_given_up(id % HOSTS_MAX)?)));
     let left = leaving.min_by_key(|(id, _)| !condition.silent.contains(id));
-    let decision =
-        repair(known, placed, condition).or_else(|| Some(leave(known, placed, condition, left?, next)));
-    let upkeep = || count(known, placed, condition).or_else(|| size(known, placed, condition));
+    let decision = repair(known, placed, condition)
+        .or_else(|| Some(leave(known, placed, condition, left?, next)))
+        .or_else(|| count(known, placed, condition));
     match decision {
         Some(decision) if decision.plan.is_some() => decision,
-        // A replica that cannot leave must not block splits and merges.
+        // A lack of hosts must not block splits and merges.
         Some(blocked) => {
             size(known, placed, condition).filter(|_| condition.lagging.is_empty()).unwrap_or(blocked)
         }
-        None => upkeep().or_else(|| balance(known, placed, condition, next)).unwrap_or_else(|| {
-            nothing(match condition.silent.first() {
-                Some(id) => format!("its replica on host {} is unhealthy", id % HOSTS_MAX),
-                None => "all is well".into(),
-            })
-        }),
+        None => size(known, placed, condition)
+            .or_else(|| balance(known, placed, condition, next))
+            .unwrap_or_else(|| {
+                nothing(match condition.silent.first() {
+                    Some(id) => format!("its replica on host {} is unhealthy", id % HOSTS_MAX),
+                    None => "all is well".into(),
+                })
+            }),
     }
 }
 

@@ -149,6 +149,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let exit = tokio::select! {
         _ = signals.next() => Ok(Exit::Done),
         failure = supervise(&args, &server, &store) => Err(failure),
+        reason = server.rejected_as_duplicate() => Err(Failure::refused(reason)),
     };
     tracing::info!("stopping");
     if exit.is_ok() {

@@ -168,6 +168,10 @@ impl Desk {
         Map { directory: directory.clone(), conditions: state.conditions(&directory, now), orders }
     }
 
+    pub(crate) fn lists(&self, host: u64, address: &str) -> bool {
+        self.directory().address(host).is_some_and(|listed| listed == address)
+    }
+
     /// The address of another host that has the sender's id and may be alive.
     fn duplicate_of(&self, sender: &Sender, now: Instant) -> Option<String> {
         let state = self.state();

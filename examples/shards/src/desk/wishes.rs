@@ -51,6 +51,9 @@ impl Desk {
             Wish::Move(_, _, to) if self.state().full_hosts().contains(&to) => {
                 Err(format!("the disk of host {to} is full"))
             }
+            Wish::Move(region, from, to) if from != to && self.replica(region, to).is_ok() => {
+                Err(format!("region {region} already has a replica on host {to}"))
+            }
             Wish::Move(region, from, to) => {
                 self.replica(region, from).map(|id| (region, Plan::Replace(id, to)))
             }

@@ -342,6 +342,13 @@ fn an_unhealthy_replica_moves_first_and_never_leads() {
 }
 
 #[test]
+fn a_region_with_fewer_hosts_than_replicas_splits() {
+    let mut world = World::new(1);
+    world.region(1, &[1], 65 << 20);
+    assert_eq!(world.plan(1), Some(Plan::Split(None)));
+}
+
+#[test]
 fn a_drain_without_a_target_does_not_block_splits() {
     let mut world = World::new(3);
     world.region(1, &[1, 2, 3], 65 << 20);

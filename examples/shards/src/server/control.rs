@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use openconsensus::AsyncRuntime;
 
@@ -17,6 +17,8 @@ use crate::directory::DIRECTORY;
 use crate::protocol::{Failure, Reply, Report, Request, Transport};
 use crate::replicas::Logs;
 use crate::store::{Identity, Store};
+
+const REJECTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The control-plane state of a host.
 pub(super) struct Control {
@@ -34,6 +36,8 @@ pub(super) struct Contact {
     pub(super) error: Option<String>,
     /// Another live host has this host's id.
     pub(super) is_duplicate: bool,
+    /// That was so until a report gave up. A host that replaces a dead one is accepted before then.
+    is_rejected: bool,
     /// Addresses of other hosts that they have not confirmed themselves.
     pub(super) hints: BTreeMap<u64, String>,
     /// A deployment that contacted this host before it had an identity, and the sender's address.
@@ -155,7 +159,41 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             return Ok(Outcome::Hello { deployment: own, host: self.id(), address, peers });
         }
         let raft = self.directory()?;
+        if let Query::Report(sender, ..) = &query {
+            desk.check_leader(&raft, runtime.now())?;
+            self.check_address(sender).await?;
+        }
         desk.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, query).await
+    }
+
+    /// Clients depend on the directory's addresses, so it lists a new one only after the host has responded there.
+    async fn check_address(&self, Sender { host, address, .. }: &Sender) -> Result<(), Failure> {
+        let Inner { client, desk, .. } = &*self.inner;
+        if *host == self.id() || desk.lists(*host, address) {
+            return Ok(());
+        }
+        let cause = match client.transport().control(address, Query::Hello(None)).await {
+            Ok(Ok(Outcome::Hello { host: found, .. })) if found == *host => return Ok(()),
+            Ok(Ok(Outcome::Hello { host: found, .. })) => format!("host {found} responds there"),
+            Ok(_) => "the response is no greeting".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(unavailable(format!(
+            "the directory cannot reach host {host} at {address}, check --advertise: {cause}"
+        )))
+    }
+
+    /// Waits until the directory has rejected this empty host for the id of a live one, and returns the reason. If it kept running, it
+    /// would take that id at the other host's next restart.
+    pub(crate) async fn rejected_as_duplicate(&self) -> String {
+        let Inner { control, runtime, .. } = &*self.inner;
+        while self.deployment().is_none() {
+            if let Contact { is_rejected: true, error: Some(error), .. } = &*lock(&control.contact) {
+                return error.clone();
+            }
+            runtime.sleep_until(runtime.now() + REJECTION_POLL_INTERVAL).await;
+        }
+        std::future::pending().await
     }
 
     pub(super) async fn take_report_without_id(&self, report: Report) -> Result<Reply, Failure> {
@@ -193,6 +231,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             Err(error) => {
                 tracing::warn!(%error, "cannot report to the directory");
                 contact.error = Some(error.to_string());
+                contact.is_rejected = contact.is_duplicate;
             }
         }
         result.ok()

@@ -72,6 +72,15 @@ fn a_region_is_split_where_that_halves_its_data_and_never_between_versions_of_a_
     assert!(view.has_one_key(&single).unwrap() && view.border(&single, None).unwrap().is_none());
 }
 
+#[test]
+fn a_split_counts_locks_on_the_side_of_their_keys() {
+    let whole = replica(region(7, "a", "z"), 1);
+    let locks = ["b", "x"].map(|key| (1, Row::Lock(key.into(), vec![0; 100])));
+    let store = store_with(vec![whole.clone()], locks.into());
+    let border = store.read().unwrap().border(&whole, Some(&b"m".to_vec())).unwrap();
+    assert_eq!(border, Some((b"m".to_vec(), 109)));
+}
+
 /// What a region is said to have may be wrong since it was split, and all of it must fit into one entry.
 #[test]
 fn the_data_of_a_region_is_counted_before_it_gives_up_its_keys() {

@@ -123,6 +123,17 @@ impl View {
     /// Where to split a region: at `key`, or where it halves the data. Returns the key, and how many bytes are before it. `None` if all keys would be on
     /// one side.
     pub(crate) fn border(&self, replica: &Replica, key: Option<&Key>) -> io::Result<Option<(Key, u64)>> {
+        let Some((key, mut bytes)) = self.border_of_versions(replica, key)? else { return Ok(None) };
+        // A lock holds the value of its transaction.
+        let left = (replica.space, replica.region.start.as_slice())..(replica.space, key.as_slice());
+        for row in self.opened.locks.range(left).map_err(io_error)? {
+            let (place, lock) = row.map_err(io_error)?;
+            bytes += row_bytes(place.value().1, lock.value()) as u64;
+        }
+        Ok(Some((key, bytes)))
+    }
+
+    fn border_of_versions(&self, replica: &Replica, key: Option<&Key>) -> io::Result<Option<(Key, u64)>> {
         if let Some(key) = key {
             let bytes = self.for_each_key(replica, |other, _| other < key.as_slice())?;
             return Ok(Some((key.clone(), bytes)));

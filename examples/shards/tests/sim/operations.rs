@@ -13,7 +13,7 @@ use crate::page::{Killed, get};
 struct Site(TempDir);
 
 struct Host {
-    _process: Killed,
+    process: Killed,
     address: String,
     metrics: String,
 }
@@ -61,7 +61,7 @@ impl Site {
         let mut addresses =
             ready.split([' ', ',', '/']).filter(|word| word.starts_with("127.")).map(str::to_owned);
         Host {
-            _process: process,
+            process,
             address: addresses.next().expect("the host starts"),
             metrics: addresses.next().unwrap(),
         }
@@ -152,7 +152,20 @@ fn a_second_host_with_the_same_id_is_rejected() {
     let site = Site(TempDir::new().unwrap());
     let first = site.serve("1 --data-dir 1", None);
     site.fill(&first);
-    let twin = site.serve("1 --data-dir twin", Some(&first));
-    until("the rejection", || get(&twin.metrics, "/health").1.contains("host 1 already runs at"));
+    let mut twin = site.serve("1 --data-dir twin", Some(&first));
+    until("the exit", || twin.process.0.try_wait().unwrap().is_some());
+    assert_eq!(twin.process.0.wait().unwrap().code(), Some(5));
+    site.assert_has_data(&first);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
+    let site = Site(TempDir::new().unwrap());
+    let first = site.serve("1 --data-dir 1", None);
+    site.fill(&first);
+    let second = site.serve(&format!("2 --data-dir 2 --advertise {}", first.address), Some(&first));
+    until("the rejection", || get(&second.metrics, "/health").1.contains("host 1 responds there"));
+    assert_eq!(site.list(&first, "status").len(), 1);
     site.assert_has_data(&first);
 }
