@@ -149,9 +149,141 @@ impl AsyncRuntime for TokioRuntime {
     }
 }
 
+/// Runs nodes on smol: on its global executor, or on the thread of [`block_on`](Self::block_on) with the feature
+/// `single-threaded`.
+///
+/// The global executor has one thread, unless the environment variable `SMOL_THREADS` asks for more.
+/// [The guide](crate::guide::network#runtimes) lists the networks that work on smol.
+#[cfg(feature = "smol")]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SmolRuntime;
+
+#[cfg(feature = "smol")]
+impl SmolRuntime {
+    /// Runs `future` to completion on this thread. Without the feature `single-threaded` this is `smol::block_on`.
+    ///
+    /// With that feature, tasks cannot move to the global executor. This call then runs them too, and drops them when it
+    /// returns. [`AsyncRuntime::spawn`] panics outside it, so [`Raft::start`](crate::Raft::start) must be called inside.
+    pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+        smol_executor::block_on(future)
+    }
+}
+
+#[cfg(feature = "smol")]
+impl AsyncRuntime for SmolRuntime {
+    fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
+        smol_executor::spawn(task);
+    }
+
+    #[cfg(not(feature = "single-threaded"))]
+    fn threads(&self) -> usize {
+        // smol does not report the size of its executor.
+        std::env::var("SMOL_THREADS").ok().and_then(|count| count.parse().ok()).unwrap_or(1).max(1)
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static {
+        futures::FutureExt::map(smol::Timer::at(deadline), drop)
+    }
+}
+
+#[cfg(all(feature = "smol", not(feature = "single-threaded")))]
+mod smol_executor {
+    pub(super) use smol::block_on;
+
+    pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
+        smol::spawn(task).detach();
+    }
+}
+
+#[cfg(all(feature = "smol", feature = "single-threaded"))]
+mod smol_executor {
+    use std::cell::RefCell;
+    use std::rc::{Rc, Weak};
+
+    use smol::LocalExecutor;
+
+    type Current = Option<Weak<LocalExecutor<'static>>>;
+
+    thread_local! {
+        /// The executor of the innermost `block_on` of this thread.
+        static CURRENT: RefCell<Current> = const { RefCell::new(None) };
+    }
+
+    /// Restores the previous executor when dropped, also in a panic.
+    struct Restore(Current);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            CURRENT.set(self.0.take());
+        }
+    }
+
+    pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
+        let mut restore = Restore(None);
+        // Dropped before `restore`, so that a task may call `spawn` while it is dropped.
+        let executor = Rc::new(LocalExecutor::new());
+        restore.0 = CURRENT.replace(Some(Rc::downgrade(&executor)));
+        smol::block_on(executor.run(future))
+    }
+
+    pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
+        let current = CURRENT.with_borrow(Clone::clone).expect(
+            "with the feature `single-threaded` of openconsensus, `SmolRuntime` runs tasks only inside \
+             `SmolRuntime::block_on`",
+        );
+        if let Some(executor) = current.upgrade() {
+            executor.spawn(task).detach();
+        }
+    }
+}
+
 /// A pinned, boxed timer of some runtime, so that loops can keep one in a field.
 pub(crate) type BoxTimer = Pin<Box<dyn TimerFuture>>;
 
 /// `Future<Output = ()> + MaybeSend`, as one trait so that it can be boxed in both modes.
 pub(crate) trait TimerFuture: Future<Output = ()> + MaybeSend {}
 impl<T: Future<Output = ()> + MaybeSend> TimerFuture for T {}
+
+#[cfg(all(test, feature = "smol", feature = "single-threaded"))]
+mod tests {
+    use std::rc::Rc;
+
+    use futures::channel::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn spawning_outside_block_on_panics_instead_of_hanging() {
+        SmolRuntime::block_on(async {});
+        let panic = std::panic::catch_unwind(|| SmolRuntime.spawn(async {})).unwrap_err();
+        assert!(panic.downcast_ref::<String>().unwrap().contains("only inside `SmolRuntime::block_on`"));
+    }
+
+    #[test]
+    fn block_on_drops_its_tasks_even_if_they_spawn_when_dropped() {
+        struct SpawnsWhenDropped(Rc<()>);
+        impl Drop for SpawnsWhenDropped {
+            fn drop(&mut self) {
+                let held = self.0.clone();
+                SmolRuntime.spawn(async move { drop(held) });
+            }
+        }
+        let held = Rc::new(());
+        let (guard, (started, start)) = (SpawnsWhenDropped(held.clone()), oneshot::channel());
+        SmolRuntime::block_on(async {
+            // An inner call must leave the outer executor current.
+            SmolRuntime::block_on(async {});
+            SmolRuntime.spawn(async move {
+                let _guard = guard;
+                started.send(()).unwrap();
+                std::future::pending().await
+            });
+            start.await.unwrap();
+        });
+        assert_eq!(Rc::strong_count(&held), 1);
+    }
+}

@@ -1,13 +1,14 @@
 //! Runs the conformance suite and the cluster test where everything lives on one thread, which no test can do together with
-//! the network over gRPC: on a `LocalSet`, and in a simulation. Nothing is `Send`, and the stores of the cluster could not be.
+//! the network over gRPC: on a `LocalSet`, on smol, and in a simulation. Nothing is `Send`, and the stores of the cluster could
+//! not be.
 
-use openconsensus::{AsyncRuntime, TokioRuntime};
+use openconsensus::{AsyncRuntime, SmolRuntime, TokioRuntime};
 use openconsensus_tests::conformance::{Report, check_runtime};
 use openconsensus_tests::everywhere::check_cluster;
 use openconsensus_tests::sim_runtime::{NodeClock, Sim};
 
 fn main() {
-    for report in [on_one_thread(), simulated()] {
+    for report in [on_one_thread(), on_smol(), simulated()] {
         println!("{report}");
         report.assert_passed_except(&[]);
     }
@@ -25,6 +26,10 @@ fn on_one_thread() -> Report {
     let runtime = runtime.expect("a tokio runtime starts");
     let check = check("on one thread, which its stores cannot leave", || TokioRuntime);
     tokio::task::LocalSet::new().block_on(&runtime, check)
+}
+
+fn on_smol() -> Report {
+    SmolRuntime::block_on(check("on one thread of smol", || SmolRuntime))
 }
 
 fn simulated() -> Report {

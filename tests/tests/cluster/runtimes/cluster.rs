@@ -1,11 +1,9 @@
 //! One and the same cluster test on every runtime of which tasks must be `Send`. `check_runtimes` has it on one thread
 //! with stores that are not, because the feature `single-threaded` cannot be had together with what these tests need.
 
-use openconsensus::TokioRuntime;
+use openconsensus::{SmolRuntime, TokioRuntime};
 use openconsensus_tests::everywhere::check_cluster;
 use openconsensus_tests::sim_runtime::{NodeClock, for_seeds};
-
-use super::smol_runtime::SmolRuntime;
 
 #[test]
 fn a_cluster_lives_on_tokio_with_many_threads() {
@@ -23,7 +21,7 @@ fn a_cluster_lives_on_tokio_with_one_thread() {
 
 #[test]
 fn a_cluster_lives_on_smol() {
-    smol::block_on(check_cluster(|| SmolRuntime));
+    SmolRuntime::block_on(check_cluster(|| SmolRuntime));
 }
 
 const REPEAT: &str = "cargo test -p openconsensus-tests --test cluster a_cluster_lives_in_a_simulation";

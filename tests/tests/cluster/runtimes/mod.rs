@@ -3,14 +3,11 @@
 
 mod broken;
 mod cluster;
-mod smol_runtime;
 
-use openconsensus::TokioRuntime;
+use openconsensus::{SmolRuntime, TokioRuntime};
 use openconsensus_tests::CrashRuntime;
 use openconsensus_tests::conformance::check_runtime;
 use openconsensus_tests::sim_runtime::{NodeClock, Sim};
-
-use self::smol_runtime::SmolRuntime;
 
 #[test]
 fn tokio_with_many_threads_conforms() {
@@ -37,7 +34,7 @@ fn tokio_with_processes_that_can_be_killed_conforms() {
 
 #[test]
 fn smol_conforms() {
-    smol::block_on(check_runtime(|| SmolRuntime)).assert_passed_except(&[]);
+    SmolRuntime::block_on(check_runtime(|| SmolRuntime)).assert_passed_except(&[]);
 }
 
 #[test]
