@@ -5,12 +5,13 @@ use std::io;
 use std::marker::PhantomData;
 
 use openconsensus::{ApplyBatch, TypeConfig};
+use openconsensus_store_state::BoxError;
 use redb::{
     Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, TableHandle, Value,
     WriteTransaction,
 };
 
-use crate::error::{BoxError, invalid_data, io_error};
+use crate::error::{invalid_data, io_error};
 
 /// The application's part of a state machine: its tables, and the effect of its commands on them.
 ///

@@ -4,12 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::codec::{POSTCARD, VERSION_NAMED_CODEC, VERSION_POSTCARD};
+use openconsensus_store_state::record::{decode, encode, seal, unseal};
 use redb::{Database, ReadTransaction, ReadableDatabase, StorageBackend, TableDefinition, WriteTransaction};
 use serde::Serialize;
 
-use crate::codec::{POSTCARD, VERSION_NAMED_CODEC, VERSION_POSTCARD};
 use crate::error::{About, AboutRedb, OpenError, invalid_data, io_error};
-use crate::record::{decode, encode, seal, unseal};
 use crate::verified::VerifiedDatabase;
 
 /// The table of metadata records.

@@ -1,18 +1,10 @@
 //! How errors of redb become errors of the core's traits, and reasons why a store could not be opened.
 
-use std::error::Error;
 use std::io;
 use std::path::Path;
 
 pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
-
-/// The error type of an application. Any thread-safe error converts to it with `?`.
-pub type BoxError = Box<dyn Error + Send + Sync>;
-
-/// The error for intact bytes that this program cannot decode.
-pub(crate) fn unsupported(what: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, what.into())
-}
+use openconsensus_store_state::BoxError;
 
 /// Makes [`OpenError`]s of errors of redb.
 pub(crate) trait AboutRedb {

@@ -5,10 +5,11 @@ use std::ops::{Bound, Range, RangeBounds};
 
 use openconsensus::{ApplyBatch, Index, LogId};
 use openconsensus_memstore::kv::{Checksum, Command, Kv, KvMap, Response, apply_command};
+use openconsensus_store_state::BoxError;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition};
 
 use crate::application::{Application, StateTable, Transaction};
-use crate::error::{BoxError, io_error};
+use crate::error::io_error;
 use crate::reader::{StateReader, StateView};
 use crate::state_machine::RedbStateMachine;
 

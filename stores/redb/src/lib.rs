@@ -52,10 +52,7 @@
 #![forbid(unsafe_code)]
 
 mod application;
-mod backup;
-mod codec;
 mod compact;
-mod config;
 mod database;
 mod error;
 pub mod kv;
@@ -63,23 +60,19 @@ mod log;
 mod open;
 mod options;
 mod reader;
-mod record;
-mod snapshot;
 mod state_machine;
 mod survivor;
 mod verified;
 
 pub use application::{Application, StateTable, Transaction};
-pub use backup::Backup;
 pub use compact::{Compaction, compact};
-pub use config::{SendConfig, StoredConfig};
-pub use error::BoxError;
 pub use log::{RedbLog, RedbLogReader};
 pub use open::{
     Stores, open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec,
     open_with_codec_and_options,
 };
 pub use openconsensus_store_common::{Identity, OpenError};
+pub use openconsensus_store_state::{Backup, BoxError, SendConfig, StoredConfig};
 pub use options::Options;
 pub use reader::{StateReader, StateView};
 /// The database below, whose table types applications use.

@@ -11,15 +11,14 @@ use openconsensus::{
     CommandGuard, Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, PostcardCodec,
     RaftLogStorage,
 };
+use openconsensus_store_common::Identity;
+use openconsensus_store_common::worker::Worker;
+use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use redb::StorageBackend;
 
-use crate::codec::Codec;
-use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
 use crate::error::{About, OpenError};
 use crate::options::Options;
-use openconsensus_store_common::Identity;
-use openconsensus_store_common::worker::Worker;
 
 pub use reader::RedbLogReader;
 

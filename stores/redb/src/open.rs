@@ -4,11 +4,10 @@ use std::path::Path;
 
 use openconsensus::{EntryCodec, LogState, PostcardCodec};
 use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use crate::application::Application;
-use crate::codec::Codec;
-use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
 use crate::error::{About, OpenError};
 use crate::log::{CheckedLog, RedbLog};

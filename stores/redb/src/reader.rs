@@ -9,10 +9,9 @@ use std::thread::{self, Thread};
 
 use openconsensus::{AppliedState, LogId};
 use openconsensus_store_common::worker::Call;
+use openconsensus_store_state::{Codec, SendConfig};
 use redb::{Database, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition, Value};
 
-use crate::codec::Codec;
-use crate::config::SendConfig;
 use crate::error::io_error;
 use crate::state_machine::get_applied;
 use crate::verified::Integrity;

@@ -1,42 +1,40 @@
 //! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a folder of snapshots.
 
 mod checked;
+mod content;
 mod opened;
 mod records;
 mod state;
 mod tables;
-mod transfer;
 mod unsynced;
+mod view;
 
 use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use futures::StreamExt;
-use futures::stream;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, PostcardCodec, RaftStateMachine,
-    Sessions, Snapshot, SnapshotMeta, SnapshotStream, snapshot_stream,
+    Sessions, Snapshot, SnapshotMeta,
 };
+use openconsensus_store_common::Identity;
+use openconsensus_store_common::worker::{Worker, run_aside};
+use openconsensus_store_state::snapshot::Sender;
+use openconsensus_store_state::{Codec, Opened, SendConfig, StoredConfig};
 use redb::StorageBackend;
 
 use crate::application::Application;
-use crate::codec::Codec;
-use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
 use crate::error::{About, OpenError, catch_damage};
 use crate::options::Options;
 use crate::reader::StateReader;
 use crate::verified::Integrity;
-use openconsensus_store_common::Identity;
-use openconsensus_store_common::worker::{Handle, Work, Worker, run_aside};
 
 pub(crate) use checked::CheckedState;
-pub(crate) use opened::Opened;
+pub(crate) use opened::inspect_state;
 pub(crate) use records::get_applied;
 use state::State;
-pub(crate) use transfer::SnapshotFrames;
 
 /// A durable state machine that runs an [`Application`], in one redb file and a directory of snapshots.
 ///
@@ -46,7 +44,7 @@ pub(crate) use transfer::SnapshotFrames;
 /// Dropping it completes the queued calls, fsyncs the state and closes the file, even if readers remain.
 pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     worker: Worker<State<C, A>>,
-    sending: Worker<Sending>,
+    sending: Worker<Sender>,
     reader: StateReader<C>,
     opened: Opened<C>,
     integrity: Integrity,
@@ -137,8 +135,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let (database, unseen) = (Arc::downgrade(state.database()), state.unseen().clone());
         let name = path.display().to_string();
         let worker = Worker::spawn("redb state", name.as_str(), state).map_err(|error| about.io(error))?;
-        let sending =
-            Worker::spawn("redb sending", name.as_str(), Sending).map_err(|error| about.io(error))?;
+        let sending = Sender::spawn("redb sending", &name).map_err(|error| about.io(error))?;
         let handle = worker.handle().clone();
         let show = Arc::new(move || handle.call(|state| state.show()));
         let reader = StateReader::new(database, unseen, show, integrity.clone(), codec);
@@ -220,7 +217,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
         let sending = self.sending.handle().clone();
         async move {
             let Some((meta, frames)) = found.await? else { return Ok(None) };
-            Ok(Some(Snapshot { meta, data: send(sending, frames) }))
+            Ok(Some(Snapshot { meta, data: frames.stream(sending) }))
         }
     }
 
@@ -233,19 +230,8 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
         // As long as it is only received, an error changes nothing: neither the state nor what later calls return.
         let begun = handle.read(move |state| state.begin_receiving(size_bytes));
         async move {
-            let Snapshot { meta, mut data } = snapshot;
-            let mut received = begun.await?;
-            while let Some(chunk) = data.next().await {
-                let chunk = match chunk {
-                    Ok(chunk) => chunk,
-                    Err(error) => {
-                        // The file is removed on the thread of the store, before the next call.
-                        drop(handle.read(move |_| received.forget()));
-                        return Err(error);
-                    }
-                };
-                received = handle.read(move |_| received.with(&chunk)).await?;
-            }
+            let Snapshot { meta, data } = snapshot;
+            let received = begun.await?.receive(data, &handle).await?;
             // What the sender got wrong is an error of this call only; what the disk refuses is one of the store.
             handle.call(move |state| state.install(received, &meta).map_err(half_way)).await?
         }
@@ -261,15 +247,4 @@ impl<C: SendConfig, A: Application<C>> std::fmt::Debug for RedbStateMachine<C, A
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RedbStateMachine").field("file", &self.name).finish_non_exhaustive()
     }
-}
-
-/// The thread on which snapshots that are being sent are read.
-struct Sending;
-
-impl Work for Sending {}
-
-/// Streams a snapshot file, part by part. A part whose checksum is wrong is never sent: the stream ends in an error.
-fn send(sending: Handle<Sending>, frames: SnapshotFrames) -> SnapshotStream {
-    let next = move |frames: SnapshotFrames| sending.read(move |_| frames.next());
-    snapshot_stream(stream::try_unfold(frames, next))
 }

@@ -7,16 +7,15 @@ use bytes::Bytes;
 use openconsensus::{
     ClusterId, Entries, EntryCodec, HardState, LatestLog, LogId, LogState, PostcardCodec, latest_log,
 };
+use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_decodable, verify_owned, walk};
 
-use crate::codec::Codec;
-use crate::config::{SendConfig, StoredConfig};
 use crate::database::Place;
 use crate::error::{About, OpenError};
 use crate::log::CheckedLog;
-use crate::state_machine::Opened;
-use openconsensus_store_common::{Identity, files};
+use crate::state_machine::inspect_state;
 
 /// How much of a log that is only looked at is kept in memory.
 const CACHE_BYTES: usize = 32 << 20;
@@ -61,7 +60,7 @@ impl<C: SendConfig> Survivor<C> {
     ) -> Result<Self, OpenError> {
         let (folder, codec) = (folder.into(), Codec::of::<K>());
         let [state, wal, redb] = ["state.redb", "log", "log.redb"].map(|name| folder.join(name));
-        let (identity, opened) = Opened::inspect(&state, codec)?;
+        let (identity, opened) = inspect_state(&state, codec)?;
         let applied = opened.applied.last_applied;
         let has_wal = inspect::exists(&wal).map_err(|error| About(&wal).io(error))?;
         let (path, found) = match (has_wal, files::len(&redb)?.is_some()) {

@@ -365,6 +365,7 @@ fn the_errors_that_are_explained_are_those_of_the_programs() {
         "network-grpc",
         "stores/common",
         "stores/redb",
+        "stores/state",
         "stores/wal",
         "examples/common",
         "examples/kv",

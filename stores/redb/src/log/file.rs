@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openconsensus::{ClusterId, Entries, HardState, Index, LogId, LogState};
+use openconsensus_store_common::Identity;
+use openconsensus_store_common::worker::Work;
+use openconsensus_store_state::SendConfig;
+use openconsensus_store_state::codec::{Codec, entry_term};
+use openconsensus_store_state::record::decode;
 use redb::{
     Database, ReadTransaction, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Codec, entry_term};
-use crate::config::SendConfig;
 use crate::database::{self, Opening, Place};
 use crate::error::{About, AboutRedb, OpenError, catch_damage, invalid_data, io_error};
-use crate::record::decode;
 use crate::verified::{Integrity, VerifiedDatabase};
-use openconsensus_store_common::Identity;
-use openconsensus_store_common::worker::Work;
 
 pub(super) const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("openconsensus.entries");
 const HARD_STATE: &str = "hard_state";

@@ -6,12 +6,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use openconsensus::{Entries, Index, MaybeSend, RaftLogReader};
+use openconsensus_store_common::worker::{Handle, Work};
+use openconsensus_store_state::{Codec, SendConfig};
 use redb::{Database, ReadableDatabase};
 
-use crate::codec::Codec;
-use crate::config::SendConfig;
 use crate::error::{invalid_data, io_error};
-use openconsensus_store_common::worker::{Handle, Work};
 
 use super::file::{Cursors, ENTRIES};
 

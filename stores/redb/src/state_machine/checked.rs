@@ -1,23 +1,21 @@
 //! Opens a state in two steps: all checks first, and then the first write.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openconsensus::AppliedState;
 use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::snapshot::Folder;
+use openconsensus_store_state::{Codec, Opened, SendConfig};
 use redb::ReadableDatabase;
 
 use crate::application::{Application, StateTable};
-use crate::codec::Codec;
-use crate::config::SendConfig;
 use crate::database::{Opening, Place};
 use crate::error::{About, AboutRedb, OpenError, catch_damage, io_error};
 use crate::options::Options;
-use crate::snapshot::folder::Folder;
 use crate::verified::VerifiedDatabase;
 
-use super::opened::Opened;
+use super::opened::read_opened;
 use super::records::{KIND, put_applied};
 use super::tables::{SESSIONS, TableChanges, declared_tables, load_sessions};
 
@@ -59,7 +57,7 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
             })?;
             let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
             let changes = TableChanges::plan(&transaction, &tables, about)?;
-            let opened = Opened::read(&transaction, codec).map_err(|error| about.io(error))?;
+            let opened = read_opened(&transaction, codec).map_err(|error| about.io(error))?;
             match transaction.open_table(SESSIONS) {
                 Ok(table) => drop(load_sessions(&table, codec).map_err(|error| about.io(error))?),
                 Err(redb::TableError::TableDoesNotExist(_)) => {}
@@ -86,20 +84,7 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
 
     /// A corrupt or missing snapshot is no error: the state contains all that it covers, so the node builds another.
     fn check_snapshot(&self, about: About<'_>) -> Result<(), OpenError> {
-        let Some(current) = &self.opened.current else { return Ok(()) };
-        let (last, applied) = (current.last(), self.opened.applied.last_applied);
-        if applied.index < last.index {
-            return Err(about.damaged(format!("its snapshot goes up to {last}, the state only to {applied}")));
-        }
-        let path = self.folder.path(&current.name);
-        match current.open(&self.folder, self.codec) {
-            Ok(_) => Ok(()),
-            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {
-                tracing::error!(%error, file = %path.display(), "the current snapshot is corrupt or missing; the node builds a new one");
-                Ok(())
-            }
-            Err(error) => Err(About(&path).io(error)),
-        }
+        self.opened.check_snapshot(about, &self.folder, self.codec)
     }
 }
 

@@ -1,31 +1,28 @@
 //! The transactions of the state machine, on the thread that owns the file.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufReader, Seek};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openconsensus::{AppliedState, ApplyBatch, Sessions, SnapshotMeta};
+use openconsensus_store_common::worker::Work;
+use openconsensus_store_state::snapshot::{Built, Current, Folder, Header, Received, SnapshotFrames};
+use openconsensus_store_state::{Codec, SendConfig, misuse};
 use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
 
 use crate::application::{Application, StateTable, Transaction};
-use crate::codec::Codec;
-use crate::config::SendConfig;
-use crate::error::{About, AboutRedb, OpenError, invalid_data, io_error, io_error_from_box};
+use crate::error::{About, AboutRedb, OpenError, io_error, io_error_from_box};
 use crate::options::Options;
-use crate::snapshot::content;
-use crate::snapshot::folder::{Folder, Unfinished};
-use crate::snapshot::format::{ContentReader, FrameReader, Header};
 use crate::verified::Integrity;
-use openconsensus_store_common::worker::Work;
 
 use super::checked::CheckedState;
-use super::records::{Current, put_applied};
+use super::content;
+use super::records::{put_applied, put_current};
 use super::tables::{SESSIONS, load_sessions, store_sessions};
-use super::transfer::{Built, Received, SnapshotFrames, View};
 use super::unsynced::{Unsynced, tables_bytes_max};
+use super::view::View;
 
 /// The state of an application. Owned by one thread.
 ///
@@ -202,8 +199,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     /// Makes a snapshot that was built the current one, unless there is a later one. The inner error leaves all as it was;
     /// the outer one is one of this store.
     pub(super) fn publish(&mut self, built: Built<C>) -> io::Result<io::Result<SnapshotMeta<C>>> {
-        let Built { unfinished, header, size_bytes } = built;
-        let meta = SnapshotMeta::of(&header.applied, Some(size_bytes));
+        let meta = built.meta();
         if self.current.as_ref().is_some_and(|current| meta.last.index < current.last().index) {
             return Ok(Ok(meta));
         }
@@ -211,7 +207,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             return Ok(Err(error));
         }
         let transaction = self.begin_durable()?;
-        Ok(self.replace_current(transaction, unfinished, header, size_bytes)?.map(|()| meta))
+        Ok(self.replace_current(transaction, built)?.map(|()| meta))
     }
 
     /// Gives the file its name, then commits the transaction that counts from then on, then removes the file before.
@@ -220,16 +216,12 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     fn replace_current(
         &mut self,
         transaction: WriteTransaction,
-        unfinished: Unfinished,
-        header: Header<C>,
-        size_bytes: u64,
+        built: Built<C>,
     ) -> io::Result<io::Result<()>> {
-        let number = self.current.as_ref().map_or(1, |current| current.number + 1);
-        let applied = header.applied;
-        let name = Folder::name(number, applied.last_applied.index);
-        let current = Current { number, name, applied, size_bytes };
-        current.put(&transaction, self.codec)?;
-        if let Err(error) = unfinished.finish(&current.name) {
+        let current = Current::after(self.current.as_ref(), &built);
+        let number = current.number;
+        put_current(&transaction, self.codec, &current)?;
+        if let Err(error) = built.unfinished.finish(&current.name) {
             return Ok(Err(error));
         }
         self.commit_durably(transaction)?;
@@ -243,42 +235,36 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
 
     /// Opens the current snapshot.
     pub(super) fn open_snapshot(&self) -> io::Result<Option<(SnapshotMeta<C>, SnapshotFrames)>> {
-        let Some(current) = &self.current else { return Ok(None) };
-        let frames = current.open(&self.folder, self.codec).map_err(|error| {
-            let path = self.folder.path(&current.name);
-            io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-        })?;
-        Ok(Some((current.meta(), frames)))
+        self.current.as_ref().map(|current| current.open_to_send(&self.folder, self.codec)).transpose()
     }
 
     /// Begins to receive a snapshot, if there is room for its file and, beside all that there is, for its state.
     pub(super) fn begin_receiving(&self, size_bytes: Option<u64>) -> io::Result<Received> {
         let size_bytes = size_bytes.unwrap_or(0);
         self.folder.check_room(size_bytes.saturating_add(tables_bytes_max(size_bytes)))?;
-        Ok(Received { unfinished: self.folder.unfinished()? })
+        Received::begin(&self.folder)
     }
 
     /// Replaces the state by a snapshot that was received. The inner error is one of the snapshot, or of the room that it
     /// needs, and leaves all as it was; the outer one is one of this store.
     pub(super) fn install(
         &mut self,
-        received: Received,
+        mut received: Received,
         meta: &SnapshotMeta<C>,
     ) -> io::Result<io::Result<()>> {
-        let Received { mut unfinished } = received;
         let applied = self.applied.last_applied;
         if meta.last.index < applied.index {
             let last = meta.last;
             return Err(misuse(format!("a snapshot of {last} cannot replace the later state of {applied}")));
         }
-        let size_bytes = unfinished.file().metadata()?.len();
+        let size_bytes = received.unfinished.file().metadata()?.len();
         let room =
             self.folder.check_room(tables_bytes_max(size_bytes).saturating_add(self.unsynced.room_bytes()));
-        if let Err(error) = room.and_then(|()| unfinished.file().sync_all()) {
+        if let Err(error) = room.and_then(|()| received.unfinished.file().sync_all()) {
             return Ok(Err(error));
         }
         let transaction = self.begin_durable()?;
-        let loaded = self.load(&transaction, unfinished.file(), meta);
+        let loaded = self.load(&transaction, &mut received, meta);
         // A corrupt page of this store is no fault of the snapshot.
         self.integrity.check()?;
         let header = match loaded {
@@ -290,7 +276,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         };
         let applied = header.applied.clone();
         put_applied(&transaction, self.codec, &applied)?;
-        self.replace_current(transaction, unfinished, header, size_bytes)??;
+        self.replace_current(transaction, Built { unfinished: received.unfinished, header, size_bytes })??;
         self.applied = applied;
         Ok(Ok(()))
     }
@@ -299,24 +285,11 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     fn load(
         &self,
         transaction: &WriteTransaction,
-        file: &mut File,
+        received: &mut Received,
         meta: &SnapshotMeta<C>,
     ) -> io::Result<Header<C>> {
-        file.rewind()?;
-        let (header, _, frames) = FrameReader::begin(BufReader::new(&*file), self.codec)?;
-        if header.cluster != self.cluster {
-            return Err(invalid_data(format!(
-                "the snapshot is of cluster {:?}, this node of cluster {:?}",
-                header.cluster, self.cluster
-            )));
-        }
-        if header.applied != meta.applied_state() {
-            return Err(invalid_data(format!(
-                "the snapshot is of entry {}, but entry {} was announced",
-                header.applied.last_applied, meta.last
-            )));
-        }
-        content::load(&self.tables, transaction, &mut ContentReader::new(frames))?;
+        let (header, mut content) = received.open(self.codec, &self.cluster, meta)?;
+        content::load(&self.tables, transaction, &mut content)?;
         load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec)?;
         Ok(header)
     }
@@ -344,9 +317,4 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
             tracing::warn!(%error, "the state could not be fsynced at shutdown");
         }
     }
-}
-
-/// A call that the contract of the trait forbids, or an application that breaks its own.
-fn misuse(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, what)
 }

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openconsensus::Sessions;
+use openconsensus_store_state::{Codec, SendConfig};
 use redb::{
     Database, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle,
     UntypedTableHandle, WriteTransaction,
 };
 
 use crate::application::{Application, StateTable};
-use crate::codec::Codec;
-use crate::config::SendConfig;
 use crate::database::META;
 use crate::error::{About, AboutRedb, OpenError, io_error};
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use openconsensus::{ApplyBatch, Entry};
 use openconsensus_store_common::room;
+use openconsensus_store_state::SendConfig;
+use openconsensus_store_state::snapshot::Folder;
 
-use crate::config::SendConfig;
 use crate::options::Options;
-use crate::snapshot::folder::Folder;
 
 /// How much of the pages that an entry changes is not counted with its own bytes.
 const PAGES_PER_ENTRY_BYTES: u64 = 8 << 10;

@@ -7,9 +7,12 @@ use openconsensus_memstore::kv::{Command, Kv};
 use redb::Database;
 
 use super::*;
-use crate::codec::tests::postcard;
-use crate::record::seal;
 use openconsensus_store_common::Identity;
+use openconsensus_store_state::record::seal;
+
+fn postcard() -> &'static Codec<Kv> {
+    Codec::of::<openconsensus::PostcardCodec>()
+}
 
 fn identity() -> Identity {
     Identity::new("test", 1)

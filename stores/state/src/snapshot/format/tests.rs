@@ -43,11 +43,11 @@ fn the_parts_are_the_file() {
     let file = file(&content());
     let (_, raw, mut frames) = FrameReader::begin(&*file, postcard()).unwrap();
     let mut joined = raw.to_vec();
-    while let Some(frame) = frames.next().unwrap() {
+    while let Some(frame) = frames.next_frame().unwrap() {
         joined.extend_from_slice(&frame.raw);
     }
     assert!(joined == file);
-    assert!(frames.next().unwrap().is_none());
+    assert!(frames.next_frame().unwrap().is_none());
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn bytes_behind_the_end_are_noticed() {
 fn chunks_that_are_whole_but_in_the_wrong_order_are_noticed() {
     let file = file(&content());
     let (_, header, mut frames) = FrameReader::begin(&*file, postcard()).unwrap();
-    let parts: Vec<_> = std::iter::from_fn(|| frames.next().unwrap()).map(|frame| frame.raw).collect();
+    let parts: Vec<_> = std::iter::from_fn(|| frames.next_frame().unwrap()).map(|frame| frame.raw).collect();
     let order = [&header, &parts[1], &parts[0], &parts[2], &parts[3]];
     let swapped: Vec<u8> = order.into_iter().flatten().copied().collect();
     assert!(read(&swapped).unwrap_err().to_string().contains("checksum of the snapshot"));

@@ -12,7 +12,7 @@ const SEAL_BYTES: usize = 4;
 
 /// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum covers `key` too, so that a
 /// record that turns up under another key is not taken for good.
-pub(crate) fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+pub fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     buffer.clear();
     buffer.extend_from_slice(&[0; SEAL_BYTES]);
     let result = write(buffer);
@@ -22,7 +22,7 @@ pub(crate) fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut 
 }
 
 /// The body of a record that [`seal`] made under `key`.
-pub(crate) fn unseal<'a>(record: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
+pub fn unseal<'a>(record: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
     let Some((sum, body)) = record.split_first_chunk::<SEAL_BYTES>() else {
         return Err(invalid_data(format!("a record of {} bytes is too short to be one", record.len())));
     };
@@ -40,7 +40,7 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
 }
 
 /// Appends `value` as postcard.
-pub(crate) fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
+pub fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
     // `to_extend` takes the buffer and gives it back: nothing is copied.
     let taken = std::mem::take(buffer);
     *buffer = postcard::to_extend(value, taken).map_err(|error| {
@@ -50,14 +50,14 @@ pub(crate) fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Resul
 }
 
 /// Takes a value from the front of `bytes`. The caller has verified their checksum, so a failure is not corruption.
-pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<T> {
+pub fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<T> {
     let (value, rest) = postcard::take_from_bytes(bytes).map_err(|error| unsupported(error.to_string()))?;
     *bytes = rest;
     Ok(value)
 }
 
 /// As [`take`], for a value that fills `bytes`.
-pub(crate) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
+pub fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
     let value = take(&mut bytes)?;
     match bytes.len() {
         0 => Ok(value),

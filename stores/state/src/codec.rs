@@ -15,30 +15,37 @@ use crate::error::{invalid_data, unsupported};
 use crate::record::{decode, encode, seal, take, unseal};
 
 /// The format version of databases and snapshots that use the codec [`POSTCARD`]. They do not record its name.
-pub(crate) const VERSION_POSTCARD: u32 = 3;
+pub const VERSION_POSTCARD: u32 = 3;
 /// The format version of databases and snapshots that use any other codec. They record its name.
-pub(crate) const VERSION_NAMED_CODEC: u32 = 4;
-pub(crate) const POSTCARD: &str = "postcard/2";
+pub const VERSION_NAMED_CODEC: u32 = 4;
+/// The name of the postcard codec.
+pub const POSTCARD: &str = "postcard/2";
 
 /// The most that follows an embedded value: varints of 64 and of 128 bits.
 const TAIL_BYTES_MAX: usize = 10 + 19;
 
-type Rows<'a> = dyn Iterator<Item = io::Result<([u8; 24], Bytes)>> + 'a;
+/// The stored rows of the sessions, in key order.
+pub type Rows<'a> = dyn Iterator<Item = io::Result<([u8; 24], Bytes)>> + 'a;
 type EncodeRows<C, R> = fn(&ApplyBatch<C>, &[R]) -> io::Result<Vec<SessionRow>>;
 
 /// The functions of an [`EntryCodec`]. Pointers keep the codec out of the types of stores and readers.
-pub(crate) struct Codec<C: SendConfig> {
-    pub(crate) name: &'static str,
-    pub(crate) session_rows: EncodeRows<C, C::Response>,
-    pub(crate) load_sessions: fn(&mut Rows<'_>) -> io::Result<Sessions<C>>,
-    pub(crate) guard: fn() -> CommandGuard<C>,
+pub struct Codec<C: SendConfig> {
+    /// The name that stores record.
+    pub name: &'static str,
+    /// The session rows that a batch and its responses change.
+    pub session_rows: EncodeRows<C, C::Response>,
+    /// Rebuilds the sessions from their stored rows.
+    pub load_sessions: fn(&mut Rows<'_>) -> io::Result<Sessions<C>>,
+    /// The guard that rejects commands that the codec cannot decode again.
+    pub guard: fn() -> CommandGuard<C>,
     command: ValueCodec<C::Command>,
     membership: ValueCodec<Membership<C>>,
     node_id: ValueCodec<C::NodeId>,
 }
 
 impl<C: SendConfig> Codec<C> {
-    pub(crate) fn of<K: EntryCodec<C>>() -> &'static Self {
+    /// The functions of `K`.
+    pub fn of<K: EntryCodec<C>>() -> &'static Self {
         &const {
             Self {
                 name: K::NAME,
@@ -53,18 +60,20 @@ impl<C: SendConfig> Codec<C> {
     }
 
     /// Appends `applied` as the last field of a record.
-    pub(crate) fn encode_applied(&self, out: &mut Vec<u8>, applied: &AppliedState<C>) -> io::Result<()> {
+    pub fn encode_applied(&self, out: &mut Vec<u8>, applied: &AppliedState<C>) -> io::Result<()> {
         encode(out, &(applied.last_applied, applied.time, applied.membership.log_id))?;
         self.membership.encode(out, &applied.membership.membership)
     }
 
-    pub(crate) fn decode_applied(&self, mut bytes: &[u8]) -> io::Result<AppliedState<C>> {
+    /// The inverse of [`encode_applied`](Self::encode_applied).
+    pub fn decode_applied(&self, mut bytes: &[u8]) -> io::Result<AppliedState<C>> {
         let (last_applied, time, log_id) = take(&mut bytes)?;
         let membership = MembershipAt { log_id, membership: self.membership.decode(bytes)? };
         Ok(AppliedState { last_applied, time, membership })
     }
 
-    pub(crate) fn encode_hard_state(&self, out: &mut Vec<u8>, state: &HardState<C>) -> io::Result<()> {
+    /// Appends `state` as the last field of a record.
+    pub fn encode_hard_state(&self, out: &mut Vec<u8>, state: &HardState<C>) -> io::Result<()> {
         encode(out, &(state.term, state.voted_for.is_some()))?;
         let tail = (state.commit, state.store);
         match &state.voted_for {
@@ -73,7 +82,8 @@ impl<C: SendConfig> Codec<C> {
         }
     }
 
-    pub(crate) fn decode_hard_state(&self, mut bytes: &[u8]) -> io::Result<HardState<C>> {
+    /// The inverse of [`encode_hard_state`](Self::encode_hard_state).
+    pub fn decode_hard_state(&self, mut bytes: &[u8]) -> io::Result<HardState<C>> {
         let (term, has_voted) = take(&mut bytes)?;
         let (voted_for, (commit, store)) = match has_voted {
             true => self.extract(bytes, |id| self.node_id.decode(id).map(Some))?,
@@ -83,7 +93,7 @@ impl<C: SendConfig> Codec<C> {
     }
 
     /// Appends a value in this codec, and then `tail`, which ends the record. Except in postcard, the value has a length prefix.
-    pub(crate) fn embed(
+    pub fn embed(
         &self,
         out: &mut Vec<u8>,
         write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
@@ -99,7 +109,7 @@ impl<C: SendConfig> Codec<C> {
     }
 
     /// The inverse of [`embed`](Self::embed).
-    pub(crate) fn extract<V, T: DeserializeOwned>(
+    pub fn extract<V, T: DeserializeOwned>(
         &self,
         mut bytes: &[u8],
         read: impl Fn(&[u8]) -> io::Result<V>,
@@ -114,7 +124,7 @@ impl<C: SendConfig> Codec<C> {
     }
 
     /// Fills `buffer` with the record of an entry: checksum, term, time, kind, payload.
-    pub(crate) fn encode_entry(&self, buffer: &mut Vec<u8>, entry: &Entry<C>) -> io::Result<()> {
+    pub fn encode_entry(&self, buffer: &mut Vec<u8>, entry: &Entry<C>) -> io::Result<()> {
         let LogId { term, index } = entry.log_id;
         seal(buffer, &index.to_le_bytes(), |buffer| {
             buffer.extend_from_slice(&term.to_le_bytes());
@@ -139,7 +149,8 @@ impl<C: SendConfig> Codec<C> {
         })
     }
 
-    pub(crate) fn decode_entry(&self, index: Index, record: &[u8]) -> io::Result<Entry<C>> {
+    /// Verifies and decodes the record of the entry at `index`.
+    pub fn decode_entry(&self, index: Index, record: &[u8]) -> io::Result<Entry<C>> {
         let (term, time, rest) = split_entry(index, record)?;
         let payload = self
             .decode_payload(rest)
@@ -186,7 +197,7 @@ impl<T> ValueCodec<T> {
 }
 
 /// Verifies the record of the entry at `index`, and returns its term.
-pub(crate) fn entry_term(index: Index, record: &[u8]) -> io::Result<Term> {
+pub fn entry_term(index: Index, record: &[u8]) -> io::Result<Term> {
     Ok(split_entry(index, record)?.0)
 }
 

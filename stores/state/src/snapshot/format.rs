@@ -1,6 +1,6 @@
 //! The format of a snapshot file, which is also what is sent to peers: a header, chunks, an end, all checksummed.
 //!
-//! The layout stands in the documentation of the crate.
+//! `FORMAT.md` of `openconsensus-redb` specifies the layout.
 
 use std::io::{self, Read, Write};
 
@@ -23,11 +23,11 @@ const HEADER_BYTES_MAX: u32 = 16 << 20;
 
 /// What a snapshot is of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Header<C: SendConfig> {
+pub struct Header<C: SendConfig> {
     /// The cluster whose state it is.
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// How far the state has come.
-    pub(crate) applied: AppliedState<C>,
+    pub applied: AppliedState<C>,
 }
 
 impl<C: SendConfig> Header<C> {
@@ -62,7 +62,7 @@ impl<C: SendConfig> Header<C> {
 }
 
 /// Writes a snapshot file. What is written to it is the content.
-pub(crate) struct ChunkWriter<W> {
+pub struct ChunkWriter<W> {
     output: W,
     chunk: Vec<u8>,
     /// Of all bytes that have gone to `output`.
@@ -73,7 +73,7 @@ pub(crate) struct ChunkWriter<W> {
 
 impl<W: Write> ChunkWriter<W> {
     /// Writes the header.
-    pub(crate) fn begin<C: SendConfig>(output: W, header: &Header<C>, codec: &Codec<C>) -> io::Result<Self> {
+    pub fn begin<C: SendConfig>(output: W, header: &Header<C>, codec: &Codec<C>) -> io::Result<Self> {
         let (version, body) = header.encode(codec)?;
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&version.to_le_bytes());
@@ -88,7 +88,7 @@ impl<W: Write> ChunkWriter<W> {
     }
 
     /// Writes the end, and returns the output with the number of bytes that it got.
-    pub(crate) fn finish(mut self) -> io::Result<(W, u64)> {
+    pub fn finish(mut self) -> io::Result<(W, u64)> {
         self.put_chunk()?;
         self.put(&0_u32.to_le_bytes())?;
         self.put(&self.content_bytes.to_le_bytes())?;
@@ -136,9 +136,9 @@ impl<W: Write> Write for ChunkWriter<W> {
 
 /// A part of a snapshot file that has been checked.
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub struct Frame {
     /// As it stands in the file.
-    pub(crate) raw: Bytes,
+    pub raw: Bytes,
     /// Where in `raw` the content is.
     content: std::ops::Range<usize>,
 }
@@ -146,7 +146,7 @@ pub(crate) struct Frame {
 /// Reads a snapshot file part by part. Nothing that it returns has failed its checksum; only what has been read to the
 /// end is the whole snapshot.
 #[derive(Debug)]
-pub(crate) struct FrameReader<R> {
+pub struct FrameReader<R> {
     input: R,
     sum: Hasher,
     content_bytes: u64,
@@ -155,7 +155,7 @@ pub(crate) struct FrameReader<R> {
 
 impl<R: Read> FrameReader<R> {
     /// Reads the header: what the snapshot is of, and its bytes.
-    pub(crate) fn begin<C: SendConfig>(input: R, codec: &Codec<C>) -> io::Result<(Header<C>, Bytes, Self)> {
+    pub fn begin<C: SendConfig>(input: R, codec: &Codec<C>) -> io::Result<(Header<C>, Bytes, Self)> {
         let mut reader = Self { input, sum: Hasher::new(), content_bytes: 0, is_at_end: false };
         let mut raw = BytesMut::new();
         reader.take(&mut raw, 16)?;
@@ -179,7 +179,7 @@ impl<R: Read> FrameReader<R> {
     }
 
     /// The next part, or `None` behind the end.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Frame>> {
+    pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         if self.is_at_end {
             return Ok(None);
         }
@@ -237,14 +237,15 @@ fn u32_at(bytes: &[u8], place: usize) -> u32 {
 }
 
 /// The content of a snapshot file.
-pub(crate) struct ContentReader<R> {
+pub struct ContentReader<R> {
     frames: FrameReader<R>,
     /// What of the last chunk has not been read.
     rest: Bytes,
 }
 
 impl<R: Read> ContentReader<R> {
-    pub(crate) fn new(frames: FrameReader<R>) -> Self {
+    /// Reads the content of the remaining `frames`.
+    pub fn new(frames: FrameReader<R>) -> Self {
         Self { frames, rest: Bytes::new() }
     }
 }
@@ -252,7 +253,7 @@ impl<R: Read> ContentReader<R> {
 impl<R: Read> Read for ContentReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
-            match self.frames.next()? {
+            match self.frames.next_frame()? {
                 Some(frame) => self.rest = frame.raw.slice(frame.content),
                 None => return Ok(0),
             }

@@ -14,52 +14,54 @@ const LOOK_BYTES: u64 = 4 << 20;
 const FINISHED: &str = "snapshot";
 const UNFINISHED: &str = "tmp";
 
-/// The folder.
+/// The directory of the snapshot files of one state.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
+pub struct Folder {
     dir: PathBuf,
     /// What must stay free on its disk.
     free_bytes_min: u64,
 }
 
 impl Folder {
-    pub(crate) fn new(dir: &Path, free_bytes_min: u64) -> Self {
+    /// The directory `dir`, whose snapshots leave `free_bytes_min` of the disk free.
+    pub fn new(dir: &Path, free_bytes_min: u64) -> Self {
         Self { dir: dir.into(), free_bytes_min }
     }
 
-    /// Creates the directory if it is missing, and [cleans](Self::clean) it.
-    pub(crate) fn prepare(&self, current: Option<u64>, kept: usize) -> Result<(), OpenError> {
+    /// Creates the directory if it is missing, and removes unfinished files and [old snapshots](Self::remove_old).
+    pub fn prepare(&self, current: Option<u64>, kept: usize) -> Result<(), OpenError> {
         files::create_dir(&self.dir)?;
         self.clean(current, kept).map_err(|error| About(&self.dir).io(error))
     }
 
     /// An error of the kind `StorageFull` unless there is room for `bytes` more.
-    pub(crate) fn check_room(&self, bytes: u64) -> io::Result<()> {
+    pub fn check_room(&self, bytes: u64) -> io::Result<()> {
         room::check_room(&self.dir, bytes, self.free_bytes_min)
     }
 
     /// As [`check_room`](Self::check_room), for what the state writes: it may take some of what snapshots must leave free,
     /// and leaves the rest to the log.
-    pub(crate) fn check_room_for_state(&self, bytes: u64) -> io::Result<()> {
+    pub fn check_room_for_state(&self, bytes: u64) -> io::Result<()> {
         room::check_room(&self.dir, bytes, self.free_bytes_min / 4)
     }
 
     /// How much room there is; where that is not known, there is enough.
-    pub(crate) fn free_bytes(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         room::free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    /// The path of the file `name`.
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
     /// The name of the `number`th snapshot, which goes up to entry `index`.
-    pub(crate) fn name(number: u64, index: u64) -> String {
+    pub fn name(number: u64, index: u64) -> String {
         format!("{number:08}-at-{index}.{FINISHED}")
     }
 
     /// A new file that nobody else writes to.
-    pub(crate) fn unfinished(&self) -> io::Result<Unfinished> {
+    pub fn unfinished(&self) -> io::Result<Unfinished> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = self.path(&format!("{}-{number}.{UNFINISHED}", std::process::id()));
@@ -69,16 +71,29 @@ impl Folder {
     }
 
     /// Whether there is a finished snapshot, current or not.
-    pub(crate) fn has_snapshot(&self) -> io::Result<bool> {
+    pub fn has_snapshot(&self) -> io::Result<bool> {
+        Ok(self.dir.try_exists()? && !self.finished()?.is_empty())
+    }
+
+    /// The number and path of the finished snapshot with the highest number.
+    pub fn latest(&self) -> io::Result<Option<(u64, PathBuf)>> {
         if !self.dir.try_exists()? {
-            return Ok(false);
+            return Ok(None);
         }
+        Ok(self.finished()?.pop().and_then(|(number, path)| Some((number?, path))))
+    }
+
+    /// The finished snapshots in the order of their numbers.
+    fn finished(&self) -> io::Result<Vec<(Option<u64>, PathBuf)>> {
+        let mut finished = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
-            if entry?.path().extension().is_some_and(|kind| kind == FINISHED) {
-                return Ok(true);
+            let path = entry?.path();
+            if path.extension().is_some_and(|kind| kind == FINISHED) {
+                finished.push((number_of(&path), path));
             }
         }
-        Ok(false)
+        finished.sort();
+        Ok(finished)
     }
 
     /// Removes all snapshots but the `kept` latest up to `current`, the number of the current one, and what was left
@@ -94,19 +109,11 @@ impl Folder {
     }
 
     /// Removes all snapshots but the `kept` latest up to `current`. What reads one of them goes on reading.
-    pub(crate) fn remove_old(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
-        let mut finished = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|kind| kind == FINISHED) {
-                finished.push((number_of(&path), path));
-            }
-        }
+    pub fn remove_old(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         // One behind the current one was finished just before a crash, and nothing names it.
         let is_older = |number: Option<u64>| number.is_some_and(|number| Some(number) <= current);
-        finished.sort();
         let mut left = kept.max(1);
-        for (number, path) in finished.into_iter().rev() {
+        for (number, path) in self.finished()?.into_iter().rev() {
             if is_older(number) && 0 < left {
                 left -= 1;
             } else {
@@ -124,7 +131,7 @@ fn number_of(path: &Path) -> Option<u64> {
 
 /// A snapshot file that is being written. Removed when dropped.
 #[derive(Debug)]
-pub(crate) struct Unfinished {
+pub struct Unfinished {
     file: Option<File>,
     path: PathBuf,
     folder: Folder,
@@ -134,12 +141,12 @@ pub(crate) struct Unfinished {
 
 impl Unfinished {
     /// The open file.
-    pub(crate) fn file(&mut self) -> &mut File {
+    pub fn file(&mut self) -> &mut File {
         self.file.as_mut().expect("the file is there until it is finished")
     }
 
     /// Gives the file, which has been synced, its name, durably.
-    pub(crate) fn finish(mut self, name: &str) -> io::Result<()> {
+    pub fn finish(mut self, name: &str) -> io::Result<()> {
         files::rename(&self.path, &self.folder.path(name))?;
         self.file = None;
         Ok(())

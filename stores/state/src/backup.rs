@@ -5,17 +5,15 @@ use std::future::ready;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use futures::stream;
 use openconsensus::{EntryCodec, PostcardCodec, Snapshot, SnapshotMeta, snapshot_stream};
 
 use crate::codec::Codec;
 use crate::config::{SendConfig, StoredConfig};
-use crate::snapshot::format::{FrameReader, Header};
-use crate::state_machine::SnapshotFrames;
+use crate::snapshot::{FrameReader, Header, SnapshotFrames};
 
-/// A file that holds the stream of [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) from a node with a
-/// [`RedbStateMachine`](crate::RedbStateMachine).
+/// A file that holds the stream of [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) from a node with one of the
+/// durable state machines of openconsensus.
 #[derive(Debug)]
 pub struct Backup<C: SendConfig> {
     path: PathBuf,
@@ -40,8 +38,8 @@ impl<C: SendConfig> Backup<C> {
     /// As [`open`](Self::open), for a cluster that uses the given codec.
     pub fn open_with_codec<K: EntryCodec<C>>(path: impl AsRef<Path>, _codec: K) -> io::Result<Self> {
         let (path, codec) = (path.as_ref().to_path_buf(), Codec::of::<K>());
-        let (header, _, mut frames) = begin(&path, codec)?;
-        while frames.next()?.is_some() {}
+        let (header, _, mut frames) = FrameReader::begin(BufReader::new(File::open(&path)?), codec)?;
+        while frames.next_frame()?.is_some() {}
         let size_bytes = path.metadata()?.len();
         Ok(Self { path, header, size_bytes, codec })
     }
@@ -62,16 +60,8 @@ impl<C: SendConfig> Backup<C> {
     ///
     /// The file cannot be opened again.
     pub fn snapshot(&self) -> io::Result<Snapshot<C>> {
-        let (_, header, frames) = begin(&self.path, self.codec)?;
-        let frames = SnapshotFrames { path: self.path.clone(), header: Some(header), frames };
-        let data = snapshot_stream(stream::try_unfold(frames, |frames| ready(frames.next())));
+        let (_, frames) = SnapshotFrames::open(&self.path, self.codec)?;
+        let data = snapshot_stream(stream::try_unfold(frames, |frames| ready(frames.next_part())));
         Ok(Snapshot { meta: self.meta(), data })
     }
-}
-
-fn begin<C: SendConfig>(
-    path: &Path,
-    codec: &Codec<C>,
-) -> io::Result<(Header<C>, Bytes, FrameReader<BufReader<File>>)> {
-    FrameReader::begin(BufReader::new(File::open(path)?), codec)
 }

@@ -1,0 +1,19 @@
+//! What the durable state machines share: snapshot files, backups, records, and the check that a log belongs to a state.
+//!
+//! The stores re-export what applications need. `FORMAT.md` of `openconsensus-redb` specifies the bytes.
+
+#![forbid(unsafe_code)]
+
+mod backup;
+pub mod codec;
+mod config;
+mod error;
+mod opened;
+pub mod record;
+pub mod snapshot;
+
+pub use backup::Backup;
+pub use codec::Codec;
+pub use config::{SendConfig, StoredConfig};
+pub use error::{BoxError, misuse, unsupported};
+pub use opened::Opened;

@@ -1,0 +1,168 @@
+//! The content of a snapshot: named tables of keys and values, in bytes.
+//!
+//! It is independent of any database's file format. A state machine rejects a table that it does not know, so it never misreads the
+//! snapshot of another kind of store.
+
+use std::io::{self, Read, Write};
+
+use crate::error::{invalid_data, misuse, unsupported};
+
+const END: u8 = 0;
+const TABLE: u8 = 1;
+const PAIR: u8 = 2;
+
+/// How many pairs are written between two checks for cancellation.
+const PAIRS_PER_CHECK: u64 = 1024;
+
+/// The table of the rows of [`ApplyBatch::session_rows`](openconsensus::ApplyBatch::session_rows).
+pub const SESSIONS: &str = "openconsensus.sessions";
+/// The key type of [`SESSIONS`].
+pub const SESSION_KEY: &str = "[u8;24]";
+/// The type of a key or value that is plain bytes, such as the values of [`SESSIONS`].
+pub const BYTES: &str = "&[u8]";
+
+/// Writes tables in name order, and their pairs in key order.
+pub struct TableWriter<'a, W> {
+    output: W,
+    is_wanted: &'a dyn Fn() -> bool,
+    pairs: u64,
+}
+
+impl<'a, W: Write> TableWriter<'a, W> {
+    /// Writes to `output`, and fails soon after `is_wanted` returns false.
+    pub fn new(output: W, is_wanted: &'a dyn Fn() -> bool) -> Self {
+        Self { output, is_wanted, pairs: 0 }
+    }
+
+    /// Begins a table.
+    pub fn table(&mut self, name: &str, key_type: &str, value_type: &str) -> io::Result<()> {
+        self.output.write_all(&[TABLE])?;
+        [name, key_type, value_type].iter().try_for_each(|text| self.put(text.as_bytes()))
+    }
+
+    /// Adds a pair to the current table.
+    pub fn pair(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        if self.pairs.is_multiple_of(PAIRS_PER_CHECK) && !(self.is_wanted)() {
+            return Err(io::Error::other("the snapshot was cancelled"));
+        }
+        self.pairs += 1;
+        self.output.write_all(&[PAIR])?;
+        self.put(key)?;
+        self.put(value)
+    }
+
+    /// Ends the content.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.output.write_all(&[END])
+    }
+
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let len = u32::try_from(bytes.len())
+            .map_err(|_| misuse("a key or value of 4 GiB does not fit into a snapshot"))?;
+        self.output.write_all(&len.to_le_bytes())?;
+        self.output.write_all(bytes)
+    }
+}
+
+/// The name and types of a table in a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableHead {
+    /// The name of the table.
+    pub name: String,
+    /// The names of its key type and value type.
+    pub types: (String, String),
+}
+
+impl TableHead {
+    /// The error for a table that the application does not declare.
+    pub fn undeclared(&self) -> io::Error {
+        unsupported(format!(
+            "the snapshot has rows in a table {:?} that this application does not declare; use the program \
+             version that wrote it",
+            self.name
+        ))
+    }
+
+    /// Fails with `Unsupported` unless the table has these types.
+    pub fn check_types(&self, key_type: &str, value_type: &str) -> io::Result<()> {
+        let Self { name, types: (key, value) } = self;
+        if key == key_type && value == value_type {
+            return Ok(());
+        }
+        Err(unsupported(format!(
+            "the snapshot has {name}<{key}, {value}>, but this application declares {name}<{key_type}, {value_type}>; use the \
+             program version that wrote it"
+        )))
+    }
+}
+
+/// Reads what a [`TableWriter`] wrote.
+pub struct TableReader<R> {
+    input: R,
+    /// The kind of the next record.
+    tag: u8,
+}
+
+impl<R: Read> TableReader<R> {
+    /// Reads from the start of the content.
+    pub fn new(mut input: R) -> io::Result<Self> {
+        Ok(Self { tag: take_tag(&mut input)?, input })
+    }
+
+    /// The next table that has pairs. The caller must have read all pairs of the previous one. `None` means that the whole snapshot
+    /// has passed its checksums.
+    pub fn next_table(&mut self) -> io::Result<Option<TableHead>> {
+        while self.tag == TABLE {
+            let mut text =
+                || String::from_utf8(take(&mut self.input)?).map_err(|error| invalid_data(error.to_string()));
+            let head = TableHead { name: text()?, types: (text()?, text()?) };
+            self.tag = take_tag(&mut self.input)?;
+            if self.tag == PAIR {
+                return Ok(Some(head));
+            }
+        }
+        if self.tag != END {
+            return Err(invalid_data(format!("a snapshot has no part of the kind {}", self.tag)));
+        }
+        // Reads the end of the file, which has the checksum of the whole.
+        if self.input.read(&mut [0])? != 0 {
+            return Err(invalid_data("the snapshot continues after its last table"));
+        }
+        Ok(None)
+    }
+
+    /// The next key and value of the current table.
+    pub fn next_pair(&mut self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        if self.tag != PAIR {
+            return Ok(None);
+        }
+        let pair = (take(&mut self.input)?, take(&mut self.input)?);
+        self.tag = take_tag(&mut self.input)?;
+        Ok(Some(pair))
+    }
+}
+
+fn take_tag(input: &mut impl Read) -> io::Result<u8> {
+    let mut tag = [0];
+    exactly(input, &mut tag)?;
+    Ok(tag[0])
+}
+
+fn take(input: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut len = [0; 4];
+    exactly(input, &mut len)?;
+    let len = u32::from_le_bytes(len);
+    // Grows with what is there: a wrong length alone must not ask for all memory.
+    let mut bytes = Vec::new();
+    if input.take(len.into()).read_to_end(&mut bytes)? < len as usize {
+        return Err(invalid_data("the snapshot ends within a record"));
+    }
+    Ok(bytes)
+}
+
+fn exactly(input: &mut impl Read, bytes: &mut [u8]) -> io::Result<()> {
+    input.read_exact(bytes).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => invalid_data("the snapshot ends within a record"),
+        _ => error,
+    })
+}
