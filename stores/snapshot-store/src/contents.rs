@@ -1,0 +1,83 @@
+//! The contents of a snapshot file: the session rows and the state.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+
+use bytes::Bytes;
+use openconsensus::Sessions;
+use openconsensus_store_state::snapshot::content::{BYTES, SESSION_KEY, SESSIONS, TableReader, TableWriter};
+use openconsensus_store_state::{Codec, SendConfig, unsupported};
+
+use crate::encoding::{decode, encode};
+use crate::state::State;
+
+/// The table that holds the encoded state, in numbered parts.
+const STATE: &str = "openconsensus.state";
+const STATE_KEY: &str = "[u8;8]";
+const STATE_VALUE: &str = "msgpack/1";
+const PART_BYTES: usize = 64 << 10;
+
+pub(crate) type SessionRows = BTreeMap<[u8; 24], Bytes>;
+
+#[derive(Default)]
+pub(crate) struct Contents<S> {
+    pub(crate) state: S,
+    pub(crate) sessions: SessionRows,
+}
+
+impl<S: State> Contents<S> {
+    /// Fails without writing unless [`read`](Self::read) would return an equal state.
+    pub(crate) fn write<C: SendConfig>(
+        self,
+        output: impl Write,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
+        let encoded = encode::<S, C>(&self.state)?;
+        drop(self.state);
+        let mut tables = TableWriter::new(output, is_wanted);
+        tables.table(SESSIONS, SESSION_KEY, BYTES)?;
+        for (key, value) in &self.sessions {
+            tables.pair(key, value)?;
+        }
+        tables.table(STATE, STATE_KEY, STATE_VALUE)?;
+        for (number, part) in (0_u64..).zip(encoded.chunks(PART_BYTES)) {
+            tables.pair(&number.to_be_bytes(), part)?;
+        }
+        tables.finish()
+    }
+
+    /// Fails with `InvalidData` for a corrupt file, and with `Unsupported` for one of a newer or different program.
+    pub(crate) fn read<C: SendConfig>(input: impl Read, codec: &Codec<C>) -> io::Result<Self> {
+        let (mut sessions, mut encoded) = (SessionRows::new(), Vec::new());
+        let mut tables = TableReader::new(input)?;
+        while let Some(table) = tables.next_table()? {
+            match &*table.name {
+                SESSIONS => {
+                    table.check_types(SESSION_KEY, BYTES)?;
+                    while let Some((key, value)) = tables.next_pair()? {
+                        let key =
+                            key.try_into().map_err(|_| unsupported("a session key is not 24 bytes long"))?;
+                        sessions.insert(key, value.into());
+                    }
+                }
+                STATE => {
+                    table.check_types(STATE_KEY, STATE_VALUE)?;
+                    while let Some((_, part)) = tables.next_pair()? {
+                        encoded.extend_from_slice(&part);
+                    }
+                }
+                _ => return Err(table.undeclared()),
+            }
+        }
+        if encoded.is_empty() {
+            return Err(unsupported("the snapshot was written by another kind of state machine"));
+        }
+        // One row has the schema version in use, which this program may lack.
+        load_sessions(&sessions, codec)?;
+        Ok(Self { state: decode(encoded.into())?, sessions })
+    }
+}
+
+pub(crate) fn load_sessions<C: SendConfig>(rows: &SessionRows, codec: &Codec<C>) -> io::Result<Sessions<C>> {
+    (codec.load_sessions)(&mut rows.iter().map(|(key, value)| Ok((*key, value.clone()))))
+}

@@ -1,0 +1,60 @@
+//! The file that marks a directory as a snapshot store, gives its version, and locks it.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use openconsensus_store_common::{About, OpenError, files};
+
+const MAGIC: &[u8] = b"openconsensus snapshot store";
+const VERSION: u32 = 1;
+
+/// The open and locked file.
+pub(crate) struct FormatFile(File);
+
+impl FormatFile {
+    /// Creates the file atomically and durably.
+    pub(crate) fn create(path: &Path) -> Result<Self, OpenError> {
+        let write = || -> io::Result<()> {
+            let body = [MAGIC, &VERSION.to_le_bytes()].concat();
+            let temporary = path.with_extension("new");
+            let mut file = files::private().create(true).truncate(true).open(&temporary)?;
+            file.write_all(&[&body[..], &crc32fast::hash(&body).to_le_bytes()].concat())?;
+            file.sync_all()?;
+            files::rename(&temporary, path)
+        };
+        write().map_err(|error| About(path).io(error))?;
+        Self::open(path)
+    }
+
+    pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
+        let about = About(path);
+        let file = files::private().open(path).map_err(|error| about.io(error))?;
+        file.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => OpenError::Locked { file: path.into() },
+            TryLockError::Error(error) => about.io(error),
+        })?;
+        let (mut locked, mut bytes) = (Self(file), Vec::new());
+        locked.0.read_to_end(&mut bytes).map_err(|error| about.io(error))?;
+        let body = match bytes.split_last_chunk() {
+            Some((body, sum)) if crc32fast::hash(body) == u32::from_le_bytes(*sum) => body,
+            Some(_) | None => return Err(about.damaged("its checksum is wrong")),
+        };
+        match body.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).map(|bytes| u32::from_le_bytes(*bytes)) {
+            Some(VERSION) => Ok(locked),
+            Some(version) => Err(OpenError::UnsupportedFormat {
+                file: path.into(),
+                found: format!("version {version} of the snapshot store"),
+                supported: format!("version {VERSION}"),
+            }),
+            None => Err(about.foreign("it does not belong to a snapshot store")),
+        }
+    }
+}
+
+impl Drop for FormatFile {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being spawned shares the descriptor.
+        let _ = self.0.unlock();
+    }
+}

@@ -1,0 +1,180 @@
+//! Opens the log and the state machine of a node in one directory.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use openconsensus::{AppliedState, EntryCodec, LogState, MessagePackCodec, Schema};
+use openconsensus_store_common::{About, Identity, OpenError, files};
+use openconsensus_store_state::snapshot::{Current, Folder, SnapshotFrames};
+use openconsensus_store_state::{Codec, SendConfig, misuse};
+use openconsensus_wal::{WalLog, inspect};
+
+use crate::contents::Contents;
+use crate::encoding::encode;
+use crate::format_file::FormatFile;
+use crate::machine::SnapshotStateMachine;
+use crate::options::Options;
+use crate::state::{State, Types};
+use crate::store::{Recovered, Store};
+
+const FORMAT_FILE: &str = "snapshot-store";
+const LOG: &str = "log";
+const SNAPSHOTS: &str = "snapshots";
+
+/// The log and the state machine of a node.
+pub type Stores<S, C = Types<S>, K = MessagePackCodec> = (WalLog<C, K>, SnapshotStateMachine<S, C>);
+
+/// Opens or creates the stores of a node in `dir`. Blocks while it verifies the log and loads the latest snapshot; the node then replays
+/// the later entries. Commands use [`MessagePackCodec`], which the network must use too.
+///
+/// # Errors
+///
+/// See [`OpenError`]. Rejected stores stay unchanged. Besides another identity, codec or version, these are errors:
+///
+/// * The log is missing or corrupt.
+/// * The snapshot is missing or corrupt, and the log has been purged.
+/// * `S` cannot decode the snapshot, or would drop a field of it that is in use.
+/// * `S::default()` fails [`check_round_trip`](crate::check_round_trip), or differs between calls.
+pub fn open<S: State>(dir: impl AsRef<Path>, identity: &Identity) -> Result<Stores<S>, OpenError> {
+    open_with(dir, identity, MessagePackCodec, &Options::default())
+}
+
+/// As [`open`], with options, any `TypeConfig`, and any codec for commands, responses and nodes. The state itself is always encoded in
+/// MessagePack.
+///
+/// A `TypeConfig` other than [`Types`] supplies the schema, command versions and command sizes in place of `S`.
+///
+/// # Errors
+///
+/// As for [`open`]. It is also an error if `S` declares a schema that differs from that of `C`.
+pub fn open_with<S, C, K>(
+    dir: impl AsRef<Path>,
+    identity: &Identity,
+    _codec: K,
+    options: &Options,
+) -> Result<Stores<S, C, K>, OpenError>
+where
+    S: State,
+    C: SendConfig<Command = S::Command, Response = S::Response>,
+    K: EntryCodec<C>,
+{
+    let (dir, codec) = (dir.as_ref(), Codec::of::<K>());
+    let (format_path, snapshots) = (dir.join(FORMAT_FILE), dir.join(SNAPSHOTS));
+    let folder = Folder::new(&snapshots, options.free_bytes_min);
+    check_types::<S, C>().map_err(|error| About(dir).io(error))?;
+    check_layout(dir, &folder)?;
+    let mut checked = None;
+    // The log is locked during this check, and nothing is written before it passes.
+    let log = WalLog::open_checked(dir.join(LOG), identity, &options.wal, |log| {
+        let format = match files::len(&format_path)? {
+            Some(_) => Some(FormatFile::open(&format_path)?),
+            // The format file is created after the log, and before a node uses it.
+            None if *log == LogState::default() => None,
+            None => return Err(not_a_snapshot_store(dir)),
+        };
+        checked = Some((format, recover(&snapshots, &folder, identity, codec, log)?));
+        Ok(())
+    })?;
+    let (format, recovered) = checked.expect("the log was checked before it opened");
+    let format = format.map_or_else(|| FormatFile::create(&format_path), Ok)?;
+    if 0 < recovered.number && cfg!(unix) {
+        // A process may have died between renaming the snapshot and this fsync, and the node is about to rely on the file.
+        File::open(&snapshots).and_then(|dir| dir.sync_all()).map_err(|error| About(&snapshots).io(error))?;
+    }
+    folder.prepare(Some(recovered.number), 1)?;
+    let store = Store::new(recovered, folder, identity.cluster.clone(), codec, format);
+    Ok((log, SnapshotStateMachine::start(dir, store).map_err(|error| About(dir).io(error))?))
+}
+
+fn check_types<S: State, C: SendConfig>() -> io::Result<()> {
+    if S::SCHEMA != Schema::UNDECLARED && S::SCHEMA != C::SCHEMA {
+        let (state, config) = (S::SCHEMA, C::SCHEMA);
+        return Err(misuse(format!(
+            "the state declares the schema {state}, but its `TypeConfig` has {config}"
+        )));
+    }
+    if C::SCHEMA.newest() < S::FIELDS_REMOVED_IN {
+        return Err(misuse(format!("`FIELDS_REMOVED_IN` is above the versions of the schema {}", C::SCHEMA)));
+    }
+    let initial = S::default();
+    encode::<S, C>(&initial)?;
+    if initial != S::default() {
+        return Err(misuse("`Default` returns different states, but all nodes must start from the same one"));
+    }
+    Ok(())
+}
+
+/// Rejects a directory in which a new log would replace a lost one, or that of another store.
+fn check_layout(dir: &Path, folder: &Folder) -> Result<(), OpenError> {
+    let log = dir.join(LOG);
+    if files::len(&dir.join(FORMAT_FILE))?.is_some() {
+        let exists = inspect::exists(&log).map_err(|error| About(&log).io(error))?;
+        return if exists { Ok(()) } else { Err(About(&log).damaged("the log is missing")) };
+    }
+    let has_snapshot = folder.has_snapshot().map_err(|error| About(dir).io(error))?;
+    if has_snapshot || files::len(&dir.join("state.redb"))?.is_some() {
+        return Err(not_a_snapshot_store(dir));
+    }
+    Ok(())
+}
+
+fn not_a_snapshot_store(dir: &Path) -> OpenError {
+    About(dir).foreign(format!(
+        "it has data but no file `{FORMAT_FILE}`, so another kind of state machine wrote it or that file was removed"
+    ))
+}
+
+/// Loads the latest snapshot. Without an intact one the state starts empty, which needs the whole log.
+fn recover<S: State, C: SendConfig>(
+    snapshots: &Path,
+    folder: &Folder,
+    identity: &Identity,
+    codec: &Codec<C>,
+    log: &LogState<C>,
+) -> Result<Recovered<S, C>, OpenError> {
+    let mut recovered = Recovered {
+        contents: Contents::default(),
+        applied: AppliedState::default(),
+        number: 0,
+        current: None,
+    };
+    let purged = log.purged;
+    if let Some((number, path)) = folder.latest().map_err(|error| About(snapshots).io(error))? {
+        recovered.number = number;
+        match load(&mut recovered, &path, identity, codec) {
+            Err(OpenError::Damaged { file, what }) if purged.index == 0 => {
+                tracing::error!(file = %file.display(), what, "the snapshot is corrupt; the node replays the whole log");
+            }
+            loaded => loaded?,
+        }
+    }
+    let covered = recovered.applied.last_applied.index;
+    if covered < purged.index {
+        let what =
+            format!("a snapshot is missing: the log lacks entries {} to {}", covered + 1, purged.index);
+        return Err(About(snapshots).damaged(what));
+    }
+    Ok(recovered)
+}
+
+/// Sets `current` once the header is verified, and the state once the whole file is.
+fn load<S: State, C: SendConfig>(
+    recovered: &mut Recovered<S, C>,
+    path: &Path,
+    identity: &Identity,
+    codec: &Codec<C>,
+) -> Result<(), OpenError> {
+    let about = About(path);
+    let (header, frames) = SnapshotFrames::open(path, codec).map_err(|error| about.io(error))?;
+    if header.cluster != identity.cluster {
+        return Err(about.foreign(format!("it is a snapshot of cluster {:?}", header.cluster)));
+    }
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let size_bytes = path.metadata().map_err(|error| about.io(error))?.len();
+    recovered.current =
+        Some(Current { number: recovered.number, name, applied: header.applied.clone(), size_bytes });
+    recovered.contents = Contents::read(frames.into_content(), codec).map_err(|error| about.io(error))?;
+    recovered.applied = header.applied;
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! Recorded data keeps opening, and the same state is still written as the same bytes.
+//!
+//! `RECORD=1` creates the directory of a new version. A recorded one never changes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use openconsensus::{RaftStateMachine, SessionId, SessionWrite, Stamp};
+use openconsensus_snapshot_store::State;
+use serde::{Deserialize, Serialize};
+
+use crate::helpers::{Node, image, open, restore, snapshot_file, write_image};
+
+const WRITE: SessionWrite =
+    SessionWrite { session: SessionId { after: 0, random: 7 }, number: 1, oldest_open: 1 };
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Stock {
+    items: BTreeMap<String, u64>,
+}
+
+impl State for Stock {
+    type Command = (String, u64);
+    type Response = u64;
+
+    fn apply(&mut self, (item, count): &Self::Command, _: Stamp) -> u64 {
+        let total = self.items.entry(item.clone()).or_default();
+        *total += count;
+        *total
+    }
+}
+
+async fn record(golden: &Path) {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Stock>::alone(dir.path()).await;
+    node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await.unwrap();
+    node.raft.write(("nut".into(), 5)).await.unwrap();
+    node.compact().await;
+    node.raft.write(("bolt".into(), 4)).await.unwrap();
+    node.raft.shutdown().await;
+    write_image(&image(dir.path()), golden);
+}
+
+#[tokio::test]
+async fn version_1_opens_whole_and_is_still_written() {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/1");
+    if std::env::var_os("RECORD").is_some() && !golden.exists() {
+        record(&golden).await;
+    }
+    let dir = restore(&image(&golden));
+    let (log, mut state) = open::<Stock>(dir.path(), 1).unwrap();
+    state.build_snapshot().await.unwrap();
+    drop((log, state));
+    assert_eq!(fs::read(snapshot_file(dir.path())).unwrap(), fs::read(snapshot_file(&golden)).unwrap());
+
+    let dir = restore(&image(&golden));
+    let node = Node::<Stock>::alone(dir.path()).await;
+    let items = BTreeMap::from([("bolt".into(), 7), ("nut".into(), 5)]);
+    assert_eq!(node.state().await.items, items);
+    // The session has expired by now, or it repeats its response. It never applies the write again.
+    let retried = node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await;
+    assert!(matches!(retried, Ok(3) | Err(openconsensus::WriteError::SessionOver)), "{retried:?}");
+    assert_eq!(node.state().await.items, items);
+}

@@ -1,0 +1,143 @@
+//! A map as the state, nodes that run on the store, and images of directories.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use openconsensus::{Config, InitializeError, MessagePackCodec, Raft, RoleName, Stamp, TokioRuntime};
+use openconsensus_snapshot_store::{
+    Identity, OpenError, Options, State, StateReader, Stores, Types, open_with,
+};
+use openconsensus_tests::MemNetwork;
+use serde::{Deserialize, Serialize};
+
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Map(pub(crate) HashMap<String, String>);
+
+impl State for Map {
+    type Command = (String, String);
+    type Response = Option<String>;
+
+    fn apply(&mut self, (key, value): &Self::Command, _: Stamp) -> Option<String> {
+        self.0.insert(key.clone(), value.clone())
+    }
+}
+
+pub(crate) fn put(key: &str, value: &str) -> (String, String) {
+    (key.into(), value.into())
+}
+
+pub(crate) fn map(pairs: &[(&str, &str)]) -> Map {
+    Map(pairs.iter().map(|(key, value)| put(key, value)).collect())
+}
+
+pub(crate) fn small() -> Options {
+    let mut options = Options::default();
+    options.wal.segment_bytes = 64 << 10;
+    options
+}
+
+pub(crate) fn open<S: State>(dir: &Path, id: u64) -> Result<Stores<S>, OpenError> {
+    open_with(dir, &Identity::new("test", id), MessagePackCodec, &small())
+}
+
+pub(crate) struct Node<S: State> {
+    pub(crate) raft: Raft<Types<S>>,
+    pub(crate) reader: StateReader<S>,
+}
+
+impl<S: State> Node<S> {
+    pub(crate) async fn start(dir: &Path, id: u64, network: &MemNetwork<Types<S>>) -> Self {
+        let (log, state) = open::<S>(dir, id).unwrap();
+        let reader = state.reader();
+        let raft =
+            Raft::start(id, Config::default(), TokioRuntime, network.node(id), log, state).await.unwrap();
+        network.connect(raft.clone());
+        Self { raft, reader }
+    }
+
+    /// Starts or restarts node 1 as the only voter.
+    pub(crate) async fn alone(dir: &Path) -> Self {
+        let node = Self::start(dir, 1, &MemNetwork::new(1)).await;
+        node.lead().await;
+        node
+    }
+
+    pub(crate) async fn lead(&self) {
+        match self.raft.initialize([(1, address(1))].into()).await {
+            Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
+            Err(error) => panic!("{error}"),
+        }
+        self.raft.wait(PATIENCE).role(RoleName::Leader).await.unwrap();
+    }
+
+    pub(crate) async fn state(&self) -> S {
+        self.raft.read().await.unwrap();
+        self.reader.read(S::clone).unwrap()
+    }
+
+    /// Builds a snapshot and purges the log up to it.
+    pub(crate) async fn compact(&self) {
+        let last = self.raft.snapshot().await.unwrap().last;
+        assert_eq!(self.raft.purge_log(last.index).await.unwrap(), last);
+    }
+}
+
+pub(crate) fn address(id: u64) -> String {
+    format!("node-{id}:7000")
+}
+
+/// The files below a directory, by relative path.
+pub(crate) type Image = BTreeMap<PathBuf, Vec<u8>>;
+
+/// Skips a file that disappears meanwhile.
+pub(crate) fn image(dir: &Path) -> Image {
+    let mut files = Image::new();
+    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
+        if path.is_dir() {
+            files.extend(image(&path).into_iter().map(|(below, bytes)| (name.join(below), bytes)));
+        } else if let Ok(bytes) = fs::read(&path) {
+            files.insert(name, bytes);
+        }
+    }
+    files
+}
+
+pub(crate) fn restore(image: &Image) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    write_image(image, dir.path());
+    dir
+}
+
+pub(crate) fn write_image(image: &Image, dir: &Path) {
+    for (path, bytes) in image {
+        fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
+        fs::write(dir.join(path), bytes).unwrap();
+    }
+}
+
+pub(crate) fn snapshot_file(dir: &Path) -> PathBuf {
+    let files: Vec<_> =
+        fs::read_dir(dir.join("snapshots")).unwrap().map(|file| file.unwrap().path()).collect();
+    assert_eq!(files.len(), 1, "{files:?}");
+    files[0].clone()
+}
+
+/// The error of an open that must fail and change no file.
+#[track_caller]
+pub(crate) fn rejected<T>(dir: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> OpenError {
+    let before = image(dir);
+    let error = open().err().expect("the stores opened");
+    assert!(image(dir) == before, "the directory changed: {error}");
+    error
+}
+
+#[track_caller]
+pub(crate) fn assert_mentions(error: impl ToString, expected: &str) {
+    let text = error.to_string();
+    assert!(text.contains(expected), "{text:?} lacks {expected:?}");
+}

@@ -1,0 +1,172 @@
+//! Any serde state either survives a snapshot, or is rejected with the cause while the log still has everything.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use openconsensus::{MessagePackCodec, PurgeError, Schema, Stamp, TypeConfig};
+use openconsensus_snapshot_store::{Identity, State, Types, check_round_trip, open_with};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::helpers::{Map, Node, assert_mentions, open, put, rejected, small};
+
+/// Makes a state of any value.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Holder<T> {
+    value: T,
+}
+
+impl<T> State for Holder<T>
+where
+    T: Clone + Debug + Default + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static,
+{
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, (): &(), _: Stamp) {}
+}
+
+fn check<T>(value: T) -> std::io::Result<()>
+where
+    Holder<T>: State,
+{
+    check_round_trip(&Holder { value })
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Visits {
+    total: u64,
+    #[serde(skip)]
+    recent: Vec<u64>,
+}
+
+impl State for Visits {
+    type Command = u64;
+    type Response = ();
+
+    fn apply(&mut self, visitor: &u64, _: Stamp) {
+        self.total += 1;
+        self.recent.push(*visitor);
+    }
+}
+
+#[test]
+fn hash_maps_and_the_attributes_of_serde_survive() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Host {
+            address: IpAddr,
+            #[serde(flatten)]
+            labels: HashMap<String, serde_json::Value>,
+            #[serde(default, skip_serializing_if = "Vec::is_empty")]
+            ports: Vec<u16>,
+        },
+    }
+    let labels =
+        (0..100).map(|number| (format!("label {number}"), serde_json::json!([number, null]))).collect();
+    check(vec![Tagged::Host { address: [127, 0, 0, 1].into(), labels, ports: Vec::new() }]).unwrap();
+    check(HashMap::<_, HashSet<_>>::from_iter((0..100).map(|n| ((n, n % 2 == 0), (0..n).collect()))))
+        .unwrap();
+    check((u128::MAX, i64::MIN, f64::INFINITY, 'ß', ())).unwrap();
+    check(Visits { total: 7, recent: Vec::new() }).unwrap();
+}
+
+#[test]
+fn a_state_that_does_not_survive_is_rejected_with_the_cause() {
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Chain(Option<Box<(u8, Chain)>>);
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct NoDefault {
+        #[serde(skip_serializing_if = "String::is_empty")]
+        note: String,
+    }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Job {
+        #[serde(skip)]
+        Running,
+    }
+    let visits = |n| (format!("secret {n}"), Visits { total: n, recent: (0..n / 99).collect() });
+    let error = check(HashMap::<_, _>::from_iter((0..100).map(visits))).unwrap_err().to_string();
+    assert_mentions(&error, "the field `value.recent` differs after decoding; look for `#[serde(skip)]`");
+    assert!(!error.contains("secret"), "{error}");
+    assert_mentions(check(BTreeMap::from([(1, Some(None::<u8>))])).unwrap_err(), "the field `value` differs");
+    assert_mentions(check(vec![f64::NAN]).unwrap_err(), "NaN");
+    assert_mentions(check(NoDefault::default()).unwrap_err(), "missing field `note`");
+    assert_mentions(check(vec![Job::Running]).unwrap_err(), "Job::Running cannot be serialized");
+    let deep = (0..200).fold(Chain(None), |chain, _| Chain(Some(Box::new((0, chain)))));
+    assert_mentions(check(deep).unwrap_err(), "nested too deep");
+}
+
+#[tokio::test]
+async fn a_skipped_field_fails_the_snapshot_and_the_log_keeps_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Visits>::alone(dir.path()).await;
+    node.raft.write(7).await.unwrap();
+    assert_mentions(node.raft.snapshot().await.unwrap_err(), "the field `recent` differs");
+    assert!(matches!(node.raft.purge_log(1).await, Err(PurgeError::NotInSnapshot { .. })));
+    assert_eq!(std::fs::read_dir(dir.path().join("snapshots")).unwrap().count(), 0);
+    node.raft.write(8).await.unwrap();
+    node.raft.shutdown().await;
+    assert_eq!(
+        Node::<Visits>::alone(dir.path()).await.state().await,
+        Visits { total: 2, recent: vec![7, 8] }
+    );
+}
+
+#[test]
+fn an_unusable_initial_state_is_rejected_before_any_file_exists() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Seed(u64);
+    impl Default for Seed {
+        fn default() -> Self {
+            static NEXT: AtomicU64 = AtomicU64::new(0);
+            Self(NEXT.fetch_add(1, Ordering::Relaxed))
+        }
+    }
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Panics(#[serde(deserialize_with = "panics")] u8);
+    fn panics<'de, D: serde::Deserializer<'de>>(_: D) -> Result<u8, D::Error> {
+        panic!("not today")
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    assert_mentions(rejected(dir, || open::<Holder<Seed>>(dir, 1)), "`Default` returns different states");
+    assert_mentions(rejected(dir, || open::<Holder<Panics>>(dir, 1)), "panicked: not today");
+}
+
+#[test]
+fn a_type_config_of_ones_own_must_have_the_schema_of_the_state() {
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Declared;
+    impl State for Declared {
+        type Command = ();
+        type Response = ();
+        const SCHEMA: Schema = Schema::new("declared", 1..=2);
+        fn apply(&mut self, (): &(), _: Stamp) {}
+    }
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    struct Own;
+    impl TypeConfig for Own {
+        type Command = ();
+        type Response = ();
+        type NodeId = u16;
+        type Node = IpAddr;
+        fn command_bytes((): &()) -> u64 {
+            1
+        }
+    }
+    let (dir, identity) = (tempfile::tempdir().unwrap(), Identity::new("test", 1));
+    let error =
+        rejected(dir.path(), || open_with::<Declared, Own, _>(&dir, &identity, MessagePackCodec, &small()));
+    assert_mentions(error, "declared/1-2");
+    open_with::<Holder<u8>, Own, _>(&dir, &identity, MessagePackCodec, &small()).unwrap();
+}
+
+#[test]
+fn the_default_size_of_a_command_counts_its_contents() {
+    let bytes = Types::<Map>::command_bytes(&put("key", &"x".repeat(5000)));
+    assert!((5003..5100).contains(&bytes), "{bytes}");
+}
