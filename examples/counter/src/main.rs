@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use openconsensus::{ApplyBatch, Config, InitializeError, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
-use openconsensus_redb::{Application, BoxError, Identity, StateTable, Transaction, open};
+use openconsensus_redb::{Application, BoxError, Identity, Options, StateTable, Transaction, open_with};
+use openconsensus_wal::WalOptions;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Counter;
@@ -32,9 +33,8 @@ impl Application<Self> for Counter {
     }
 
     fn apply(&self, transaction: &Transaction<'_>, batch: &ApplyBatch<Self>) -> Result<Vec<i64>, BoxError> {
-        let mut table = transaction.open_table(SUM)?;
+        let (mut table, mut sums) = (transaction.open_table(SUM)?, Vec::new());
         let mut sum = table.get(())?.map_or(0, |stored| stored.value());
-        let mut sums = Vec::new();
         for (_, number) in batch.commands() {
             sum = sum.wrapping_add(*number);
             sums.push(sum);
@@ -50,11 +50,12 @@ async fn main() -> anyhow::Result<()> {
     let port = std::env::args().nth(2).unwrap_or("7400".into());
     let port: u16 = port.parse().map_err(|_| anyhow::anyhow!("{port} is no port"))?;
     let nodes: BTreeMap<u64, _> = [1, 2, 3].map(|id| (id, format!("127.0.0.1:{}", port + id as u16))).into();
-    let mut running = BTreeMap::new();
+    // The log preallocates two segments, of 64 MiB each by default.
+    let (wal, mut running) = (WalOptions { segment_bytes: 1 << 20, ..Default::default() }, BTreeMap::new());
     for (&id, address) in &nodes {
-        let server = GrpcServer::bind(address).await?;
+        let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
         let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counter"), id)?;
-        let (log, state) = open(format!("{dir}/{id}"), &Identity::new("counter", id), Counter)?;
+        let (log, state) = open_with(format!("{dir}/{id}"), &identity, Counter, &wal, &Options::default())?;
         let reader = state.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
         running.insert(id, (raft.clone(), reader, server.serve(network.service(raft), None)));

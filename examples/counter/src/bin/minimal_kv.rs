@@ -18,7 +18,10 @@ use openconsensus::{
 };
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
-use openconsensus_redb::{Application, BoxError, Identity, StateReader, StateTable, Transaction, open};
+use openconsensus_redb::{
+    Application, BoxError, Identity, Options, StateReader, StateTable, Transaction, open_with,
+};
+use openconsensus_wal::WalOptions;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
@@ -93,7 +96,9 @@ async fn main() -> anyhow::Result<()> {
 
     let server = GrpcServer::bind(address).await?;
     let network = GrpcNetwork::<Store>::new(GrpcConfig::new("minimal"), id)?;
-    let (log, state) = open(folder, &Identity::new("minimal", id), Store)?;
+    // The log preallocates two segments, of 64 MiB each by default.
+    let wal = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
+    let (log, state) = open_with(folder, &Identity::new("minimal", id), Store, &wal, &Options::default())?;
     let reader = state.reader();
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
     let serving = server.serve(network.service(raft.clone()), None);

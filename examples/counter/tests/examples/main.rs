@@ -18,6 +18,18 @@ fn lines_of_code(file: &str) -> usize {
 }
 
 #[test]
+fn a_durable_map_needs_at_most_45_lines_of_any_kind() {
+    let lines = include_str!("../../src/bin/map.rs").lines().count();
+    assert!(lines <= 45, "{lines} lines");
+}
+
+#[test]
+fn the_guide_starts_with_the_map_program() {
+    let (_header, program) = include_str!("../../src/bin/map.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../../../openconsensus/guide/getting_started.md").contains(program));
+}
+
+#[test]
 fn a_durable_counter_needs_less_than_60_lines() {
     let lines = lines_of_code("main.rs");
     assert!(lines < 60, "{lines} lines");
@@ -38,6 +50,29 @@ fn free_ports() -> u16 {
         .step_by(4)
         .find(|port| (1..4).all(|i| TcpListener::bind(("127.0.0.1", port + i)).is_ok()))
         .expect("there are free ports")
+}
+
+/// The length of all files below `path`, in MiB.
+fn size_mib(path: &Path) -> f64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| size_mib(&entry.unwrap().path())).sum(),
+        Err(_) => path.metadata().unwrap().len() as f64 / f64::from(1 << 20),
+    }
+}
+
+#[test]
+fn the_map_keeps_its_value_between_runs() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports().to_string());
+    for previous in [None, Some("world")] {
+        let output = Command::new(env!("CARGO_BIN_EXE_map")).current_dir(&dir).arg(&port).output().unwrap();
+        let reads = [1, 2, 3].map(|id| format!("node {id} reads Some(\"world\")\n")).concat();
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            format!("replaced {previous:?}\n{reads}"),
+            "{output:?}"
+        );
+    }
+    assert!(size_mib(dir.path()) < 25.0, "{} MiB", size_mib(dir.path()));
 }
 
 /// Runs the counter once and returns what it printed.
@@ -62,6 +97,7 @@ fn the_counter_goes_on_where_it_was() {
             assert!(printed.contains(&format!("node {id} reads {run}\n")), "{printed}");
         }
     }
+    assert!(size_mib(dir.path()) < 12.0, "{} MiB", size_mib(dir.path()));
 }
 
 #[test]
