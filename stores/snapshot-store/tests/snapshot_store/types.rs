@@ -77,7 +77,7 @@ fn hash_maps_and_the_attributes_of_serde_survive() {
 #[test]
 fn a_state_that_does_not_survive_is_rejected_with_the_cause() {
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-    struct Chain(Option<Box<(u8, Chain)>>);
+    struct Chain(Option<Box<(u8, Self)>>);
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     struct NoDefault {
         #[serde(skip_serializing_if = "String::is_empty")]
