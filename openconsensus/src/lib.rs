@@ -21,7 +21,8 @@
 //!
 //! # Features
 //!
-//! - `tokio`: `TokioRuntime`. For another runtime, implement [`AsyncRuntime`].
+//! - `tokio`: `TokioRuntime`.
+//! - `smol`: `SmolRuntime`. For another runtime, implement [`AsyncRuntime`].
 //! - `msgpack`: `MessagePackCodec`, the self-describing codec for new applications.
 //! - `postcard`: `PostcardCodec`, a compact positional codec.
 //! - `serde`: `Serialize` and `Deserialize` for everything that is stored or sent.
@@ -95,6 +96,8 @@ pub use network::{NetworkError, RaftNetwork};
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
 pub use receiver::Receiver;
 pub use request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
+#[cfg(feature = "smol")]
+pub use runtime::SmolRuntime;
 #[cfg(feature = "tokio")]
 pub use runtime::TokioRuntime;
 pub use runtime::{

@@ -40,7 +40,7 @@ const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 /// The only dependencies of the core that may be mandatory.
 const CORE_REQUIRED: &[&str] = &["anyerror", "bytes", "futures", "siphasher", "thiserror", "tracing"];
 /// Dependencies that a feature may add.
-const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "tokio"];
+const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "smol", "tokio"];
 
 const README_COMMANDS: &[&str] = &["cargo run --release -p kv -- demo", "cargo test --workspace"];
 
@@ -747,11 +747,11 @@ fn the_readme_has_two_commands() {
 
 /// The README's program is compiled and run as an example.
 #[test]
-fn the_readme_program_is_the_ledger_example() {
-    let example = read("examples/counter/src/bin/ledger.rs");
+fn the_readme_program_is_the_map_example() {
+    let example = read("examples/counter/src/bin/map.rs");
     assert!(
         fenced(&read("README.md"), "rust") == [example],
-        "the program in README.md differs from examples/counter/src/bin/ledger.rs: copy it again"
+        "the program in README.md differs from examples/counter/src/bin/map.rs: copy it again"
     );
 }
 
