@@ -1,0 +1,41 @@
+//! Carries a fatal error from any thread to the state machine.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+type Alarm = Box<dyn Fn(io::Error) + Send + Sync>;
+
+/// The first fatal error that a read or a compaction has met.
+#[derive(Clone, Default)]
+pub(crate) struct Health {
+    error: Arc<OnceLock<io::Error>>,
+    alarm: Arc<OnceLock<Alarm>>,
+}
+
+impl Health {
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.error.get().map_or(Ok(()), |error| Err(copy(error)))
+    }
+
+    pub(crate) fn fail(&self, error: &io::Error) {
+        if self.error.set(copy(error)).is_ok() {
+            self.raise();
+        }
+    }
+
+    /// Calls `alarm` with the error, even if that has already happened.
+    pub(crate) fn on_failure(&self, alarm: impl Fn(io::Error) + Send + Sync + 'static) {
+        self.alarm.get_or_init(|| Box::new(alarm));
+        self.raise();
+    }
+
+    fn raise(&self) {
+        if let (Some(alarm), Err(error)) = (self.alarm.get(), self.check()) {
+            alarm(error);
+        }
+    }
+}
+
+fn copy(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
+}

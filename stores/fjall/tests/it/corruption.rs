@@ -1,0 +1,141 @@
+//! Corruption is an error, never a wrong or missing row.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use futures::executor::block_on;
+use openconsensus::RaftStateMachine;
+use openconsensus_fjall::{OpenError, Options, Transaction};
+use tempfile::TempDir;
+
+use crate::helpers::*;
+
+const KEYSPACE: &str = "state.fjall/1/keyspaces/1";
+
+/// A closed state with overwritten rows in two flushes.
+fn written(rows: u32) -> (TempDir, Contents) {
+    let dir = directory();
+    apply(&mut open(dir.path()).unwrap(), puts(0..rows)).unwrap();
+    let mut machine = open(dir.path()).unwrap();
+    apply(&mut machine, [put("00001", "new")]).unwrap();
+    let contents = contents_of(&machine);
+    drop(machine);
+    (dir, contents)
+}
+
+fn largest_table(dir: &Path) -> PathBuf {
+    let files = files(&dir.join(KEYSPACE)).unwrap();
+    dir.join(KEYSPACE).join(files.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap().0)
+}
+
+fn damage_each_file(flips: usize) {
+    let (dir, expected) = written(100);
+    let intact = files(dir.path()).unwrap();
+    let mut detected = 0;
+    for (path, bytes) in intact.iter().filter(|(_, bytes)| !bytes.is_empty()) {
+        let flipped = (0..flips).map(|_| {
+            let (mut bytes, at) = (bytes.clone(), fastrand::usize(..bytes.len()));
+            bytes[at] ^= 1 << fastrand::u8(..8);
+            (format!("byte {at} is {}", bytes[at]), Some(bytes))
+        });
+        for (how, damaged) in flipped
+            .chain([("truncated".into(), Some(bytes[..bytes.len() / 2].into())), ("missing".into(), None)])
+        {
+            let (mut image, copy) = (intact.clone(), directory());
+            image.remove(path);
+            image.extend(damaged.map(|bytes| (path.clone(), bytes)));
+            write_files(copy.path(), &image);
+            let found = open(copy.path())
+                .map_err(io::Error::from)
+                .and_then(|machine| contents(&*machine.reader().view()?));
+            match found {
+                Ok(found) => assert!(found == expected, "{path:?}, {how}: wrong rows"),
+                Err(error) => {
+                    assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{path:?}, {how}: {error}");
+                    let table = largest_table(dir.path());
+                    let table = table.strip_prefix(dir.path()).unwrap();
+                    assert!(
+                        table == path || copy.path().join(table).exists(),
+                        "{path:?}, {how}: the rows were deleted"
+                    );
+                    detected += 1;
+                }
+            }
+        }
+    }
+    assert!(15 < detected, "only {detected} errors");
+}
+
+#[test]
+fn a_corrupt_truncated_or_missing_file_is_detected_or_harmless() {
+    damage_each_file(2);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn many_corrupt_files_are_detected_or_harmless() {
+    damage_each_file(40);
+}
+
+#[test]
+fn every_byte_of_the_manifest_is_verified() {
+    let (dir, _) = written(10);
+    let keyspace = dir.path().join(KEYSPACE);
+    let number = u64::from_le_bytes(*fs::read(keyspace.join("current")).unwrap().first_chunk().unwrap());
+    let manifest = keyspace.join(format!("v{number}"));
+    for at in (0..fs::read(&manifest).unwrap().len()).step_by(7) {
+        flip(&manifest, |_| at);
+        assert!(matches!(open(dir.path()), Err(OpenError::Damaged { .. })), "byte {at}");
+        flip(&manifest, |_| at);
+    }
+}
+
+/// A state that opens, with a corrupt block among its rows.
+fn with_corrupt_block() -> TempDir {
+    let (dir, _) = written(1000);
+    flip(&largest_table(dir.path()), |len| len / 2);
+    dir
+}
+
+#[test]
+fn a_reader_that_finds_corruption_stops_the_node() {
+    let dir = with_corrupt_block();
+    let mut machine = open(dir.path()).unwrap();
+    let view = machine.reader().view().unwrap();
+    let rows: Vec<_> = view.iter(PAIRS).unwrap().collect();
+    assert_eq!(rows.iter().position(Result::is_err), Some(rows.len() - 1));
+    assert_eq!(failure(&mut machine).kind(), io::ErrorKind::InvalidData);
+    assert!(machine.reader().view().is_err());
+}
+
+#[test]
+fn an_application_cannot_ignore_corruption() {
+    let dir = with_corrupt_block();
+    let ignoring = Script(|transaction: &mut Transaction<'_>| {
+        let found = (0..1000).filter(|key| transaction.get(PAIRS, format!("{key:05}")).is_ok()).count();
+        Ok(transaction.insert(PAIRS, "count", found.to_string())?)
+    });
+    let mut machine = open_as(dir.path(), ignoring, &Options::default()).unwrap();
+    assert_eq!(apply(&mut machine, [put("", "")]).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    drop(machine);
+    assert!(open(dir.path()).unwrap().reader().view().unwrap().get(PAIRS, "count").unwrap().is_none());
+}
+
+#[test]
+fn a_snapshot_does_not_spread_corruption() {
+    let dir = with_corrupt_block();
+    let mut machine = open(dir.path()).unwrap();
+    assert_eq!(block_on(machine.build_snapshot()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    assert_eq!(failure(&mut machine).kind(), io::ErrorKind::InvalidData);
+    assert_eq!(names(&dir.path().join("snapshots")), [""; 0]);
+}
+
+#[test]
+fn a_compaction_that_finds_corruption_stops_the_node() {
+    let dir = with_corrupt_block();
+    let blind = Script(|transaction: &mut Transaction<'_>| Ok(transaction.insert(PAIRS, "00500", "new")?));
+    let mut machine = open_as(dir.path(), blind, &options(1)).unwrap();
+    // Compaction cannot go on, so backpressure must end in the error.
+    let error = (0..100).find_map(|_| apply(&mut machine, [put("", "")]).err());
+    assert_eq!(error.expect("the node stops").kind(), io::ErrorKind::InvalidData);
+}

@@ -1,0 +1,222 @@
+//! An application, and what the tests do with its files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use futures::executor::block_on;
+use openconsensus::{
+    ApplyBatch, Entries, Entry, LogId, Payload, PostcardCodec, RaftStateMachine, TypeConfig,
+};
+use openconsensus_fjall::{
+    Application, BoxError, FjallStateMachine, Identity, OpenError, Options, Table, Tables, Transaction,
+};
+use openconsensus_memstore::kv::{Command, Kv, Response};
+use tempfile::TempDir;
+
+pub(crate) const PAIRS: Table = Table::new("pairs");
+
+/// Puts and deletes, and responds with the previous value.
+pub(crate) struct Pairs;
+
+pub(crate) type Machine = FjallStateMachine<Kv, Pairs>;
+pub(crate) type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
+
+impl Application<Kv> for Pairs {
+    fn tables(&self) -> Vec<Table> {
+        vec![PAIRS]
+    }
+
+    fn apply(
+        &self,
+        transaction: &mut Transaction<'_>,
+        batch: &ApplyBatch<Kv>,
+    ) -> Result<Vec<Response>, BoxError> {
+        batch.commands().map(|(_, command)| execute(transaction, command)).collect()
+    }
+}
+
+fn execute(transaction: &mut Transaction<'_>, command: &Command) -> Result<Response, BoxError> {
+    let (key, value) = match command {
+        Command::Put { key, value } => (key, Some(value)),
+        Command::Delete { key } => (key, None),
+        Command::CompareAndSet { key, value, .. } => (key, value.as_ref()),
+        Command::Batch(commands) => {
+            commands.iter().try_for_each(|command| execute(transaction, command).map(drop))?;
+            return Ok(Response::Batch(commands.len() as u64));
+        }
+    };
+    let previous = transaction.get(PAIRS, key)?.map(|value| value.to_vec());
+    match value {
+        Some(value) => transaction.insert(PAIRS, key, value)?,
+        None => transaction.remove(PAIRS, key)?,
+    }
+    Ok(Response::Previous(previous))
+}
+
+/// An application on [`PAIRS`] whose `apply` is a closure. Each command gets an empty response.
+pub(crate) struct Script<F>(pub(crate) F);
+
+impl<F: Fn(&mut Transaction<'_>) -> Result<(), BoxError> + Send + 'static> Application<Kv> for Script<F> {
+    fn tables(&self) -> Vec<Table> {
+        vec![PAIRS]
+    }
+
+    fn apply(
+        &self,
+        transaction: &mut Transaction<'_>,
+        batch: &ApplyBatch<Kv>,
+    ) -> Result<Vec<Response>, BoxError> {
+        self.0(transaction)?;
+        Ok(vec![Response::Previous(None); batch.commands_len()])
+    }
+}
+
+pub(crate) fn identity() -> Identity {
+    Identity::new("test", 1)
+}
+
+pub(crate) fn directory() -> TempDir {
+    tempfile::tempdir().unwrap()
+}
+
+pub(crate) fn options(write_buffer_bytes: u64) -> Options {
+    let mut options = Options::default();
+    options.write_buffer_bytes = write_buffer_bytes;
+    options.wal.segment_bytes = 64 << 10;
+    options
+}
+
+pub(crate) fn open_as<A: Application<Kv>>(
+    dir: &Path,
+    application: A,
+    options: &Options,
+) -> Result<FjallStateMachine<Kv, A>, OpenError> {
+    FjallStateMachine::open(
+        dir.join("state.fjall"),
+        dir.join("snapshots"),
+        &identity(),
+        application,
+        PostcardCodec,
+        options,
+    )
+}
+
+pub(crate) fn open(dir: &Path) -> Result<Machine, OpenError> {
+    open_as(dir, Pairs, &Options::default())
+}
+
+pub(crate) fn put(key: impl ToString, value: impl Into<Vec<u8>>) -> Command {
+    Command::Put { key: key.to_string(), value: value.into() }
+}
+
+/// Puts of 100 bytes, to the keys that `numbers` name.
+pub(crate) fn puts(numbers: std::ops::Range<u32>) -> impl Iterator<Item = Command> {
+    numbers.map(|number| put(format!("{number:05}"), format!("{number:0100}")))
+}
+
+pub(crate) fn entries<C: TypeConfig>(
+    first: u64,
+    commands: impl IntoIterator<Item = C::Command>,
+) -> Entries<C> {
+    let entries = (first..)
+        .zip(commands)
+        .map(|(index, command)| Entry::new(LogId::new(1, index), Payload::Command(command)));
+    entries.collect::<Vec<_>>().into()
+}
+
+/// Applies `commands` as the next batch.
+pub(crate) fn apply<C: TypeConfig>(
+    machine: &mut impl RaftStateMachine<C>,
+    commands: impl IntoIterator<Item = C::Command>,
+) -> io::Result<Vec<C::Response>> {
+    let applied = block_on(machine.applied_state())?;
+    block_on(machine.apply(ApplyBatch::new(&applied, entries(applied.last_applied.index + 1, commands))))
+}
+
+pub(crate) fn contents(tables: &Tables) -> io::Result<Contents> {
+    tables.iter(PAIRS)?.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
+}
+
+pub(crate) fn contents_of(machine: &Machine) -> Contents {
+    contents(&machine.reader().view().unwrap()).unwrap()
+}
+
+/// Builds a snapshot of `from`, and installs it in `to`.
+pub(crate) fn transfer<C: TypeConfig>(
+    from: &mut impl RaftStateMachine<C>,
+    to: &mut impl RaftStateMachine<C>,
+) -> io::Result<()> {
+    block_on(from.build_snapshot())?;
+    block_on(to.install_snapshot(block_on(from.current_snapshot())?.expect("it was built")))
+}
+
+/// The error that stops the node.
+pub(crate) fn failure(machine: &mut impl RaftStateMachine<Kv>) -> io::Error {
+    let mut failed = machine.failed();
+    wait_for("the failure", || futures::FutureExt::now_or_never(&mut failed))
+}
+
+pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(1)); // paces the polling
+    }
+}
+
+/// All files under `dir`, by relative path. fjall's journal, a large run of zeros, counts as empty.
+pub(crate) fn files(dir: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
+        if entry.file_type()?.is_dir() {
+            found.extend(files(&path)?.into_iter().map(|(path, bytes)| (name.join(path), bytes)));
+        } else if path.extension().is_some_and(|extension| extension == "jnl") {
+            found.insert(name, Vec::new());
+        } else {
+            found.insert(name, fs::read(path)?);
+        }
+    }
+    Ok(found)
+}
+
+pub(crate) fn write_files(dir: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) {
+    for (path, bytes) in files {
+        let path = dir.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+}
+
+/// What a kill would leave of `dir`: its files at a moment when none changes.
+pub(crate) fn copy_of(dir: &Path) -> TempDir {
+    let copy = directory();
+    write_files(
+        copy.path(),
+        &wait_for("stable files", || {
+            files(dir).ok().filter(|first| files(dir).is_ok_and(|second| *first == second))
+        }),
+    );
+    copy
+}
+
+/// The names in a directory, in order.
+pub(crate) fn names(dir: &Path) -> Vec<String> {
+    let mut names: Vec<_> =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+pub(crate) fn flip(path: &Path, at: impl FnOnce(usize) -> usize) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = at(bytes.len());
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}

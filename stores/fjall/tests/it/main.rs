@@ -1,0 +1,12 @@
+//! The tests of the fjall state machine.
+
+mod cluster;
+mod conformance;
+mod corruption;
+mod failures;
+mod golden;
+mod helpers;
+mod kill;
+mod model;
+mod opening;
+mod snapshots;
