@@ -49,7 +49,7 @@ pub use machine::{Disk, Machine};
 pub use options::Options;
 pub use processor::{Elapsed, Stopwatch, processor_time, processor_time_of};
 pub use report::{Case, Contender, Measured, Metric, Parameters, Report, Run, Value};
-pub use resident::{resident_bytes, resident_bytes_of};
+pub use resident::{peak_resident_bytes, resident_bytes, resident_bytes_of};
 pub use rounds::{Spread, median, turns};
 pub use sample::{Latencies, Sample};
 pub use table::number;

@@ -20,10 +20,23 @@ pub fn resident_bytes_of(process: u32) -> io::Result<u64> {
     parse(&std::fs::read_to_string(format!("/proc/{process}/status"))?)
 }
 
+/// The most resident memory that this process has had, in bytes. Linux only.
+///
+/// # Errors
+///
+/// As for [`resident_bytes`].
+pub fn peak_resident_bytes() -> io::Result<u64> {
+    parse_field(&std::fs::read_to_string("/proc/self/status")?, "VmHWM:")
+}
+
 fn parse(status: &str) -> io::Result<u64> {
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
+    parse_field(status, "VmRSS:")
+}
+
+fn parse_field(status: &str, field: &str) -> io::Result<u64> {
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB"));
     let bytes = kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
-    bytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no VmRSS in {status:?}")))
+    bytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no {field} in {status:?}")))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [end_to_end(), one_group(), logs(), multi_raft(), cost_of_groups(), codecs()]
+    [end_to_end(), one_group(), logs(), state_machines(), multi_raft(), cost_of_groups(), codecs()]
         .into_iter()
         .flatten()
         .collect()
@@ -93,6 +93,28 @@ fn logs() -> Vec<Figure> {
     }
     for (groups, label) in [(1, "entries/s, 1 group"), (10_000, "entries/s, 10000 groups")] {
         figures.push(Figure::new("host_log", parameters! { groups: groups }, "ops_per_s", label.into()));
+    }
+    figures
+}
+
+fn state_machines() -> Vec<Figure> {
+    let mut figures = Vec::new();
+    for (metric, what) in [
+        ("loads_per_s", "puts/s in key order"),
+        ("writes_per_s", "random puts/s"),
+        ("slowest_batch_ms", "ms for the slowest batch of random puts (lower is better)"),
+        ("reads_per_s", "random gets/s"),
+        ("snapshot_ms", "ms to build a snapshot (lower is better)"),
+        ("restart_ms", "ms to open and read (lower is better)"),
+        ("peak_mib", "peak resident MiB (lower is better)"),
+    ] {
+        for (megabytes, size) in [(200, "200 MB"), (2000, "2 GB")] {
+            let label = format!("fjall, {size}: {what}");
+            figures.push(
+                Figure::new("state_stores", parameters! { megabytes: megabytes }, metric, label)
+                    .against("redb"),
+            );
+        }
     }
     figures
 }

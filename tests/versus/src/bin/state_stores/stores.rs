@@ -1,0 +1,135 @@
+//! The same application on both stores.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use openconsensus::{ApplyBatch, PostcardCodec, RaftStateMachine, TypeConfig};
+use openconsensus_bench::Failure;
+use openconsensus_fjall::{self as on_fjall, FjallStateMachine, Identity, Table};
+use openconsensus_redb::{self as on_redb, RedbStateMachine, StateTable};
+use redb::TableDefinition;
+
+pub(crate) const ROW_BYTES: u64 = 1000;
+const VALUE_BYTES: usize = ROW_BYTES as usize - 8;
+
+const FJALL_ROWS: Table = Table::new("rows");
+const REDB_ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+
+/// A command is the key of a row to write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Puts;
+
+impl TypeConfig for Puts {
+    type Command = u64;
+    type Response = ();
+    type NodeId = u64;
+    type Node = String;
+
+    fn command_bytes(_: &u64) -> u64 {
+        ROW_BYTES
+    }
+}
+
+fn value_of(key: u64) -> &'static [u8] {
+    static RANDOM: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut bytes = vec![0; 1 << 20];
+        fastrand::Rng::with_seed(1).fill(&mut bytes);
+        bytes
+    });
+    &RANDOM[key as usize * (VALUE_BYTES + 1) % (RANDOM.len() - VALUE_BYTES)..][..VALUE_BYTES]
+}
+
+fn check(key: u64, found: Option<&[u8]>) -> Result<(), Failure> {
+    if found == Some(value_of(key)) { Ok(()) } else { Err(format!("row {key} is wrong or missing").into()) }
+}
+
+/// The reader of a store.
+pub(crate) trait Store: Sized {
+    type Machine: RaftStateMachine<Puts>;
+
+    fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure>;
+
+    /// Reads a row through a new view, and checks its value.
+    fn check_row(&self, key: u64) -> Result<(), Failure>;
+}
+
+pub(crate) struct OnFjall(on_fjall::StateReader<Puts>);
+
+impl on_fjall::Application<Self> for Puts {
+    fn tables(&self) -> Vec<Table> {
+        vec![FJALL_ROWS]
+    }
+
+    fn apply(
+        &self,
+        transaction: &mut on_fjall::Transaction<'_>,
+        batch: &ApplyBatch<Self>,
+    ) -> Result<Vec<()>, Failure> {
+        batch
+            .commands()
+            .map(|(_, key)| Ok(transaction.insert(FJALL_ROWS, key.to_be_bytes(), value_of(*key))?))
+            .collect()
+    }
+}
+
+impl Store for OnFjall {
+    type Machine = FjallStateMachine<Puts, Puts>;
+
+    fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure> {
+        let (identity, options) = (Identity::new("bench", 1), on_fjall::Options::default());
+        let machine = FjallStateMachine::open(
+            folder.join("state"),
+            folder.join("snapshots"),
+            &identity,
+            Puts,
+            PostcardCodec,
+            &options,
+        )?;
+        let reader = machine.reader();
+        Ok((machine, Self(reader)))
+    }
+
+    fn check_row(&self, key: u64) -> Result<(), Failure> {
+        check(key, self.0.view()?.get(FJALL_ROWS, key.to_be_bytes())?.as_deref())
+    }
+}
+
+pub(crate) struct OnRedb(on_redb::StateReader<Puts>);
+
+impl on_redb::Application<Self> for Puts {
+    fn tables(&self) -> Vec<StateTable> {
+        vec![StateTable::new(REDB_ROWS)]
+    }
+
+    fn apply(
+        &self,
+        transaction: &on_redb::Transaction<'_>,
+        batch: &ApplyBatch<Self>,
+    ) -> Result<Vec<()>, Failure> {
+        let mut rows = transaction.open_table(REDB_ROWS)?;
+        batch
+            .commands()
+            .map(|(_, key)| Ok(rows.insert(&key.to_be_bytes()[..], value_of(*key)).map(drop)?))
+            .collect()
+    }
+}
+
+impl Store for OnRedb {
+    type Machine = RedbStateMachine<Puts, Puts>;
+
+    fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure> {
+        let machine = RedbStateMachine::open(
+            folder.join("state"),
+            folder.join("snapshots"),
+            &Identity::new("bench", 1),
+            Puts,
+        )?;
+        let reader = machine.reader();
+        Ok((machine, Self(reader)))
+    }
+
+    fn check_row(&self, key: u64) -> Result<(), Failure> {
+        let found = self.0.view()?.open_table(REDB_ROWS)?.get(&key.to_be_bytes()[..])?;
+        check(key, found.as_ref().map(|value| value.value()))
+    }
+}
