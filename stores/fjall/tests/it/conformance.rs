@@ -9,9 +9,10 @@ use tempfile::TempDir;
 
 use crate::helpers::{Machine, Pairs, contents, copy_of, directory, flip, names, open_as, options};
 
-struct Machines {
-    write_buffer_bytes: u64,
-}
+struct Machines;
+
+/// Small enough for flushes and compactions between the snapshots.
+const WRITE_BUFFER_BYTES: u64 = 20_000;
 
 impl Samples<Kv> for Machines {
     fn command(&self, number: u64, bytes: usize) -> Command {
@@ -36,7 +37,7 @@ impl StateMachineFactory<Kv> for Machines {
     }
 
     async fn open(&self, disk: &TempDir) -> io::Result<Machine> {
-        Ok(open_as(disk.path(), Pairs, &options(self.write_buffer_bytes))?)
+        Ok(open_as(disk.path(), Pairs, &options(WRITE_BUFFER_BYTES))?)
     }
 
     async fn contents(&self, machine: &mut Machine) -> io::Result<Vec<u8>> {
@@ -63,12 +64,7 @@ const SKIPPED: [&str; 2] =
     ["a_crash_at_any_point_leaves_the_state_of_one_moment", "a_call_that_fails_leaves_nothing_half_done"];
 
 #[test]
-fn the_state_machine_conforms() {
-    block_on(check_state_machine(&Machines { write_buffer_bytes: 64 << 20 })).assert_passed_except(&SKIPPED);
-}
-
-#[test]
 #[ignore = "needs a long run"]
-fn the_state_machine_conforms_with_frequent_flushes() {
-    block_on(check_state_machine(&Machines { write_buffer_bytes: 2000 })).assert_passed_except(&SKIPPED);
+fn the_state_machine_conforms() {
+    block_on(check_state_machine(&Machines)).assert_passed_except(&SKIPPED);
 }

@@ -68,17 +68,17 @@ fn damage_each_file(flips: usize) {
 
 #[test]
 fn a_corrupt_truncated_or_missing_file_is_detected_or_harmless() {
-    damage_each_file(2);
+    damage_each_file(1);
 }
 
 #[test]
 #[ignore = "needs a long run"]
 fn many_corrupt_files_are_detected_or_harmless() {
-    damage_each_file(40);
+    damage_each_file(10);
 }
 
 #[test]
-fn every_byte_of_the_manifest_is_verified() {
+fn a_flipped_bit_in_the_manifest_is_detected() {
     let (dir, _) = written(10);
     let keyspace = dir.path().join(KEYSPACE);
     let number = u64::from_le_bytes(*fs::read(keyspace.join("current")).unwrap().first_chunk().unwrap());

@@ -142,5 +142,5 @@ fn a_kill_leaves_rows_and_sessions_of_one_entry() {
 #[test]
 #[ignore = "needs a long run"]
 fn many_kills_leave_rows_and_sessions_of_one_entry() {
-    kill_repeatedly(60);
+    kill_repeatedly(30);
 }

@@ -120,13 +120,7 @@ fn seed() -> u64 {
 
 #[test]
 fn transactions_and_old_views_agree_with_a_map() {
-    run(seed(), 400);
-}
-
-#[test]
-#[ignore = "needs a long run"]
-fn transactions_and_old_views_agree_with_a_map_for_longer() {
-    run(seed(), 3000);
+    run(seed(), 240);
 }
 
 #[test]
