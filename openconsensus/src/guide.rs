@@ -24,7 +24,7 @@ macro_rules! chapters {
 
 chapters! {
     choosing getting_started openraft
-    state_machine serialization writes reads time groups
+    state_machine large_state serialization writes reads time groups
     limits membership upgrades failures operating observing
     log_storage network testing embedding
     faq errors names glossary
