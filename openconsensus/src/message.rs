@@ -170,7 +170,8 @@ pub enum Body<C: TypeConfig> {
     TimeoutNowDeclined,
     /// A leadership transfer forwarded to the leader.
     TransferRequest {
-        /// The request id, echoed in responses.
+        /// The request id, echoed in responses. The top bit marks a voter's own request by
+        /// [election priority](crate::TypeConfig::election_priority), which the leader may ignore.
         transfer: u64,
         /// The target; with `None` the leader chooses.
         target: Option<C::NodeId>,

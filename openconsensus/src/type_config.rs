@@ -69,6 +69,17 @@ pub trait TypeConfig: Copy + Debug + Default + Eq + Ord + MaybeSend + MaybeSync 
         id
     }
 
+    /// The voter's [election priority](crate::guide::membership#election-priority). Leadership moves to the healthy voter
+    /// with the highest one, and never between equals. The default is 0 for every node.
+    ///
+    /// `node` comes from the membership, so [`UpdateNodes`](crate::MembershipChange::UpdateNodes) can change a priority at
+    /// run time. The function runs with every heartbeat: keep it cheap, and dependent on its arguments alone.
+    #[doc(alias = "preferred_leader")]
+    fn election_priority(id: Self::NodeId, node: &Self::Node) -> u32 {
+        let _ = (id, node);
+        0
+    }
+
     /// The size of `command` in bytes, encoded or in memory, whichever is larger. It must be deterministic. All byte
     /// limits in [`Config`](crate::Config) use it, so an underestimate lets the node exceed them.
     fn command_bytes(command: &Self::Command) -> u64;

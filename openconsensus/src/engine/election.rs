@@ -1,5 +1,6 @@
 //! Elections: pre-vote, votes, and the timeout that starts them.
 
+pub(super) mod priority;
 pub(super) mod transfer;
 
 use std::collections::BTreeSet;
@@ -408,6 +409,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Leader(_) = self.role {
             self.end_leadership();
         }
+        self.cancel_probation();
         // What was sent to one leader is sent to the next.
         self.reads.iter_mut().for_each(|read| read.sent = None);
     }

@@ -47,6 +47,7 @@ use crate::type_config::TypeConfig;
 
 use collect::{Dirty, Outbox};
 use election::Campaign;
+use election::priority::Priorities;
 use election::transfer::OpenTransfer;
 use fingerprint::fingerprint;
 use log::Log;
@@ -95,6 +96,8 @@ pub struct Engine<C: TypeConfig> {
     changes: Vec<PendingChange>,
     /// Transfers whose outcome this node waits for while it does not lead.
     open_transfers: Vec<OpenTransfer<C>>,
+    /// `None` in a group without election priorities.
+    priorities: Option<Box<Priorities<C>>>,
     removal: Removal,
     /// Nodes that are asked who they are before they become members.
     joining: Option<Box<Joining<C>>>,
@@ -131,7 +134,7 @@ fingerprint! { Engine<C> {
     value: store, term, next_number, given_way, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     part: role, log, writes, snapshots, timers, activity;
-    parts: reads, promise, forwarded, changes, open_transfers, joining, held_replies;
+    parts: reads, promise, forwarded, changes, open_transfers, priorities, joining, held_replies;
     // The chance decides when elections are due, and nothing else after the start. Only people look at strangers, and only state
     // machines at the time of day. Numbers are counted from that of the process.
     nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, stranger, named_stranger, process
@@ -196,6 +199,7 @@ impl<C: TypeConfig> Engine<C> {
             forwarded: Vec::new(),
             changes: Vec::new(),
             open_transfers: Vec::new(),
+            priorities: None,
             removal: Removal::default(),
             joining: None,
             stranger: None,

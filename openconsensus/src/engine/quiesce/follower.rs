@@ -27,11 +27,13 @@ impl<C: TypeConfig> Engine<C> {
             return self.disown_store(from, last);
         }
         self.take_commit(from, last);
+        self.advance_probation(now, from, last.index);
+        let probation_end = self.probation_end();
         // The driver may still hold writes for which it woke this node.
         let is_free = self.activity.asked + millis(self.config.heartbeat_interval_ms()) <= now;
         let is_idle = !self.has_local_work() && self.log.last() == last;
         let accepts = self.is_resting() || self.activity.is_watched && is_free && is_idle;
-        if !accepts || self.hangs_on_its_disk(now) {
+        if !accepts || self.hangs_on_its_disk(now) || probation_end.is_some_and(|end| end <= now) {
             self.wake(now, false);
             return self.answer_heartbeat(now, from, round);
         }
@@ -39,8 +41,8 @@ impl<C: TypeConfig> Engine<C> {
         if is_idle {
             self.release_memory();
         }
-        let backstop = millis(self.rng.between(BACKSTOP_MS, 2 * BACKSTOP_MS));
-        self.timers.set(Timer::Election, now + backstop);
+        let backstop = now + millis(self.rng.between(BACKSTOP_MS, 2 * BACKSTOP_MS));
+        self.timers.set(Timer::Election, probation_end.map_or(backstop, |end| end.min(backstop)));
         self.send(from, Body::Rest(Rest::Begun { round, last }));
     }
 

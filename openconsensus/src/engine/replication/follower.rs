@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use crate::engine::election::priority::is_marked;
 use crate::engine::membership::NO_CAMPAIGN;
 use crate::engine::replication::leader::Asker;
 use crate::engine::{Engine, Role, fingerprint};
@@ -47,6 +48,11 @@ impl<C: TypeConfig> Engine<C> {
         // Votes have rules of their own about terms: a live leader must not be deposed by one who cannot hear it.
         if let Body::VoteRequest { kind, campaign, last } = message.body {
             return self.on_vote_request(now, from, message.term, kind, campaign, last);
+        }
+        if let Body::VoteResponse { campaign, .. } = message.body
+            && is_marked(campaign)
+        {
+            return self.on_rehearsal_response(now, from, message.term, campaign);
         }
         // Says nothing of terms: whoever was removed may have come far beyond everybody else.
         if let Body::Removed { campaign, membership } = message.body {
@@ -189,6 +195,9 @@ impl<C: TypeConfig> Engine<C> {
             Body::ChangeResponse { number, answer } => self.on_change_response(number, answer),
             Body::TimeoutNow => self.on_timeout_now(now, from),
             Body::TimeoutNowDeclined => self.on_timeout_now_declined(now, from),
+            Body::TransferRequest { transfer, .. } if is_marked(transfer) => {
+                self.on_priority_request(now, from, transfer);
+            }
             Body::TransferRequest { transfer, target } => {
                 if let Some((leader, mut cx)) = self.leading() {
                     leader.on_transfer_request(&mut cx, now, from, transfer, target);
@@ -308,6 +317,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.take_commit(from, commit);
         self.answer_heartbeat(now, from, round);
+        self.advance_probation(now, from, commit.index);
     }
 
     pub(in crate::engine) fn answer_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {

@@ -40,6 +40,8 @@ pub(in crate::engine) struct Leader<C: TypeConfig> {
     pub(in crate::engine) rounds: Rounds,
     /// When leadership began.
     pub(in crate::engine) since: Instant,
+    /// It was elected by a leadership transfer.
+    pub(in crate::engine) is_by_transfer: bool,
     /// For how long a quorum has made nothing durable.
     pub(in crate::engine) standstill: Standstill,
     /// In the order of the rounds that they wait for.
@@ -60,7 +62,7 @@ pub(in crate::engine) struct Leader<C: TypeConfig> {
 }
 
 fingerprint! { Leader<C> {
-    value: term_start, round, lease_is_given_up, peers_of, woken_in;
+    value: term_start, round, is_by_transfer, lease_is_given_up, peers_of, woken_in;
     past: since;
     part: peers, rounds, standstill;
     parts: reads, transfer, checkpoint, deferred_changes;
@@ -156,6 +158,7 @@ impl<C: TypeConfig> Leader<C> {
             round: 0,
             rounds: Rounds::default(),
             since: now,
+            is_by_transfer: false,
             standstill: Standstill::new(now),
             reads: VecDeque::new(),
             lease_is_given_up: false,
@@ -249,6 +252,7 @@ impl<C: TypeConfig> Engine<C> {
         self.conclude_transfers(self.id);
         self.take_up_reads(now);
         if let Some((leader, mut cx)) = self.leading() {
+            leader.is_by_transfer = predecessor.is_some();
             leader.follow_membership(&mut cx, now);
             // A vote is an answer to what was asked when the campaign had begun.
             for (_, progress) in leader.peers.iter_mut().filter(|(id, _)| voters.contains(id)) {

@@ -120,6 +120,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_resting() {
             return self.tick_quiesced(now);
         }
+        self.note_own_leadership(now);
         let (heartbeats_paused, may_rest) = (self.heartbeats_paused, self.prepare_offer(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // If the round that was sent for a read is lost, this one confirms the read.

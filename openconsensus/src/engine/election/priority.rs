@@ -1,0 +1,153 @@
+//! Election priority: when a leader yields to a voter with a higher [`TypeConfig::election_priority`].
+//!
+//! Elections ignore priorities. Afterwards, a voter that outranks the leader checks its own health in a [`probation`] and requests a
+//! leadership transfer. A voter can pass that check and still fail as leader, and it forgets its failures when it crashes. So every node
+//! records which voters have lost leadership, and as leader ignores their requests for a back-off period.
+//!
+//! A granted request is an ordinary transfer, so safety does not depend on priorities.
+
+mod probation;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::config::ValidConfig;
+use crate::engine::replication::leader::Asker;
+use crate::engine::{Engine, fingerprint, millis};
+use crate::type_config::TypeConfig;
+
+use probation::Probation;
+
+/// Marks the ids of a probation's pre-vote and transfer request. Other ids count up from 63 random bits. A node that does not know the
+/// mark treats the request as an operator's.
+const MARK: u64 = 1 << 63;
+
+/// The first back-off, in maximum election timeouts. A leader that was elected by a transfer keeps its leadership as long.
+const BACKOFF_TIMEOUTS: u64 = 100;
+
+/// The back-off doubles at most this often: by default from 30 seconds to 16 minutes.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// The state of a node that has a priority, or has seen a leader with one.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct Priorities<C: TypeConfig> {
+    /// The latest known leader, or the voter whose request this leader is granting.
+    incumbent: C::NodeId,
+    since: Instant,
+    backoffs: BTreeMap<C::NodeId, Backoff>,
+    probation: Option<Probation<C>>,
+}
+
+/// Until when a voter may not take leadership by priority.
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    until: Instant,
+    doublings: u32,
+}
+
+fingerprint!(Priorities<C> { node: incumbent; past: since; by_node: backoffs; parts: probation });
+fingerprint!(Backoff { value: doublings; deadline: until });
+
+/// Whether a campaign id or transfer id belongs to a probation.
+pub(in crate::engine) fn is_marked(id: u64) -> bool {
+    id & MARK != 0
+}
+
+fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
+    millis((BACKOFF_TIMEOUTS * config.election_timeout_ms_max()) << doublings)
+}
+
+impl<C: TypeConfig> Priorities<C> {
+    /// Starts the back-off of the incumbent, which has lost leadership, and returns its length.
+    fn back_off(&mut self, config: &ValidConfig, now: Instant) -> Duration {
+        let was_stable = self.since + backoff_period(config, DOUBLINGS_MAX) <= now;
+        let doublings = match self.backoffs.get(&self.incumbent).filter(|_| !was_stable) {
+            None => 0,
+            // It had won an ordinary election. A burst of those counts as one failure.
+            Some(last) if now < last.until => last.doublings,
+            Some(last) => (last.doublings + 1).min(DOUBLINGS_MAX),
+        };
+        let period = backoff_period(config, doublings);
+        self.backoffs.insert(self.incumbent, Backoff { until: now + period, doublings });
+        period
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    fn priority(&self, id: C::NodeId) -> u32 {
+        self.log.membership().node(id).map_or(0, |node| C::election_priority(id, node))
+    }
+
+    /// Whether `id` votes, also after any joint consensus, and has a higher priority than `other`.
+    fn outranks(&self, id: C::NodeId, other: C::NodeId) -> bool {
+        self.priority(other) < self.priority(id) && self.log.membership().voters().contains(&id)
+    }
+
+    fn backoff_end(&self, id: C::NodeId) -> Option<Instant> {
+        Some(self.priorities.as_ref()?.backoffs.get(&id)?.until)
+    }
+
+    /// Records the leader. Its predecessor backs off, unless it has yielded to a higher priority.
+    fn note_incumbent(&mut self, now: Instant, leader: C::NodeId) {
+        let Some(previous) = self.priorities.as_ref().map(|state| state.incumbent) else {
+            if 0 < self.priority(leader) || 0 < self.priority(self.id) {
+                let backoffs = BTreeMap::new();
+                let state = Priorities { incumbent: leader, since: now, backoffs, probation: None };
+                self.priorities = Some(Box::new(state));
+            }
+            return;
+        };
+        if previous == leader {
+            return;
+        }
+        let has_failed = 0 < self.priority(previous) && !self.outranks(leader, previous);
+        let Some(state) = &mut self.priorities else { return };
+        state.backoffs.retain(|id, _| self.log.membership().is_member(*id));
+        if has_failed {
+            let backoff_ms = state.back_off(&self.config, now).as_millis() as u64;
+            tracing::info!(
+                name: "raft.priority.backoff", node = %self.id, voter = %previous, backoff_ms,
+                "a voter with a priority lost leadership or failed to take it; it may ask again after a back-off"
+            );
+        }
+        (state.incumbent, state.since) = (leader, now);
+    }
+
+    /// Records that this node leads. If it had granted a request, that transfer has failed.
+    pub(in crate::engine) fn note_own_leadership(&mut self, now: Instant) {
+        if self.transfer_target().is_none() {
+            self.note_incumbent(now, self.id);
+        }
+    }
+
+    /// A voter has passed its probation. It needs no rejection: it asks again after another probation.
+    pub(in crate::engine) fn on_priority_request(&mut self, now: Instant, from: C::NodeId, transfer: u64) {
+        if self.as_leader().is_none() {
+            return;
+        }
+        self.note_own_leadership(now);
+        let is_backing_off = self.backoff_end(from).is_some_and(|end| now < end);
+        if is_backing_off || !self.outranks(from, self.id) || !self.may_yield(now) {
+            return;
+        }
+        let Some((leader, mut cx)) = self.leading() else { return };
+        leader.take_transfer(&mut cx, now, Asker::Peer { peer: from, id: transfer }, Some(from));
+        if self.transfer_target() == Some(from) {
+            tracing::info!(
+                name: "raft.priority.transfer", node = %self.id, term = self.term, voter = %from,
+                "transferring leadership to a voter with a higher priority"
+            );
+            self.note_incumbent(now, from);
+        }
+    }
+
+    /// Whether this leader can yield without undoing a recent transfer, or disturbing a transfer or membership change in progress.
+    fn may_yield(&mut self, now: Instant) -> bool {
+        let is_joining = self.joining.is_some();
+        let Some((leader, cx)) = self.leading() else { return false };
+        let is_recent = leader.is_by_transfer && now < leader.since + backoff_period(cx.config, 0);
+        let is_changing =
+            is_joining || !leader.deferred_changes.is_empty() || !cx.log.membership().goal().is_empty();
+        !is_recent && !is_changing && leader.may_change(&cx, None).is_ok()
+    }
+}

@@ -1,0 +1,141 @@
+//! How a voter that outranks its leader verifies its own health before it requests leadership.
+//!
+//! It must follow the leader for a whole period, and apply each announced commit index within an election timeout. It then rehearses an
+//! election: an fsync, followed by a pre-vote to which a quorum must respond. Any failure starts the period again.
+//!
+//! The leader's heartbeats drive all this. A quiesced follower gets none, so it wakes when its period ends.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use crate::engine::{Engine, Rng, fingerprint, millis};
+use crate::entry::{Index, Term};
+use crate::message::{Body, VoteKind};
+use crate::type_config::TypeConfig;
+
+use super::MARK;
+
+/// The period of the voter with the highest priority, in maximum election timeouts.
+const PERIOD_TIMEOUTS: u64 = 10;
+
+#[derive(Clone, Debug)]
+pub(super) struct Probation<C: TypeConfig> {
+    ends: Instant,
+    /// The announced commit index that the state machine must reach next, and the deadline for that.
+    commit: Index,
+    apply_by: Instant,
+    rehearsal: Option<Rehearsal<C>>,
+}
+
+#[derive(Clone, Debug)]
+struct Rehearsal<C: TypeConfig> {
+    id: u64,
+    deadline: Instant,
+    /// The voters that have responded in time. Those that hear the leader reject the pre-vote, which also proves a round trip.
+    reached: BTreeSet<C::NodeId>,
+}
+
+fingerprint!(Probation<C> { value: commit; deadline: ends, apply_by; parts: rehearsal });
+fingerprint!(Rehearsal<C> { value: id; deadline: deadline; node_set: reached });
+
+impl<C: TypeConfig> Engine<C> {
+    /// `leader` has sent a heartbeat, or an offer of quiescence, with this commit index.
+    pub(in crate::engine) fn advance_probation(&mut self, now: Instant, leader: C::NodeId, commit: Index) {
+        self.note_incumbent(now, leader);
+        let Some(state) = &mut self.priorities else { return };
+        let current = state.probation.take();
+        if !self.outranks(self.id, leader) {
+            return;
+        }
+        let continued = current.and_then(|probation| self.continue_probation(now, leader, commit, probation));
+        let probation = continued.unwrap_or_else(|| self.new_probation(now, commit));
+        if let Some(state) = &mut self.priorities {
+            state.probation = Some(probation);
+        }
+    }
+
+    /// This node has lost its leader.
+    pub(in crate::engine) fn cancel_probation(&mut self) {
+        if let Some(state) = &mut self.priorities {
+            state.probation = None;
+        }
+    }
+
+    /// When this follower needs heartbeats again. It does not quiesce after that time.
+    pub(in crate::engine) fn probation_end(&self) -> Option<Instant> {
+        Some(self.priorities.as_ref()?.probation.as_ref()?.ends)
+    }
+
+    /// The period is longer for each voter that outranks this one, so that leadership moves once and not rank by rank. Jitter spreads
+    /// the groups of a host. It has its own generator, which leaves election timeouts as they are without priorities.
+    fn new_probation(&self, now: Instant, commit: Index) -> Probation<C> {
+        let timeout_ms = self.config.election_timeout_ms_max();
+        let period_ms = PERIOD_TIMEOUTS * timeout_ms;
+        let voters = self.log.membership().voters().iter();
+        let rank = voters.filter(|voter| self.outranks(**voter, self.id)).count() as u64;
+        let jitter_ms = Rng::new(self.process ^ self.term).between(0, period_ms / 2);
+        let earliest = now + millis(period_ms * (1 + rank));
+        let ends = self.backoff_end(self.id).map_or(earliest, |end| end.max(earliest)) + millis(jitter_ms);
+        Probation { ends, commit, apply_by: now + millis(timeout_ms), rehearsal: None }
+    }
+
+    /// Returns `None` once the probation has failed, or has ended with a request.
+    fn continue_probation(
+        &mut self,
+        now: Instant,
+        leader: C::NodeId,
+        commit: Index,
+        mut probation: Probation<C>,
+    ) -> Option<Probation<C>> {
+        if self.elections_paused || !self.is_electable(now) {
+            return None;
+        }
+        if self.log.applied().index < probation.commit {
+            return (now < probation.apply_by).then_some(probation);
+        }
+        (probation.commit, probation.apply_by) =
+            (commit, now + millis(self.config.election_timeout_ms_max()));
+        match &probation.rehearsal {
+            None if probation.ends <= now => probation.rehearsal = Some(self.rehearse(now)),
+            None => {}
+            Some(rehearsal) if self.log.membership().is_quorum(|id| rehearsal.reached.contains(&id)) => {
+                self.send(leader, Body::TransferRequest { transfer: rehearsal.id, target: Some(self.id) });
+                return None;
+            }
+            Some(rehearsal) if rehearsal.deadline <= now => return None,
+            Some(_) => {}
+        }
+        Some(probation)
+    }
+
+    /// Rewrites the hard state first, because an idle node would not otherwise notice a stalled disk.
+    fn rehearse(&mut self, now: Instant) -> Rehearsal<C> {
+        let (id, last) = (self.number() | MARK, self.log.last());
+        self.writes.stage_hard_state();
+        let voters: Vec<_> = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
+        for voter in voters {
+            let body = Body::VoteRequest { kind: VoteKind::Pre, campaign: id, last };
+            self.send_after(self.writes.of_hard_state(), voter, body);
+        }
+        let deadline = now + millis(self.config.election_timeout_ms_max());
+        Rehearsal { id, deadline, reached: BTreeSet::from([self.id]) }
+    }
+
+    /// A voter in a later term would not elect this node. That term is not adopted either, because it would depose a working leader.
+    pub(in crate::engine) fn on_rehearsal_response(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        term: Term,
+        id: u64,
+    ) {
+        let probation = self.priorities.as_mut().and_then(|state| state.probation.as_mut());
+        if let Some(rehearsal) = probation.and_then(|probation| probation.rehearsal.as_mut())
+            && rehearsal.id == id
+            && now < rehearsal.deadline
+            && term <= self.term
+        {
+            rehearsal.reached.insert(from);
+        }
+    }
+}
