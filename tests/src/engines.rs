@@ -12,6 +12,7 @@ mod host;
 mod network;
 pub(crate) mod node;
 mod oracle;
+mod priorities;
 mod time;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ pub use host::Host;
 pub use network::{Letter, What};
 pub use node::Image;
 pub use oracle::Oracle;
+pub use priorities::Priorities;
 
 /// Commands and responses are numbers, nodes have no address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +39,10 @@ impl TypeConfig for Test {
     type Response = u64;
     type NodeId = u64;
     type Node = ();
+
+    fn election_priority(id: u64, (): &()) -> u32 {
+        Priorities::of(id)
+    }
 
     fn command_bytes(command: &u64) -> u64 {
         // Small numbers have the size of numbers; see `sized_command` for others.

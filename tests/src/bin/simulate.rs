@@ -16,7 +16,7 @@ usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out
        simulate --seed SEED [--trace] [--sabotage NAME] [--out FOLDER] [--minimise-seconds N]
 
   --seeds N             run so many seeds (default 200)
-  --from SEED           begin with this one (default 0)
+  --from SEED           begin with this one (default 0); seeds from 1000000000 on have election priorities
   --threads N           on so many threads (default: one for each core)
   --seed SEED           run one seed and say what has happened in it
   --trace               print every event and message of that seed

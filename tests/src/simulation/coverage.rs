@@ -144,11 +144,13 @@ counts! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: Vec<u64>,
+    /// Transfers begun because of an election priority. It is no [`Count`], because most seeds have no priorities.
+    pub priority_transfers: u64,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: vec![0; COUNTS.len()] }
+        Self { counts: vec![0; COUNTS.len()], priority_transfers: 0 }
     }
 }
 
@@ -173,6 +175,7 @@ impl Coverage {
         for (sum, more) in self.counts.iter_mut().zip(&other.counts) {
             *sum += more;
         }
+        self.priority_transfers += other.priority_transfers;
     }
 
     /// What has never happened.
@@ -186,6 +189,6 @@ impl fmt::Display for Coverage {
         for (count, name) in COUNTS {
             writeln!(f, "{:>14}  {name}", self.of(*count))?;
         }
-        Ok(())
+        writeln!(f, "{:>14}  transfers by election priority", self.priority_transfers)
     }
 }

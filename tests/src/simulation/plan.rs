@@ -3,6 +3,8 @@
 use fastrand::Rng;
 use openconsensus::{Config, Tuning};
 
+use super::priority::{PRIORITY_SEEDS, Sickness};
+
 /// How the cluster begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Beginning {
@@ -66,6 +68,9 @@ pub(super) struct Plan {
     pub(super) skew_ppm: u64,
     /// Nodes are on hosts that watch each other, and may rest.
     pub(super) may_rest: bool,
+    /// Election priorities by node id, or empty.
+    pub(super) priorities: Vec<u32>,
+    pub(super) sickness: Option<Sickness>,
 }
 
 /// How letters travel.
@@ -108,6 +113,11 @@ impl Latency {
 
 impl Plan {
     pub(super) fn of(seed: u64) -> Self {
+        let plan = Self::without_priorities(seed);
+        if seed < PRIORITY_SEEDS { plan } else { plan.with_priorities() }
+    }
+
+    fn without_priorities(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let rng = &mut rng;
         let mut config = config(rng);
@@ -166,14 +176,14 @@ impl Plan {
             skew_ppm,
             // Not drawn either.
             may_rest: seed % 4 == 1,
+            priorities: Vec::new(),
+            sickness: None,
             config,
         };
-        if is_about_leases {
-            plan.about_leases()
-        } else if loses_stores {
-            plan.about_stores()
-        } else {
-            plan
+        match (is_about_leases, loses_stores) {
+            (true, _) => plan.about_leases(),
+            (false, true) => plan.about_stores(),
+            (false, false) => plan,
         }
     }
 

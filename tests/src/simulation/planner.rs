@@ -44,6 +44,8 @@ pub(super) struct Planner {
     pub(super) paused_until: Vec<u64>,
     /// Its disk does nothing until then.
     pub(super) stalled_until: Vec<u64>,
+    /// The node whose state machine does nothing any more.
+    pub(super) stalled_machine: Option<u64>,
     /// What takes a long time to arrive.
     pub(super) sluggish: Option<Sluggish>,
     pub(super) spell: Spell,
@@ -114,6 +116,7 @@ impl Planner {
             listed: vec![Listed::default(); ids],
             paused_until: vec![0; ids],
             stalled_until: vec![0; ids],
+            stalled_machine: None,
             sluggish: None,
             spell: Spell::Usual,
             at_once: VecDeque::new(),
@@ -196,6 +199,7 @@ impl Planner {
             Due::Loss(sent) => world.letters.name_of(sent).map(|letter| Happening::Lose { letter }),
             Due::Timer(node) => self.timer(node, world),
             Due::Disk(node) => self.disk(node, world),
+            Due::Machine(node) if self.stalled_machine == Some(node) => None,
             Due::Machine(node) => {
                 self.listed[node as usize].machine = false;
                 let entries = if self.percent(70) { u64::MAX } else { self.rng.u64(1..5) };
@@ -306,6 +310,9 @@ impl Planner {
         let mut sent = std::mem::take(&mut world.letters.sent);
         for letter in sent.drain(..) {
             self.follow_letter(letter);
+            if letter.kind == Kind::TransferRequest && !self.is_calm && !self.plan.priorities.is_empty() {
+                self.disturb_hand_over(letter, world);
+            }
         }
         world.letters.sent = sent;
         if self.seen_leader != world.seen_leader {

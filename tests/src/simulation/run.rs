@@ -4,12 +4,14 @@ use std::cell::{Cell, RefCell};
 
 use openconsensus::RoleName;
 
+use crate::engines::Priorities;
 use crate::panics::{Caught, catch};
 
 use super::coverage::Coverage;
 use super::event::{Event, Happening};
 use super::plan::Plan;
 use super::planner::Planner;
+use super::priority;
 use super::rest;
 use super::sabotage::Sabotage;
 use super::trace::Trace;
@@ -97,6 +99,7 @@ fn go(
 ) -> Run {
     let events = RefCell::new(Vec::with_capacity(plan.events));
     let in_calm = Cell::new(false);
+    let _priorities = Priorities::set(&plan.priorities);
     let mut world = World::new(plan, sabotage);
     world.trace = trace;
     let result = catch(|| {
@@ -125,6 +128,12 @@ fn go(
 /// Everything works and nobody asks for anything: the cluster must come to rest.
 fn calm(plan: &Plan, world: &mut World) {
     let mut planner = Planner::calm(plan, world);
+    if !plan.priorities.is_empty() {
+        priority::check_settling(plan, &mut planner, world);
+    }
+    if let Some(sickness) = plan.sickness {
+        return priority::check_sickness(plan, &mut planner, world, sickness);
+    }
     let start = world.now_us;
     let mut pass = |world: &mut World, until_us: u64| pass(&mut planner, world, until_us);
     pass(world, start + CALM_TIMEOUTS * plan.election_us / 2);

@@ -16,6 +16,7 @@ use super::coverage::{Count, Coverage};
 use super::event::{Event, Happening};
 use super::letters::{Kind, Letters, Links};
 use super::plan::Plan;
+use super::priority::{HandOver, is_priority_request};
 use super::sabotage::Sabotage;
 use super::suspend::Suspended;
 use super::trace::{Sight, Trace};
@@ -56,6 +57,7 @@ pub(super) struct World {
     pub(super) keeps_commit_hint: bool,
     /// Nodes are on hosts that watch each other.
     pub(super) may_rest: bool,
+    pub(super) hand_overs: Vec<HandOver>,
 }
 
 /// What belongs to a node beside the node itself.
@@ -123,6 +125,7 @@ impl World {
             command_bytes_max: plan.command_bytes_max,
             keeps_commit_hint: plan.keeps_commit_hint,
             may_rest: plan.may_rest,
+            hand_overs: Vec::new(),
         };
         world.place(plan);
         for id in 1..=plan.nodes {
@@ -244,7 +247,11 @@ impl World {
         let now = self.clock_of(id);
         self.look_at_clock(id);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
+        let begun = is_priority_request(&input).then(|| node.engine().counters().transfers_begun);
         node.step(now, input);
+        if begun.is_some_and(|begun| begun < node.engine().counters().transfers_begun) {
+            self.saw_hand_over(id);
+        }
         self.steps += 1;
         self.touched |= 1 << id;
         if waits {

@@ -20,6 +20,7 @@ mod paper_replication;
 mod paper_safety;
 mod paper_snapshots;
 mod paper_transfers;
+mod priority;
 mod quiescence;
 mod reconfigure;
 mod rest;

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use openconsensus_tests::simulation::{
-    CAMPAIGN_SEEDS_MIN, Count, Effort, Report, Run, Sabotage, Story, campaign, command, replay, run,
+    CAMPAIGN_SEEDS_MIN, Count, Effort, PRIORITY_SEEDS, Report, Run, Sabotage, Story, campaign, command,
+    failover_times, replay, run,
 };
 
 /// What a test may spend on a shorter list of events.
@@ -69,6 +70,35 @@ fn safety_and_liveness_hold_under_random_faults() {
         for count in some {
             assert!(0 < report.coverage.of(count), "no {count:?} in {} runs", report.runs);
         }
+    }
+}
+
+fn check_priorities(seeds: Range<u64>) {
+    let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
+    let report = campaign(PRIORITY_SEEDS + seeds.start..PRIORITY_SEEDS + seeds.end, threads, None, &|_| {});
+    if let Some(run) = report.violations.first() {
+        fail(run);
+    }
+    assert!(report.runs <= report.coverage.priority_transfers, "{}", report.coverage);
+}
+
+/// The same with election priorities. Leadership also settles on the best healthy voter, and a sick one rarely attracts it.
+#[test]
+fn leadership_settles_by_priority_under_random_faults() {
+    check_priorities(0..6);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn leadership_settles_by_priority_with_every_sickness() {
+    check_priorities(6..24);
+}
+
+#[test]
+fn priorities_do_not_change_the_failover_time() {
+    for seed in seeds().step_by(3) {
+        let [with, without] = failover_times(seed);
+        assert_eq!(with, without, "microseconds with and without priorities, SEED={seed}");
     }
 }
 

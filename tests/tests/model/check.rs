@@ -18,6 +18,8 @@ pub(crate) struct Before {
     terms: Vec<Term>,
     is_joint: bool,
     membership: LogId,
+    transfers_begun: u64,
+    transfers_failed: u64,
 }
 
 impl Before {
@@ -36,6 +38,8 @@ impl Before {
             terms: node.view.terms(),
             is_joint: at.membership.is_joint(),
             membership: at.log_id,
+            transfers_begun: node.engine.counters().transfers_begun,
+            transfers_failed: node.engine.counters().transfers_failed,
         }
     }
 }
@@ -49,6 +53,11 @@ impl System {
         self.check_leaders_are_complete(state);
         self.check_machine(state, id);
         self.check_changes(state, id);
+        let counters = state.node(id).engine.counters();
+        if before.transfers_begun < counters.transfers_begun {
+            let was_transferring = before.transfers_failed < counters.transfers_failed;
+            self.check_yield(state, id, was_transferring);
+        }
         let node = state.node(id);
         if !node.view.covers(before.last) && node.view.purged.index < before.last.index {
             state.note(Event::Truncated);

@@ -57,6 +57,9 @@ impl System {
                 if self.breaks == Break::NetworkGarblesCommands {
                     garble(&mut message);
                 }
+                if self.breaks == Break::LeaderKnowsNoPriorities {
+                    crate::priority::unmark(&mut message);
+                }
                 let input = Input::Receive { from, message };
                 if late {
                     self.step_late(state, to, input);
@@ -138,6 +141,7 @@ impl System {
             | Break::DriverReadsWithoutAsking
             | Break::RestartForgetsPromise
             | Break::NetworkGarblesCommands
+            | Break::LeaderKnowsNoPriorities
             | Break::SnapshotLacksLastCommand => {}
         }
         if self.loses_disk {

@@ -55,6 +55,7 @@ mod check;
 mod driver;
 mod letter;
 mod node;
+mod priority;
 mod rest;
 mod run;
 mod state;
@@ -104,6 +105,13 @@ explore! {
     removing_the_leader_is_safe: remove_leader;
     replacing_a_voter_is_safe: replace_voter;
     removing_two_voters_at_once_is_safe: remove_two;
+    rival_requests_by_priority_are_safe: rival_priorities;
+    a_transfer_by_priority_is_safe_during_an_election: priority_and_election;
+    a_transfer_by_priority_is_safe_during_a_crash: priority_and_crash;
+    a_transfer_by_priority_is_safe_with_a_lease: priority_and_lease;
+    a_transfer_by_priority_is_safe_during_a_membership_change: priority_and_change;
+    a_transfer_by_priority_is_safe_while_its_target_is_removed: priority_and_removal;
+    a_leader_that_knows_no_priorities_is_safe: priority_and_older_leader;
     snapshots_are_safe: snapshots;
     snapshots_of_volatile_state_machines_are_safe: volatile_snapshots;
 }
@@ -178,6 +186,12 @@ fn a_snapshot_without_its_last_command_is_found() {
 #[test]
 fn a_network_that_changes_commands_is_found() {
     find("Log Matching", broken(Break::NetworkGarblesCommands, &[], systems::slow_disks(Bound::Small)));
+}
+
+#[test]
+fn a_leader_that_yields_to_a_priority_during_a_membership_change_is_found() {
+    let system = System { blind_to: &[], ..systems::priority_and_older_leader(Bound::Small) };
+    find("yields to priority", system);
 }
 
 // ---- rules that only a broken engine could break notice it too

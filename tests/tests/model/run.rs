@@ -11,7 +11,7 @@ use crate::system::System;
 use crate::systems::Bound;
 
 /// The names of the events, in their order.
-const EVENTS: [&str; 10] = [
+const EVENTS: [&str; 11] = [
     "elections",
     "commits",
     "truncations",
@@ -22,6 +22,7 @@ const EVENTS: [&str; 10] = [
     "memberships committed",
     "restarts",
     "states at rest",
+    "transfers by priority",
 ];
 
 /// What an exploration has come to.

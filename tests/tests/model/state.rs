@@ -25,6 +25,7 @@ pub(crate) enum Rule {
     OneChangeAtATime,
     NoAssertionFails,
     AnswersSoon,
+    YieldsToPriority,
 }
 
 /// What has happened at least once, so that an exploration that does nothing is noticed. Each is a bit of
@@ -42,6 +43,7 @@ pub(crate) enum Event {
     MembershipCommitted,
     Restarted,
     Rested,
+    Yielded,
 }
 
 /// What may still happen. A bound of the exploration.

@@ -10,7 +10,7 @@ use openconsensus::{
     ClusterId, Config, Entry, HardState, LogId, Membership, MembershipChange, Payload, RoleName, StoreId,
     Term, Tuning, ValidConfig,
 };
-use openconsensus_tests::engines::{Disk, Test, log_of, nodes, split_off};
+use openconsensus_tests::engines::{Disk, Priorities, Test, log_of, nodes, split_off};
 use stateright::{Model, Property};
 
 use crate::letter::{Letter, What};
@@ -36,6 +36,8 @@ pub(crate) enum Break {
     SnapshotLacksLastCommand,
     /// The network changes the commands that it carries.
     NetworkGarblesCommands,
+    /// The leader takes a voter's request by priority for an operator's, as older versions do.
+    LeaderKnowsNoPriorities,
 }
 
 /// A cluster, and how far it is explored.
@@ -75,6 +77,8 @@ pub(crate) struct System {
     pub volatile_machine: bool,
     /// Whether the budget is enough for a snapshot to be installed.
     pub installs: bool,
+    /// Election priorities by node id. It begins with the requests of the voters that outrank the leader.
+    pub priorities: &'static [u32],
     pub change: Option<MembershipChange<Test>>,
     pub budget: Budget,
     pub breaks: Break,
@@ -92,7 +96,7 @@ pub(crate) struct System {
     /// Set when that is over: whoever asks for the way to a state must be shown all of it.
     pub is_explored: AtomicBool,
     /// How often each event was seen.
-    pub counts: [AtomicU64; 10],
+    pub counts: [AtomicU64; 11],
 }
 
 /// Every way to exchange three nodes.
@@ -188,6 +192,7 @@ impl System {
             may_rest: false,
             volatile_machine: false,
             installs: true,
+            priorities: &[],
             change: None,
             budget: Budget::default(),
             breaks: Break::Nothing,
@@ -266,6 +271,9 @@ impl System {
         }
         if let (true, Some(leader)) = (self.may_rest, self.led_by) {
             self.fall_asleep(&mut state, leader);
+        }
+        if let (false, Some(leader)) = (self.priorities.is_empty(), self.led_by) {
+            self.pass_probations(&mut state, leader);
         }
         // What is broken on purpose may be seen already.
         let violation = state.violation.take();
@@ -485,6 +493,7 @@ impl Model for System {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
+        let _priorities = Priorities::set(self.priorities);
         vec![self.first_state()]
     }
 
@@ -505,6 +514,7 @@ impl Model for System {
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
+        let _priorities = Priorities::set(self.priorities);
         let actor = Self::actor(&action);
         self.steps.fetch_add(1, Ordering::Relaxed);
         let mut state = last.clone();
@@ -585,11 +595,12 @@ impl Model for System {
             Property::always("whoever asks is answered soon", |_, state: &State| {
                 state.keeps(Rule::AnswersSoon)
             }),
+            Property::always("yields to priority", |_, state: &State| state.keeps(Rule::YieldsToPriority)),
         ];
         let mut may = |is_possible: bool, property| properties.extend(is_possible.then_some(property));
         let budget = &self.budget;
         may(
-            0 < budget.timeouts,
+            0 < budget.timeouts || !self.priorities.is_empty(),
             Property::sometimes("a leader is elected", |_, s: &State| s.saw(Event::Elected)),
         );
         may(
@@ -626,6 +637,10 @@ impl Model for System {
             Property::sometimes("a node restarts", |_, s: &State| s.saw(Event::Restarted)),
         );
         may(self.may_rest, Property::sometimes("a node rests", |_, s: &State| s.saw(Event::Rested)));
+        may(
+            !self.priorities.is_empty(),
+            Property::sometimes("a leader yields", |_, s: &State| s.saw(Event::Yielded)),
+        );
         properties
     }
 }

@@ -6,7 +6,7 @@ use openconsensus::{Config, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Test, nodes};
 
 use crate::state::{Budget, Rule};
-use crate::system::{System, config, exchange_all, exchange_followers, exchange_none};
+use crate::system::{Break, System, config, exchange_all, exchange_followers, exchange_none};
 
 /// How far to explore. `MODEL_BOUND` says which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -290,6 +290,59 @@ pub(crate) fn remove_two(bound: Bound) -> System {
     let to = MembershipChange::SetVoters(BTreeSet::from([1]));
     let name = "remove two voters at once";
     change(name, &[1, 2, 3], &[], to, bound.pick([of(0, 0), of(1, 0), of(1, 1)]))
+}
+
+// ---- election priority
+
+/// Node 2 outranks the leader, and has asked to take over.
+fn with_priority(name: &'static str, budget: Budget, system: System) -> System {
+    System { name, budget, priorities: &[0, 0, 1, 0], slow_disks: false, ways: exchange_none(), ..system }
+}
+
+/// Both followers have asked, while a client writes.
+pub(crate) fn rival_priorities(bound: Bound) -> System {
+    let budget = bound.pick([of(0, 1), Budget { duplicates: 1, ..of(0, 1) }, of(1, 1)]);
+    System { priorities: &[0, 0, 2, 1], ..with_priority("rival priorities", budget, System::new("")) }
+}
+
+/// An ordinary election races with the transfer.
+pub(crate) fn priority_and_election(bound: Bound) -> System {
+    let budgets = [of(1, 0), of(1, 1), Budget { crashes: 1, ..of(1, 1) }];
+    with_priority("priority and an election", bound.pick(budgets), System::new(""))
+}
+
+/// Any node crashes during the transfer, on slow disks.
+pub(crate) fn priority_and_crash(bound: Bound) -> System {
+    let budgets = [of(0, 0), of(0, 1), of(1, 1)].map(|budget| Budget { crashes: 1, ..budget });
+    System { slow_disks: true, ..with_priority("priority and a crash", bound.pick(budgets), crashes(bound)) }
+}
+
+/// The leader holds a lease when it is asked.
+pub(crate) fn priority_and_lease(bound: Bound) -> System {
+    let budgets = [of(0, 0), of(0, 1), of(1, 0)].map(|budget| Budget { reads: 1, ..budget });
+    with_priority("priority and a lease", bound.pick(budgets), lease_reads(bound))
+}
+
+/// The voter that has asked is replaced, by joint consensus.
+pub(crate) fn priority_and_removal(bound: Bound) -> System {
+    let budgets = [of(0, 1), of(1, 0), of(1, 1)].map(|budget| Budget { changes: 1, ..budget });
+    with_priority("priority and a removal", bound.pick(budgets), replace_voter(bound))
+}
+
+/// The leader that is asked is replaced, by joint consensus.
+pub(crate) fn priority_and_change(bound: Bound) -> System {
+    let change = Some(MembershipChange::SetVoters(BTreeSet::from([2, 3])));
+    System { name: "priority and a membership change", change, ..priority_and_removal(bound) }
+}
+
+/// A leader of an older version grants every request.
+pub(crate) fn priority_and_older_leader(bound: Bound) -> System {
+    System {
+        name: "priority and an older leader",
+        breaks: Break::LeaderKnowsNoPriorities,
+        blind_to: &[Rule::YieldsToPriority],
+        ..priority_and_change(bound)
+    }
 }
 
 // ---- snapshots

@@ -203,8 +203,8 @@ async fn call_leader(fleet: &Fleet, Step { action, group, machine, other, new, .
             }
             let old = members[other as usize % members.len()];
             match action {
-                Action::Move => fleet.spawn(async move { raft.replace(old, new, (), TIMEOUT).await }),
-                _ => fleet.spawn(async move { raft.add_learner(new, (), None).await }),
+                Action::Move => fleet.spawn(async move { raft.replace(old, new, 0, TIMEOUT).await }),
+                _ => fleet.spawn(async move { raft.add_learner(new, 0, None).await }),
             }
         }
         _ => {}

@@ -197,7 +197,7 @@ impl Fleet {
             self.open(group, *id).await;
         }
         let leader = self.open(group, voters[0]).await;
-        leader.initialize(voters.iter().map(|id| (*id, ())).collect()).await.unwrap();
+        leader.initialize(voters.iter().map(|id| (*id, 0)).collect()).await.unwrap();
         leader
     }
 

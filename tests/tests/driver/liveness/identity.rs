@@ -16,7 +16,7 @@ fn an_invitation_of_another_deployment_creates_no_replica() {
                 fleet.restart_with(machine, HostOptions::default().deployment(deployment)).await;
             }
             let leader = fleet.bootstrap(1, &[1]).await;
-            let error = leader.add_learner(2, (), None).await.unwrap_err().to_string();
+            let error = leader.add_learner(2, 0, None).await.unwrap_err().to_string();
             assert!(fleet.replica(1, 2).is_none());
             if !loses_heartbeats {
                 assert!(error.contains(&format!("deployment {THEIRS}, not {OURS}")), "{error}");
@@ -25,7 +25,7 @@ fn an_invitation_of_another_deployment_creates_no_replica() {
             }
             // Host 4 has no deployment id.
             for id in [3, 4] {
-                leader.add_learner(id, (), Some(TIMEOUT)).await.unwrap();
+                leader.add_learner(id, 0, Some(TIMEOUT)).await.unwrap();
             }
         });
     }
@@ -74,7 +74,7 @@ fn a_wiped_host_is_recognised_at_its_first_heartbeat() {
             assert_eq!((peer().is_alive, peer().lost_store), (true, (store == new).then_some(old)));
         }
         fleet.soon("node 3 to be inactive", || !leader.metrics().latest().peers[&3].active).await;
-        leader.replace(3, 13, (), TIMEOUT * 10).await.unwrap();
+        leader.replace(3, 13, 0, TIMEOUT * 10).await.unwrap();
         fleet.host(1).expect_store(3, new);
         assert_eq!(peer().lost_store, None);
     });
@@ -88,9 +88,9 @@ fn a_host_joins_at_once_after_its_deployment_id_is_corrected() {
         // Over gRPC, host 1 has no route for heartbeats until the two share a group.
         fleet.set_filter(|from, _, message| from != 1 || message.between.is_some());
         let leader = fleet.bootstrap(1, &[1]).await;
-        leader.add_learner(2, (), None).await.unwrap_err();
+        leader.add_learner(2, 0, None).await.unwrap_err();
         fleet.restart_with(2, HostOptions::default().deployment(OURS)).await;
-        fleet.within(TIMEOUT, "node 2 to join", leader.add_learner(2, (), None)).await.unwrap();
+        fleet.within(TIMEOUT, "node 2 to join", leader.add_learner(2, 0, None)).await.unwrap();
         fleet.set_filter(|_, _, _| true);
         leader.write(1).await.unwrap();
         fleet.soon("node 2 to catch up", || fleet.replica(1, 2).unwrap().count.get() == 1).await;

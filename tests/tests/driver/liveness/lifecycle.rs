@@ -85,12 +85,12 @@ fn a_successor_needs_a_host_without_a_node_of_its_group() {
         fleet.quiesced(1).await;
         fleet.kill(5);
         for (id, start) in [(12, "cannot add node 12: host 2 already has node 2"), (5, "nodes {5} are")] {
-            let error = fleet.host(3).drain(1, TIMEOUT * 10, |_, _| Some((id, ()))).await[&1].to_string();
+            let error = fleet.host(3).drain(1, TIMEOUT * 10, |_, _| Some((id, 0))).await[&1].to_string();
             assert!(error.starts_with(start), "{error}");
         }
-        leader.replace(3, 4, (), TIMEOUT * 10).await.unwrap();
-        leader.replace(4, 13, (), TIMEOUT * 10).await.unwrap_err();
+        leader.replace(3, 4, 0, TIMEOUT * 10).await.unwrap();
+        leader.replace(4, 13, 0, TIMEOUT * 10).await.unwrap_err();
         fleet.remove(1, 3).await;
-        leader.replace(4, 13, (), TIMEOUT * 10).await.unwrap();
+        leader.replace(4, 13, 0, TIMEOUT * 10).await.unwrap();
     });
 }

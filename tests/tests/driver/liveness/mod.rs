@@ -6,5 +6,6 @@ mod identity;
 mod isolation;
 mod lifecycle;
 mod network;
+mod priority;
 mod quiescence;
 mod stores;

@@ -25,7 +25,7 @@ pub(super) struct Port {
 }
 
 impl RaftNetwork<Counter> for Port {
-    fn send(&self, peer: u64, node: Option<&()>, mut messages: Vec<Message<Counter>>) {
+    fn send(&self, peer: u64, node: Option<&u32>, mut messages: Vec<Message<Counter>>) {
         if node.is_some() && *self.moved.lock().unwrap() == Some(peer) {
             return;
         }
@@ -41,7 +41,7 @@ impl RaftNetwork<Counter> for Port {
     fn send_snapshot(
         &self,
         peer: u64,
-        node: &(),
+        node: &u32,
         mut request: InstallSnapshot<Counter>,
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {

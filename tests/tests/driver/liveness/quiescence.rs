@@ -79,7 +79,7 @@ fn learners_whose_host_dies_before_their_first_entry_catch_up() {
             for group in 1..=3 {
                 let leader = fleet.bootstrap(group, &[1, 2, 3]).await;
                 leader.write(1).await.unwrap();
-                leader.add_learner(4, (), None).await.unwrap();
+                leader.add_learner(4, 0, None).await.unwrap();
             }
             fleet.world.let_pass(TIMEOUT).await;
             fleet.kill(4);
@@ -99,7 +99,7 @@ fn learners_whose_host_dies_before_their_first_entry_catch_up() {
 fn a_learner_that_was_removed_while_down_can_be_drained() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
-        leader.add_learner(4, (), Some(TIMEOUT)).await.unwrap();
+        leader.add_learner(4, 0, Some(TIMEOUT)).await.unwrap();
         fleet.quiesced(1).await;
         fleet.kill(4);
         leader.change_membership(MembershipChange::Remove([4].into()), None).await.unwrap();

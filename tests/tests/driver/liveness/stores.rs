@@ -20,7 +20,12 @@ impl TypeConfig for Counter {
     type Command = u64;
     type Response = u64;
     type NodeId = u64;
-    type Node = ();
+    /// The election priority.
+    type Node = u32;
+
+    fn election_priority(_: u64, priority: &u32) -> u32 {
+        *priority
+    }
 
     fn host(id: u64) -> u64 {
         id % 10

@@ -1,0 +1,154 @@
+//! Election priorities on whole nodes, standalone and on hosts.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openconsensus::{MembershipChange, Raft};
+use openconsensus_tests::sim_runtime::for_seeds;
+
+use super::fleet::{Fleet, Mode, TIMEOUT, ms, on_hosts};
+use super::stores::Counter;
+
+/// The longest probation of the best voter, and a transfer.
+const PROBATION: Duration = ms(16_000);
+const BACKOFF: Duration = ms(100_000);
+
+fn in_both_modes(test: impl AsyncFn(&Fleet)) {
+    for mode in [Mode::Standalone, Mode::Hosted] {
+        for_seeds("cargo test -p openconsensus-tests --test driver priority", 1, |sim| {
+            sim.run(async { test(&Fleet::new(sim, mode).await).await });
+        });
+    }
+}
+
+async fn set_priority(raft: &Raft<Counter>, id: u64, priority: u32) {
+    raft.change_membership(MembershipChange::UpdateNodes([(id, priority)].into()), None).await.unwrap();
+}
+
+impl Fleet {
+    /// Node 1 leads, and node 3 has just become the preferred voter.
+    async fn preferring_3(&self, group: u64) -> Raft<Counter> {
+        let first = self.bootstrap(group, &[1, 2, 3]).await;
+        set_priority(&first, 3, 1).await;
+        first
+    }
+
+    fn leads(&self, group: u64, id: u64) -> bool {
+        self.leader(group).is_some_and(|leader| leader.id == id)
+    }
+
+    async fn leads_within(&self, limit: Duration, id: u64) {
+        let poll = async {
+            while !self.leads(1, id) {
+                self.world.let_pass(ms(100)).await;
+            }
+        };
+        self.within(limit, &format!("node {id} to lead"), poll).await;
+    }
+
+    async fn keeps_leader_for(&self, time: Duration) {
+        self.soon("a leader", || self.leader(1).is_some()).await;
+        let term = self.leader(1).unwrap().term;
+        self.world.let_pass(time).await;
+        assert_eq!(self.leader(1).map(|leader| leader.term), Some(term), "{:?}", self.mode);
+    }
+}
+
+#[test]
+fn leadership_follows_updated_priorities_and_no_write_fails() {
+    in_both_modes(async |fleet| {
+        let first = fleet.preferring_3(1).await;
+        for count in 1..=160 {
+            assert_eq!(fleet.within(TIMEOUT, "a write", first.write(1)).await.unwrap(), count);
+            fleet.world.let_pass(ms(100)).await;
+        }
+        assert!(fleet.leads(1, 3));
+        set_priority(&first, 2, 2).await;
+        fleet.leads_within(BACKOFF + PROBATION, 2).await;
+        fleet.keeps_leader_for(PROBATION * 2).await;
+    });
+}
+
+#[test]
+fn a_graceful_restart_is_not_undone_before_the_backoff() {
+    in_both_modes(async |fleet| {
+        fleet.preferring_3(1).await;
+        fleet.leads_within(PROBATION, 3).await;
+        fleet.live(1, 3).unwrap().leave().await.unwrap();
+        fleet.restart(3).await;
+        fleet.keeps_leader_for(BACKOFF - TIMEOUT).await;
+        fleet.leads_within(PROBATION + TIMEOUT, 3).await;
+    });
+}
+
+#[test]
+fn a_voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
+    for stalls_log in [true, false] {
+        in_both_modes(async |fleet| {
+            let first = fleet.preferring_3(1).await;
+            fleet.world.let_pass(TIMEOUT).await;
+            let replica = fleet.replica(1, 3).unwrap();
+            let faults = if stalls_log { replica.log_faults } else { replica.apply_faults };
+            faults.stall();
+            if !stalls_log {
+                first.write(1).await.unwrap();
+            }
+            fleet.keeps_leader_for(PROBATION * 2).await;
+            assert_eq!(first.metrics().latest().counters.transfers_begun, 0);
+            faults.release();
+            fleet.leads_within(PROBATION, 3).await;
+        });
+    }
+}
+
+#[test]
+fn a_voter_whose_state_machine_keeps_failing_waits_twice_as_long() {
+    on_hosts(async |fleet| {
+        let first = fleet.preferring_3(1).await;
+        fleet.leads_within(PROBATION, 3).await;
+        for backoff in [BACKOFF, BACKOFF * 2] {
+            fleet.world.let_pass(TIMEOUT).await;
+            fleet.replica(1, 3).unwrap().apply_faults.fail_write(1);
+            drop(first.write(1).await);
+            fleet.soon("node 3 to fail", || fleet.live(1, 3).is_none()).await;
+            fleet.soon("a failover", || fleet.leader(1).is_some()).await;
+            fleet.restart(3).await;
+            fleet.keeps_leader_for(backoff - TIMEOUT).await;
+            fleet.leads_within(PROBATION + TIMEOUT, 3).await;
+        }
+    });
+}
+
+#[test]
+fn groups_quiesce_without_their_preferred_host_and_move_when_it_returns() {
+    on_hosts(async |fleet| {
+        let firsts = join_all((1..=10).map(|group| fleet.preferring_3(group))).await;
+        let sent = || firsts.iter().map(|raft| raft.metrics().latest().counters.sent.messages()).sum::<u64>();
+        fleet.quiesced(1).await;
+        fleet.kill(3);
+        fleet.world.let_pass(TIMEOUT * 10).await;
+        let before = sent();
+        fleet.keeps_leader_for(PROBATION).await;
+        assert!(sent() - before <= 17, "only one group probes the dead host, once a second");
+
+        fleet.restart(3).await;
+        fleet.world.let_pass(TIMEOUT * 10).await;
+        let are_quiesced = || (1..=10).all(|group| fleet.metrics(group).all(|node| node.is_resting));
+        assert!(are_quiesced() && fleet.leads(1, 1), "the probation needs no heartbeats");
+        fleet.world.let_pass(PROBATION).await;
+        assert!((1..=10).all(|group| fleet.leads(group, 3)) && are_quiesced());
+    });
+}
+
+#[test]
+fn a_preferred_host_can_hand_over_and_be_drained() {
+    on_hosts(async |fleet| {
+        fleet.preferring_3(1).await;
+        fleet.leads_within(PROBATION, 3).await;
+        assert!(fleet.host(3).hand_over(1).await.is_empty());
+        fleet.keeps_leader_for(BACKOFF - TIMEOUT).await;
+        fleet.leads_within(PROBATION + TIMEOUT, 3).await;
+        assert!(fleet.host(3).drain(1, TIMEOUT * 10, |_, _| Some((4, 1))).await.is_empty());
+        fleet.leads_within(BACKOFF + PROBATION, 4).await;
+    });
+}

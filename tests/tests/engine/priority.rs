@@ -1,0 +1,195 @@
+//! Election priority, rule by rule. The simulator covers sick voters and random faults.
+
+use openconsensus::engine::{Input, Reply};
+use openconsensus::{Body, Config, MembershipChange, Message, Tuning, VoteKind};
+use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, Priorities};
+
+const PERIOD: u64 = 10 * TIMEOUT;
+/// The longest probation of the best voter, and a transfer.
+const PROBATION: u64 = 16 * TIMEOUT;
+const BACKOFF: u64 = 100 * TIMEOUT;
+
+/// Few heartbeats keep long runs short.
+fn config() -> Config {
+    Config { tuning: Tuning { heartbeat_interval_ms: Some(75), ..Tuning::default() }, ..Config::default() }
+}
+
+fn led_by_1(config: Config) -> Cluster {
+    let mut cluster = Cluster::with_config(3, config);
+    cluster.elect(1);
+    cluster
+}
+
+fn is_request(letter: &Letter) -> bool {
+    matches!(letter.body(), Some(Body::TransferRequest { .. }))
+}
+
+/// Runs until a letter fits, and takes it from the network.
+fn next_letter(cluster: &mut Cluster, fits: impl Fn(&Letter) -> bool) -> Letter {
+    let found = std::cell::RefCell::new(None);
+    for _ in 0..2 * PROBATION {
+        cluster.run_but(1, |letter| {
+            fits(letter) && {
+                found.replace(Some(letter.clone()));
+                true
+            }
+        });
+        if let Some(letter) = found.take() {
+            return letter;
+        }
+    }
+    panic!("no such letter is sent:\n{}", cluster.describe());
+}
+
+/// Node `id` takes over after `ms`, within one probation.
+#[track_caller]
+fn takes_over_after(cluster: &mut Cluster, id: u64, ms: u64) {
+    let term = cluster.term(id);
+    cluster.run(ms - TIMEOUT);
+    assert_eq!(cluster.term(id), term, "too early");
+    cluster.run(TIMEOUT + PROBATION);
+    assert_eq!((cluster.leader(), cluster.term(id)), (Some(id), term + 1));
+}
+
+fn transfer(cluster: &mut Cluster, from: u64, to: u64) {
+    let request = cluster.transfer(from, Some(to));
+    cluster.settle();
+    assert!(matches!(cluster.reply(request), Some(Reply::Transferred { .. })));
+}
+
+#[test]
+fn leadership_moves_once_to_the_highest_priority() {
+    for (table, best) in [([0, 0, 1, 2], 3), ([0, 0, 2, 1], 2)] {
+        let _priorities = Priorities::set(&table);
+        takes_over_after(&mut led_by_1(config()), best, PERIOD);
+    }
+}
+
+#[test]
+fn equal_priorities_never_move_leadership() {
+    let _priorities = Priorities::set(&[0, 5, 5, 4]);
+    let mut cluster = led_by_1(config());
+    cluster.run(2 * BACKOFF);
+    assert_eq!((cluster.leader(), cluster.metrics(1).counters.received.transfer_requests), (Some(1), 0));
+}
+
+#[test]
+fn a_learner_takes_over_only_after_its_promotion() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    cluster.change(1, MembershipChange::Demote([3].into()));
+    cluster.run(2 * PROBATION);
+    assert_eq!(cluster.metrics(3).counters.sent.vote_requests, 0);
+    cluster.change(1, MembershipChange::Promote([3].into()));
+    takes_over_after(&mut cluster, 3, PERIOD);
+}
+
+#[test]
+fn a_voter_with_paused_elections_does_not_ask() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    cluster.step(3, Input::PauseElections { paused: true });
+    cluster.run(2 * PROBATION);
+    cluster.step(3, Input::PauseElections { paused: false });
+    takes_over_after(&mut cluster, 3, PERIOD);
+}
+
+#[test]
+fn a_voter_that_keeps_losing_its_leader_does_not_ask() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    for _ in 0..5 {
+        cluster.run(PERIOD / 2);
+        cluster.isolate(&[3]);
+        cluster.run(2 * TIMEOUT);
+        cluster.heal();
+    }
+    takes_over_after(&mut cluster, 3, PERIOD);
+}
+
+#[test]
+fn an_operators_transfer_lasts_for_a_backoff_and_is_never_refused_for_one() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    transfer(&mut cluster, 1, 2);
+    takes_over_after(&mut cluster, 3, BACKOFF);
+    transfer(&mut cluster, 3, 1);
+    cluster.run(TIMEOUT);
+    transfer(&mut cluster, 3, 3);
+}
+
+#[test]
+fn a_request_does_not_redirect_an_operators_transfer() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    let request = next_letter(&mut cluster, is_request);
+    cluster.write(1, 7);
+    cluster.transfer(1, Some(2));
+    cluster.deliver(request);
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
+fn a_stale_request_is_ignored_and_costs_no_lease() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(Config { lease_clock_drift_ppm_max: Some(1_000), ..config() });
+    let request = next_letter(&mut cluster, is_request);
+    let _equal = Priorities::set(&[0, 1, 0, 1]);
+    cluster.deliver(request);
+    cluster.settle();
+    assert!(cluster.metrics(1).lease_ms.is_some());
+}
+
+#[test]
+fn a_failed_transfer_pauses_writes_for_one_timeout_and_starts_a_backoff() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    let is_order = |letter: &Letter| matches!(letter.body(), Some(Body::TimeoutNow));
+    next_letter(&mut cluster, is_order);
+    assert!(cluster.node(1).engine().holds_writes());
+    cluster.run_but(config().tuning.transfer_timeout_ms + config().heartbeat_interval_ms(), is_order);
+    let write = cluster.write(1, 7);
+    cluster.settle();
+    assert_eq!(cluster.outcome(write), Outcome::Applied);
+    takes_over_after(&mut cluster, 3, BACKOFF);
+}
+
+#[test]
+fn a_later_term_in_a_rehearsal_deposes_no_leader() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    let term = cluster.term(1);
+    let probe = next_letter(&mut cluster, Letter::is_vote_request);
+    let Some(&Body::VoteRequest { campaign, .. }) = probe.body() else { panic!("{probe:?}") };
+    let response = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: false };
+    cluster.receive(3, 2, Message::new(term + 5, response));
+    cluster.run(2 * TIMEOUT);
+    assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term));
+}
+
+#[test]
+fn a_burst_of_lost_elections_counts_as_one_failure() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    for leader in [3, 1, 3, 2, 3, 1] {
+        cluster.run(TIMEOUT);
+        cluster.elect_until(leader);
+    }
+    takes_over_after(&mut cluster, 3, BACKOFF);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn the_backoff_doubles_up_to_a_limit_and_ends_after_stable_leadership() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    takes_over_after(&mut cluster, 3, PERIOD);
+    for factor in [1, 2, 4, 8, 16, 32, 32] {
+        transfer(&mut cluster, 3, 1);
+        takes_over_after(&mut cluster, 3, factor * BACKOFF);
+    }
+    cluster.run(32 * BACKOFF);
+    transfer(&mut cluster, 3, 1);
+    takes_over_after(&mut cluster, 3, BACKOFF);
+}

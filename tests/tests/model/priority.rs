@@ -1,0 +1,59 @@
+//! Election priority: where its explorations begin, and when a leader may yield.
+
+use openconsensus::{Body, Message};
+use openconsensus_tests::engines::{Priorities, Test};
+
+use crate::letter::{Letter, What};
+use crate::state::{Event, Rule, State};
+use crate::system::System;
+
+/// Makes a voter's request look like an operator's, as it does to a leader that knows no priorities.
+pub(crate) fn unmark(message: &mut Message<Test>) {
+    if let Body::TransferRequest { transfer, .. } = &mut message.body {
+        *transfer &= u64::MAX >> 1;
+    }
+}
+
+impl System {
+    /// Each voter that outranks the leader passes its probation. The requests are left in flight.
+    pub(crate) fn pass_probations(&self, state: &mut State, leader: u64) {
+        let is_request = |letter: &Letter| {
+            matches!(letter.what, What::Message(Message { body: Body::TransferRequest { .. }, .. }))
+        };
+        self.pass_time(state);
+        for _ in 0..3 {
+            if state.letters.values().any(|letter| is_request(letter)) {
+                break;
+            }
+            self.settle(state);
+            self.heartbeat(state, leader);
+            for heartbeat in std::mem::take(&mut state.letters).into_values() {
+                self.deliver(state, &heartbeat, false);
+            }
+        }
+        let (requests, responses) =
+            std::mem::take(&mut state.letters).into_iter().partition(|(_, letter)| is_request(letter));
+        state.letters = responses;
+        self.settle(state);
+        state.letters = requests;
+    }
+
+    /// No operator transfers leadership in a model. So a leader that remains a voter yields only to a higher priority, outside any
+    /// membership change, and never abandons one transfer for another.
+    pub(crate) fn check_yield(&self, state: &mut State, id: u64, was_transferring: bool) {
+        let node = state.node(id);
+        let metrics = node.engine.metrics(node.now);
+        let (at, Some(target)) = (&metrics.membership, metrics.transfer_to) else { return };
+        let is_committed = at.log_id.index <= metrics.committed;
+        if is_committed && !at.membership.is_voter(id) {
+            return;
+        }
+        state.note(Event::Yielded);
+        let outranks = at.membership.is_voter(target) && Priorities::of(id) < Priorities::of(target);
+        if !outranks || !is_committed || at.membership.is_joint() || was_transferring {
+            state.violate(Rule::YieldsToPriority, || {
+                format!("leader {id} yields to node {target} in {} at {}", at.membership, at.log_id)
+            });
+        }
+    }
+}
