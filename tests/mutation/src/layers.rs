@@ -116,6 +116,7 @@ impl Layer {
                 (TESTS, "--test=engine", "paper_"),
                 (TESTS, "--test=engine", "snapshots::"),
                 (TESTS, "--test=engine", "identity::"),
+                (TESTS, "--test=engine", "priority::"),
                 (TESTS, "--test=engine", "impossible_messages::"),
                 (TESTS, "--test=engine", "two_clusters::"),
                 (TESTS, "--test=engine", "links::"),

@@ -1,6 +1,6 @@
 //! Runs with election priorities, and their oracles. All times are in maximum election timeouts.
 //!
-//! Half of these seeds have a long storm, which also strikes during hand-overs. In the others, the preferred voter stays sick.
+//! About half of these seeds have a long storm, which also strikes during hand-overs. In the others, the preferred voter stays sick.
 
 use std::collections::BTreeMap;
 
@@ -66,9 +66,6 @@ impl Plan {
             ..self
         };
         plan.net.loss_percent = plan.net.loss_percent.min(5);
-        if rng.bool() {
-            return plan;
-        }
         let all = [
             CrashesAsLeader,
             CrashesAsCandidate,
@@ -77,13 +74,19 @@ impl Plan {
             StalledStateMachine,
             ReachesOnlyLeader,
         ];
-        plan.sickness = rng.choice(all);
+        // An odd cycle, so that each sickness also occurs on hosts.
+        plan.sickness = all.get(((plan.seed - PRIORITY_SEEDS) % 13) as usize).copied();
+        if plan.sickness.is_none() {
+            return plan;
+        }
         plan.priorities[rng.usize(1..=voters as usize)] = PRIORITY_MAX + 1;
         plan.events = 0;
         if plan.sickness == Some(ReachesOnlyLeader) {
-            // Two of three voters would be a quorum, and without pre-votes an isolated voter disrupts any cluster.
-            (plan.voters, plan.nodes, plan.config.tuning.pre_vote) = (5, 5, true);
+            // Two of three voters would be a quorum.
+            (plan.voters, plan.nodes) = (5, 5);
         }
+        // Without pre-votes these cause elections whatever the priorities: a stalled voter by waking its quiesced peers.
+        plan.config.tuning.pre_vote |= matches!(plan.sickness, Some(ReachesOnlyLeader | StalledDisk));
         plan
     }
 }

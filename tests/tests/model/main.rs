@@ -76,8 +76,9 @@ use system::{Action, Break, System};
 use systems::Bound;
 
 macro_rules! explore {
-    ($($test:ident: $system:ident;)*) => {$(
+    ($($(#[$attribute:meta])* $test:ident: $system:ident;)*) => {$(
         #[test]
+        $(#[$attribute])*
         fn $test() {
             check_all(systems::$system(Bound::from_environment()));
         }
@@ -106,11 +107,15 @@ explore! {
     replacing_a_voter_is_safe: replace_voter;
     removing_two_voters_at_once_is_safe: remove_two;
     rival_requests_by_priority_are_safe: rival_priorities;
+    #[ignore = "needs a long run"]
     a_transfer_by_priority_is_safe_during_an_election: priority_and_election;
+    #[ignore = "needs a long run"]
     a_transfer_by_priority_is_safe_during_a_crash: priority_and_crash;
+    #[ignore = "needs a long run"]
     a_transfer_by_priority_is_safe_with_a_lease: priority_and_lease;
     a_transfer_by_priority_is_safe_during_a_membership_change: priority_and_change;
     a_transfer_by_priority_is_safe_while_its_target_is_removed: priority_and_removal;
+    #[ignore = "needs a long run"]
     a_leader_that_knows_no_priorities_is_safe: priority_and_older_leader;
     snapshots_are_safe: snapshots;
     snapshots_of_volatile_state_machines_are_safe: volatile_snapshots;

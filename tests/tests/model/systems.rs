@@ -325,7 +325,7 @@ pub(crate) fn priority_and_lease(bound: Bound) -> System {
 
 /// The voter that has asked is replaced, by joint consensus.
 pub(crate) fn priority_and_removal(bound: Bound) -> System {
-    let budgets = [of(0, 1), of(1, 0), of(1, 1)].map(|budget| Budget { changes: 1, ..budget });
+    let budgets = [of(0, 0), of(0, 1), of(1, 1)].map(|budget| Budget { changes: 1, ..budget });
     with_priority("priority and a removal", bound.pick(budgets), replace_voter(bound))
 }
 
