@@ -1,15 +1,17 @@
 //! `HostLog`: one log for many groups.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use openconsensus::{EntryCodec, TypeConfig};
+use openconsensus::{EntryCodec, LogState, TypeConfig};
 use openconsensus_store_common::worker::Worker;
 use openconsensus_store_common::{About, Identity, OpenError, files};
 
+use crate::decodable;
 use crate::disk::{Disk, Folder};
 use crate::log::WalLog;
 use crate::open::{OpenReport, Opened, open};
@@ -77,6 +79,28 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         Self::open_on(Folder::new(folder), identity, options)
     }
 
+    /// Like [`open`](Self::open), but first decodes every entry and passes the state of each [group](Self::groups) to `check`. If
+    /// either fails, no segment is created or changed. Reads the live entries a second time.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of `open`.
+    pub fn open_checked(
+        folder: impl AsRef<Path>,
+        identity: &Identity,
+        options: &WalOptions,
+        check: impl FnOnce(&BTreeMap<u64, LogState<C>>) -> Result<(), OpenError>,
+    ) -> Result<Self, OpenError> {
+        let dir = folder.as_ref();
+        files::create_dir(dir)?;
+        Self::open_if(Folder::new(dir), identity, options, |scan| {
+            scan.map_or(Ok(()), |scan| decodable::check::<C, K>(dir, scan))?;
+            let stored = scan.iter().flat_map(|scan| &scan.groups).filter(|(_, group)| !group.is_empty());
+            let states = stored.map(|(id, _)| Ok((*id, decodable::scanned_state::<C, K>(dir, scan, *id)?)));
+            check(&states.collect::<Result<_, OpenError>>()?)
+        })
+    }
+
     /// Like [`open`](Self::open), on another [`Disk`], such as a simulated one.
     ///
     /// # Errors
@@ -106,6 +130,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
     pub fn groups(&self) -> Vec<u64> {
         let groups = lock(&self.running.shared.groups);
         groups.values().filter(|group| !lock(&group.state).is_empty()).map(|group| group.id).collect()
+    }
+
+    /// Whether a group has stored data.
+    pub fn contains(&self, number: u64) -> bool {
+        lock(&self.running.shared.groups).get(&number).is_some_and(|group| !lock(&group.state).is_empty())
     }
 
     /// Opens a group, which is empty if it has no stored data.

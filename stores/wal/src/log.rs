@@ -73,11 +73,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         options: &WalOptions,
         check: impl FnOnce(&LogState<C>) -> Result<(), OpenError>,
     ) -> Result<Self, OpenError> {
-        let dir = folder.as_ref();
-        files::create_dir(dir)?;
-        let host = HostLog::open_if(Folder::new(dir), identity, options, |scan| {
-            scan.map_or(Ok(()), |scan| decodable::check::<C, K>(dir, scan))?;
-            check(&decodable::scanned_state::<C, K>(dir, scan, ONLY_GROUP)?)
+        let host = HostLog::open_checked(folder, identity, options, |groups| {
+            check(groups.get(&ONLY_GROUP).unwrap_or(&LogState::default()))
         });
         host?.only_group()
     }
