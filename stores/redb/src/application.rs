@@ -4,18 +4,20 @@ use std::fmt;
 use std::io;
 use std::marker::PhantomData;
 
-use openconsensus::{ApplyBatch, TypeConfig};
-use openconsensus_store_state::BoxError;
+use openconsensus::{ApplyBatch, GroupId, TypeConfig};
+use openconsensus_store_state::{BoxError, misuse};
 use redb::{
     Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, TableHandle, Value,
     WriteTransaction,
 };
 
-use crate::error::{invalid_data, io_error};
+use crate::error::{invalid_data, io_error, io_error_from_box};
+use crate::scope::Scope;
 
 /// The application's part of a state machine: its tables, and the effect of its commands on them.
 ///
 /// [`RedbStateMachine`](crate::RedbStateMachine) provides transactions, the applied state, sessions, snapshots and recovery.
+/// [`RedbGroups`](crate::RedbGroups) does so for many Raft groups, each with its own copy of the tables.
 ///
 /// ```
 /// use openconsensus::{ApplyBatch, TypeConfig};
@@ -73,11 +75,28 @@ pub trait Application<C: TypeConfig>: Send + 'static {
     ///
     /// An error stops the node. It rolls back this batch and any earlier ones that no reader has seen; the node applies them again
     /// after a restart. Report an invalid command in its response, not as an error.
+    ///
+    /// In [`RedbGroups`](crate::RedbGroups), an error or panic rolls back only this batch and stops only its group. The batches of
+    /// other groups in the same transaction are then applied again, so effects outside the tables must tolerate a repeat.
     fn apply(
         &self,
         transaction: &Transaction<'_>,
         batch: &ApplyBatch<C>,
     ) -> Result<Vec<C::Response>, BoxError>;
+}
+
+/// Applies a batch, and checks the number of responses.
+pub(crate) fn apply_batch<C: TypeConfig>(
+    application: &(impl Application<C> + ?Sized),
+    transaction: &Transaction<'_>,
+    batch: &ApplyBatch<C>,
+) -> io::Result<Vec<C::Response>> {
+    let responses = application.apply(transaction, batch).map_err(io_error_from_box)?;
+    let (count, commands) = (responses.len(), batch.commands_len());
+    if count != commands {
+        return Err(misuse(format!("the application gave {count} responses to {commands} commands")));
+    }
+    Ok(responses)
 }
 
 /// Tables of ours begin with this; no table of an application may.
@@ -88,11 +107,23 @@ const RESERVED: &str = "openconsensus.";
 pub struct Transaction<'a> {
     transaction: &'a WriteTransaction,
     tables: &'a [StateTable],
+    scope: Scope,
+    group: Option<GroupId>,
 }
 
 impl<'a> Transaction<'a> {
     pub(crate) fn new(transaction: &'a WriteTransaction, tables: &'a [StateTable]) -> Self {
-        Self { transaction, tables }
+        Self { transaction, tables, scope: Scope::Whole, group: None }
+    }
+
+    /// Confines it to the tables of `group`, which are in `scope`.
+    pub(crate) fn of_group(self, group: GroupId, scope: Scope) -> Self {
+        Self { scope, group: Some(group), ..self }
+    }
+
+    /// The group whose tables it opens in [`RedbGroups`](crate::RedbGroups); otherwise `None`.
+    pub fn group(&self) -> Option<GroupId> {
+        self.group
     }
 
     /// Opens a table for reading and writing.
@@ -109,7 +140,7 @@ impl<'a> Transaction<'a> {
             let name = format!("{} (Application::tables does not declare it)", table.name());
             return Err(TableError::TableDoesNotExist(name));
         }
-        self.transaction.open_table(table)
+        self.transaction.open_table(TableDefinition::new(&self.scope.name(table.name())))
     }
 }
 
@@ -121,6 +152,7 @@ impl fmt::Debug for Transaction<'_> {
 
 /// The declaration of a table, with its types erased.
 pub struct StateTable {
+    name: String,
     table: Box<dyn AnyTable>,
 }
 
@@ -131,7 +163,7 @@ impl StateTable {
     ///
     /// If its name has the reserved prefix `openconsensus.`.
     pub fn new<K: Key + 'static, V: Value + 'static>(table: TableDefinition<'static, K, V>) -> Self {
-        let name = table_name(&table);
+        let name = table.name();
         assert!(
             !name.starts_with(RESERVED),
             "table {name:?}: names that begin with {RESERVED:?} are reserved"
@@ -141,11 +173,11 @@ impl StateTable {
 
     /// As [`new`](Self::new), for any name.
     pub(crate) fn of<K: Key + 'static, V: Value + 'static>(table: TableDefinition<'static, K, V>) -> Self {
-        Self { table: Box::new(TypedTable::<K, V> { name: table_name(&table), types: PhantomData }) }
+        Self { name: table.name().into(), table: Box::new(TypedTable::<K, V>(PhantomData)) }
     }
 
     pub(crate) fn name(&self) -> &str {
-        self.table.name()
+        &self.name
     }
 
     /// The types of key and value, as redb names them.
@@ -154,29 +186,55 @@ impl StateTable {
     }
 
     /// Whether the table exists; an error when it has other types.
-    pub(crate) fn exists(&self, transaction: &ReadTransaction) -> Result<bool, TableError> {
-        self.table.exists(transaction)
+    pub(crate) fn exists(&self, transaction: &ReadTransaction, scope: Scope) -> Result<bool, TableError> {
+        self.table.exists(transaction, &scope.name(&self.name))
     }
 
     /// Makes the table if it does not exist.
-    pub(crate) fn create(&self, transaction: &WriteTransaction) -> Result<(), TableError> {
-        self.table.create(transaction)
+    pub(crate) fn create(&self, transaction: &WriteTransaction, scope: Scope) -> Result<(), TableError> {
+        self.table.create(transaction, &scope.name(&self.name))
     }
 
     /// Hands every key with its value to `sink`, as bytes, in order.
-    pub(crate) fn dump(&self, transaction: &ReadTransaction, sink: &mut DumpSink<'_>) -> io::Result<()> {
-        self.table.dump(transaction, sink)
+    pub(crate) fn dump(
+        &self,
+        transaction: &ReadTransaction,
+        scope: Scope,
+        sink: &mut DumpSink<'_>,
+    ) -> io::Result<()> {
+        self.table.dump(transaction, &scope.name(&self.name), sink)
     }
 
-    /// Removes all that is in the table.
-    pub(crate) fn clear(&self, transaction: &WriteTransaction) -> Result<(), TableError> {
-        self.table.clear(transaction)
+    /// Deletes the table if it exists.
+    pub(crate) fn delete(&self, transaction: &WriteTransaction, scope: Scope) -> Result<(), TableError> {
+        transaction.delete_table(by_name(&scope.name(&self.name))).map(drop)
+    }
+
+    /// Moves the table to another scope without copying rows, and replaces the table there.
+    pub(crate) fn replace(
+        &self,
+        transaction: &WriteTransaction,
+        from: Scope,
+        to: Scope,
+    ) -> Result<(), TableError> {
+        self.delete(transaction, to)?;
+        transaction.rename_table(by_name(&from.name(&self.name)), by_name(&to.name(&self.name)))
     }
 
     /// Inserts what `source` yields until it has no more.
-    pub(crate) fn load(&self, transaction: &WriteTransaction, source: &mut LoadSource<'_>) -> io::Result<()> {
-        self.table.load(transaction, source)
+    pub(crate) fn load(
+        &self,
+        transaction: &WriteTransaction,
+        scope: Scope,
+        source: &mut LoadSource<'_>,
+    ) -> io::Result<()> {
+        self.table.load(transaction, &scope.name(&self.name), source)
     }
+}
+
+/// A handle for the calls that ignore a table's types.
+fn by_name(name: &str) -> TableDefinition<'_, (), ()> {
+    TableDefinition::new(name)
 }
 
 impl fmt::Debug for StateTable {
@@ -192,55 +250,38 @@ pub(crate) type DumpSink<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 /// Gives the next key and its value, or `None` at the end.
 pub(crate) type LoadSource<'a> = dyn FnMut() -> io::Result<Option<(Vec<u8>, Vec<u8>)>> + 'a;
 
+/// The operations that need a table's types.
 trait AnyTable: Send + Sync {
-    fn name(&self) -> &str;
     fn types(&self) -> (String, String);
-    fn exists(&self, transaction: &ReadTransaction) -> Result<bool, TableError>;
-    fn create(&self, transaction: &WriteTransaction) -> Result<(), TableError>;
-    fn dump(&self, transaction: &ReadTransaction, sink: &mut DumpSink<'_>) -> io::Result<()>;
-    fn clear(&self, transaction: &WriteTransaction) -> Result<(), TableError>;
-    fn load(&self, transaction: &WriteTransaction, source: &mut LoadSource<'_>) -> io::Result<()>;
+    fn exists(&self, transaction: &ReadTransaction, name: &str) -> Result<bool, TableError>;
+    fn create(&self, transaction: &WriteTransaction, name: &str) -> Result<(), TableError>;
+    fn dump(&self, transaction: &ReadTransaction, name: &str, sink: &mut DumpSink<'_>) -> io::Result<()>;
+    fn load(&self, transaction: &WriteTransaction, name: &str, source: &mut LoadSource<'_>)
+    -> io::Result<()>;
 }
 
-fn table_name<K: Key + 'static, V: Value + 'static>(table: &TableDefinition<'static, K, V>) -> String {
-    table.name().to_owned()
-}
-
-struct TypedTable<K, V> {
-    name: String,
-    // A function of the types, so that it can be sent to the thread whatever they are.
-    types: PhantomData<fn() -> (K, V)>,
-}
-
-impl<K: Key + 'static, V: Value + 'static> TypedTable<K, V> {
-    fn definition(&self) -> TableDefinition<'_, K, V> {
-        TableDefinition::new(&self.name)
-    }
-}
+/// Holds a function of the types, so that it can be sent to the thread whatever they are.
+struct TypedTable<K, V>(PhantomData<fn() -> (K, V)>);
 
 impl<K: Key + 'static, V: Value + 'static> AnyTable for TypedTable<K, V> {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     fn types(&self) -> (String, String) {
         (K::type_name().name().into(), V::type_name().name().into())
     }
 
-    fn exists(&self, transaction: &ReadTransaction) -> Result<bool, TableError> {
-        match transaction.open_table(self.definition()) {
+    fn exists(&self, transaction: &ReadTransaction, name: &str) -> Result<bool, TableError> {
+        match transaction.open_table(TableDefinition::<K, V>::new(name)) {
             Ok(_) => Ok(true),
             Err(TableError::TableDoesNotExist(_)) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    fn create(&self, transaction: &WriteTransaction) -> Result<(), TableError> {
-        transaction.open_table(self.definition()).map(drop)
+    fn create(&self, transaction: &WriteTransaction, name: &str) -> Result<(), TableError> {
+        transaction.open_table(TableDefinition::<K, V>::new(name)).map(drop)
     }
 
-    fn dump(&self, transaction: &ReadTransaction, sink: &mut DumpSink<'_>) -> io::Result<()> {
-        let table = transaction.open_table(self.definition()).map_err(io_error)?;
+    fn dump(&self, transaction: &ReadTransaction, name: &str, sink: &mut DumpSink<'_>) -> io::Result<()> {
+        let table = transaction.open_table(TableDefinition::<K, V>::new(name)).map_err(io_error)?;
         for pair in table.iter().map_err(io_error)? {
             let (key, value) = pair.map_err(io_error)?;
             let (key, value) = (key.value(), value.value());
@@ -249,16 +290,16 @@ impl<K: Key + 'static, V: Value + 'static> AnyTable for TypedTable<K, V> {
         Ok(())
     }
 
-    fn clear(&self, transaction: &WriteTransaction) -> Result<(), TableError> {
-        transaction.delete_table(self.definition())?;
-        self.create(transaction)
-    }
-
-    fn load(&self, transaction: &WriteTransaction, source: &mut LoadSource<'_>) -> io::Result<()> {
-        let mut table = transaction.open_table(self.definition()).map_err(io_error)?;
+    fn load(
+        &self,
+        transaction: &WriteTransaction,
+        name: &str,
+        source: &mut LoadSource<'_>,
+    ) -> io::Result<()> {
+        let mut table = transaction.open_table(TableDefinition::<K, V>::new(name)).map_err(io_error)?;
         while let Some((key, value)) = source()? {
-            check_width(&self.name, K::fixed_width(), &key)?;
-            check_width(&self.name, V::fixed_width(), &value)?;
+            check_width(name, K::fixed_width(), &key)?;
+            check_width(name, V::fixed_width(), &value)?;
             table.insert(K::from_bytes(&key), V::from_bytes(&value)).map_err(io_error)?;
         }
         Ok(())

@@ -21,7 +21,7 @@ pub struct Compaction {
 
 /// Returns the free pages of a closed database to the file system. An open one reuses them, but can stay near its peak size.
 ///
-/// `file` is a node's `state.redb` or `log.redb`, or any [`VerifiedDatabase`]. Its tables do not change. This call blocks: it verifies
+/// `file` is a `state.redb`, `log.redb` or `groups.redb`, or any [`VerifiedDatabase`]. Its tables do not change. This call blocks: it verifies
 /// every page, then moves pages within the file in transactions, so a crash loses nothing.
 ///
 /// # Errors

@@ -175,7 +175,6 @@ pub(crate) fn put_format(transaction: &WriteTransaction, name: &str, version: u3
 }
 
 /// Removes the record `key`.
-#[cfg(test)]
 pub(crate) fn remove(transaction: &WriteTransaction, key: &str) -> io::Result<()> {
     transaction.open_table(META).map_err(io_error)?.remove(key).map_err(io_error)?;
     Ok(())

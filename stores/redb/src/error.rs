@@ -1,5 +1,6 @@
 //! How errors of redb become errors of the core's traits, and reasons why a store could not be opened.
 
+use std::any::Any;
 use std::io;
 use std::path::Path;
 
@@ -52,12 +53,13 @@ pub(crate) fn catch_damage<T>(
     // Nothing outlives the closure but what it returns, so nothing half-changed can be seen.
     match std::panic::catch_unwind(std::panic::AssertUnwindSafe(open)) {
         Ok(result) => result,
-        Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given");
-            Err(About(path).damaged(format!("redb could not read it: {text}")))
-        }
+        Err(panic) => Err(About(path).damaged(format!("redb could not read it: {}", panic_text(&*panic)))),
     }
+}
+
+pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given")
 }
 
 /// An error of redb as one of the core's traits, with the kind that the operating system gave it.

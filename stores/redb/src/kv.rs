@@ -202,6 +202,13 @@ pub struct KvReader {
     state: StateReader<Kv>,
 }
 
+/// Reads a group of a [`RedbGroups`](crate::RedbGroups) that runs [`KvApplication`].
+impl From<StateReader<Kv>> for KvReader {
+    fn from(state: StateReader<Kv>) -> Self {
+        Self { state }
+    }
+}
+
 impl KvReader {
     /// A reader of `state_machine`.
     pub fn new(state_machine: &RedbStateMachine<Kv, impl Application<Kv>>) -> Self {

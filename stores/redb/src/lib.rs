@@ -3,6 +3,7 @@
 //! - [`open_with_codec`] opens all that a node needs in one directory: the state machine and a write-ahead log. It takes any
 //!   [`EntryCodec`](openconsensus::EntryCodec). [`open`] and the other functions without a codec use postcard.
 //! - [`RedbStateMachine`] runs an [`Application`], and provides transactions, sessions, snapshots and recovery.
+//! - [`RedbGroups`] runs it for thousands of Raft groups on one log and one database. [`group_commit`] is its writer.
 //! - [`RedbLog`] is a slower log in a single file. [`open_in_redb`] opens it together with the state machine.
 //! - [`Survivor`] inspects a stopped node after quorum loss. [`Backup`] reads a snapshot file.
 //! - [`VerifiedDatabase`] gives a redb file that you manage yourself the same protection from corruption.
@@ -55,17 +56,21 @@ mod application;
 mod compact;
 mod database;
 mod error;
+pub mod group_commit;
+mod groups;
 pub mod kv;
 mod log;
 mod open;
 mod options;
 mod reader;
+mod scope;
 mod state_machine;
 mod survivor;
 mod verified;
 
 pub use application::{Application, StateTable, Transaction};
 pub use compact::{Compaction, compact};
+pub use groups::{GroupStateMachine, GroupsOptions, RedbGroups};
 pub use log::{RedbLog, RedbLogReader};
 pub use open::{
     Stores, open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec,

@@ -14,6 +14,9 @@ use crate::log::{CheckedLog, RedbLog};
 use crate::options::Options;
 use crate::state_machine::{CheckedState, RedbStateMachine};
 
+pub(crate) const STATE_DATABASE: &str = "state.redb";
+pub(crate) const GROUPS_DATABASE: &str = "groups.redb";
+
 /// The log and the state machine of a node.
 pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>);
 
@@ -142,7 +145,10 @@ fn open_both<C: SendConfig, A: Application<C>, L>(
     options: &Options,
     open_log: impl FnOnce(&Path, &CheckLog<'_, C>) -> Result<L, OpenError>,
 ) -> Result<(L, RedbStateMachine<C, A>), OpenError> {
-    let [state_path, wal, redb] = ["state.redb", "log", "log.redb"].map(|name| dir.join(name));
+    let [state_path, wal, redb] = [STATE_DATABASE, "log", "log.redb"].map(|name| dir.join(name));
+    if files::len(&dir.join(GROUPS_DATABASE))?.is_some() {
+        return Err(About(dir).foreign("it holds the groups of a host, which `RedbGroups` opens"));
+    }
     let has_wal = inspect::exists(&wal).map_err(|error| About(&wal).io(error))?;
     let has_redb = files::len(&redb)?.is_some();
     if (has_wal || has_redb) && files::len(&state_path)?.is_none() {

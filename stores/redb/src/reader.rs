@@ -7,28 +7,42 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use openconsensus::{AppliedState, LogId};
+use openconsensus::{AppliedState, GroupId, LogId};
 use openconsensus_store_common::worker::Call;
 use openconsensus_store_state::{Codec, SendConfig};
-use redb::{Database, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition, Value};
+use redb::{
+    Database, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition, TableHandle, Value,
+};
 
 use crate::error::io_error;
-use crate::state_machine::get_applied;
+use crate::scope::Scope;
+use crate::state_machine::records::get_applied;
 use crate::verified::Integrity;
 
-/// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine) concurrently with `apply`. Cheap to clone.
+/// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine), or of a group in [`RedbGroups`](crate::RedbGroups),
+/// concurrently with `apply`. Cheap to clone.
 ///
 /// A view is linearizable if it is taken after [`Raft::read`](openconsensus::Raft::read) has returned on the same node. The calling
 /// thread reads uncached pages from disk, and [verifies](crate#corruption) them.
 ///
-/// A reader does not keep the state machine alive: reads fail once the node has stopped.
+/// A reader does not keep its store alive: reads fail once the store is closed, or the group is removed.
 pub struct StateReader<C: SendConfig> {
     database: Weak<Database>,
-    /// Whether something was applied that is not committed.
-    unseen: Arc<AtomicBool>,
-    show: Arc<Show>,
+    source: Source,
     integrity: Integrity,
     codec: &'static Codec<C>,
+}
+
+/// The state that a reader reads.
+#[derive(Clone)]
+pub(crate) enum Source {
+    Whole {
+        /// Whether something was applied that is not committed.
+        unseen: Arc<AtomicBool>,
+        show: Arc<Show>,
+    },
+    /// A group commits each batch before it responds.
+    Group { group: GroupId, is_removed: Arc<AtomicBool> },
 }
 
 /// Lets the state machine commit what it has applied.
@@ -37,30 +51,36 @@ pub(crate) type Show = dyn Fn() -> Call<()> + Send + Sync;
 impl<C: SendConfig> StateReader<C> {
     pub(crate) fn new(
         database: Weak<Database>,
-        unseen: Arc<AtomicBool>,
-        show: Arc<Show>,
+        source: Source,
         integrity: Integrity,
         codec: &'static Codec<C>,
     ) -> Self {
-        Self { database, unseen, show, integrity, codec }
+        Self { database, source, integrity, codec }
     }
 
     /// Returns a consistent view of the current state. Drop it soon: it prevents the reuse of its pages.
     ///
     /// If applied batches are still in an open transaction, it blocks until the state machine has committed that.
     pub fn view(&self) -> io::Result<StateView<C>> {
-        if self.unseen.load(Ordering::Acquire) {
-            wait((self.show)())?;
+        if let Some(shown) = self.show() {
+            wait(shown)?;
         }
         self.shown()
     }
 
     /// As [`view`](Self::view), without blocking the thread.
     pub async fn fresh_view(&self) -> io::Result<StateView<C>> {
-        if self.unseen.load(Ordering::Acquire) {
-            (self.show)().await?;
+        if let Some(shown) = self.show() {
+            shown.await?;
         }
         self.shown()
+    }
+
+    fn show(&self) -> Option<Call<()>> {
+        match &self.source {
+            Source::Whole { unseen, show } => unseen.load(Ordering::Acquire).then(|| show()),
+            Source::Group { .. } => None,
+        }
     }
 
     fn shown(&self) -> io::Result<StateView<C>> {
@@ -68,12 +88,23 @@ impl<C: SendConfig> StateReader<C> {
         let database = self.database.upgrade();
         let database = database.ok_or_else(|| io::Error::other("the state machine is closed"))?;
         let transaction = database.begin_read().map_err(io_error)?;
-        Ok(StateView { transaction, codec: self.codec })
+        let scope = match &self.source {
+            Source::Whole { .. } => Scope::Whole,
+            // Checked after the transaction began, so that it cannot see the group's next node.
+            Source::Group { group, is_removed } if is_removed.load(Ordering::SeqCst) => {
+                return Err(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    format!("the node of group {group} was removed"),
+                ));
+            }
+            Source::Group { group, .. } => Scope::Group(*group),
+        };
+        Ok(StateView { transaction, scope, codec: self.codec })
     }
 }
 
 /// Blocks the thread until the future is there. It may be within an executor, whatever that is.
-fn wait<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(Thread);
 
     impl Wake for Unpark {
@@ -96,8 +127,7 @@ impl<C: SendConfig> Clone for StateReader<C> {
     fn clone(&self) -> Self {
         Self {
             database: self.database.clone(),
-            unseen: self.unseen.clone(),
-            show: self.show.clone(),
+            source: self.source.clone(),
             integrity: self.integrity.clone(),
             codec: self.codec,
         }
@@ -114,6 +144,7 @@ impl<C: SendConfig> std::fmt::Debug for StateReader<C> {
 #[doc(alias = "read transaction")]
 pub struct StateView<C: SendConfig> {
     transaction: ReadTransaction,
+    scope: Scope,
     codec: &'static Codec<C>,
 }
 
@@ -123,12 +154,12 @@ impl<C: SendConfig> StateView<C> {
         &self,
         table: TableDefinition<'_, K, V>,
     ) -> io::Result<ReadOnlyTable<K, V>> {
-        self.transaction.open_table(table).map_err(io_error)
+        self.transaction.open_table(TableDefinition::new(&self.scope.name(table.name()))).map_err(io_error)
     }
 
     /// The last entry whose effect is in this state, and the membership at it.
     pub fn applied_state(&self) -> io::Result<AppliedState<C>> {
-        get_applied(&self.transaction, self.codec)
+        get_applied(&self.transaction, self.scope, self.codec)
     }
 
     /// The last entry whose effect is in this state.

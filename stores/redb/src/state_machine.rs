@@ -1,12 +1,12 @@
 //! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a folder of snapshots.
 
 mod checked;
-mod content;
+pub(crate) mod content;
 mod opened;
-mod records;
+pub(crate) mod records;
 mod state;
-mod tables;
-mod unsynced;
+pub(crate) mod tables;
+pub(crate) mod unsynced;
 mod view;
 
 use std::future::Future;
@@ -28,12 +28,11 @@ use crate::application::Application;
 use crate::database::Place;
 use crate::error::{About, OpenError, catch_damage};
 use crate::options::Options;
-use crate::reader::StateReader;
+use crate::reader::{Source, StateReader};
 use crate::verified::Integrity;
 
 pub(crate) use checked::CheckedState;
-pub(crate) use opened::inspect_state;
-pub(crate) use records::get_applied;
+pub(crate) use opened::{inspect_state, read_opened};
 use state::State;
 
 /// A durable state machine that runs an [`Application`], in one redb file and a directory of snapshots.
@@ -138,7 +137,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let sending = Sender::spawn("redb sending", &name).map_err(|error| about.io(error))?;
         let handle = worker.handle().clone();
         let show = Arc::new(move || handle.call(|state| state.show()));
-        let reader = StateReader::new(database, unseen, show, integrity.clone(), codec);
+        let reader = StateReader::new(database, Source::Whole { unseen, show }, integrity.clone(), codec);
         let handle = worker.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
         Ok(Self { worker, sending, reader, opened, integrity, name })
@@ -239,7 +238,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
 }
 
 /// An error that says that the state is not as before, whatever its kind was.
-fn half_way(error: io::Error) -> io::Error {
+pub(crate) fn half_way(error: io::Error) -> io::Error {
     io::Error::other(format!("while the state was replaced: {error}"))
 }
 

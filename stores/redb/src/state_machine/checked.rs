@@ -13,11 +13,12 @@ use crate::application::{Application, StateTable};
 use crate::database::{Opening, Place};
 use crate::error::{About, AboutRedb, OpenError, catch_damage, io_error};
 use crate::options::Options;
+use crate::scope::Scope;
 use crate::verified::VerifiedDatabase;
 
 use super::opened::read_opened;
 use super::records::{KIND, put_applied};
-use super::tables::{SESSIONS, TableChanges, declared_tables, load_sessions};
+use super::tables::{TableChanges, check_sessions, declared_tables};
 
 /// A state that this program can use. Dropping it leaves existing files unchanged.
 pub(crate) struct CheckedState<C: SendConfig, A> {
@@ -52,17 +53,13 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
             let Options { state_cache_bytes: cache_bytes, check_state_at_open: is_checked, .. } = *options;
             let opening = Opening { kind: KIND, codec: codec.name, identity, cache_bytes, is_checked };
             let verified = opening.open(place, |transaction| {
-                put_applied(transaction, codec, &AppliedState::default())?;
-                tables.iter().try_for_each(|table| table.create(transaction).map_err(io_error))
+                put_applied(transaction, Scope::Whole, codec, &AppliedState::default())?;
+                tables.iter().try_for_each(|table| table.create(transaction, Scope::Whole).map_err(io_error))
             })?;
             let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
-            let changes = TableChanges::plan(&transaction, &tables, about)?;
-            let opened = read_opened(&transaction, codec).map_err(|error| about.io(error))?;
-            match transaction.open_table(SESSIONS) {
-                Ok(table) => drop(load_sessions(&table, codec).map_err(|error| about.io(error))?),
-                Err(redb::TableError::TableDoesNotExist(_)) => {}
-                Err(error) => return Err(about.redb(error)),
-            }
+            let changes = TableChanges::plan(&transaction, &[Scope::Whole], &tables, about)?;
+            let opened = read_opened(&transaction, Scope::Whole, codec).map_err(|error| about.io(error))?;
+            check_sessions(&transaction, Scope::Whole, codec, about)?;
             drop(transaction);
             let (path, cluster, options) = (path.clone(), identity.cluster.clone(), options.clone());
             let state = Self {

@@ -2,16 +2,18 @@
 
 use std::io::{self, Read, Write};
 
-use openconsensus_store_state::snapshot::content::{TableReader, TableWriter};
+use openconsensus_store_state::snapshot::content::{TableHead, TableReader, TableWriter};
 use redb::{ReadTransaction, WriteTransaction};
 
 use crate::application::StateTable;
 use crate::error::io_error;
+use crate::scope::Scope;
 
 /// Writes all `tables`. Ends early, with an error, when `is_wanted` says no.
-pub(super) fn dump(
+pub(crate) fn dump(
     tables: &[StateTable],
     transaction: &ReadTransaction,
+    scope: Scope,
     output: &mut impl Write,
     is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<()> {
@@ -19,27 +21,34 @@ pub(super) fn dump(
     for table in tables {
         let (key, value) = table.types();
         writer.table(table.name(), &key, &value)?;
-        table.dump(transaction, &mut |key, value| writer.pair(key, value))?;
+        table.dump(transaction, scope, &mut |key, value| writer.pair(key, value))?;
     }
     writer.finish()
 }
 
 /// Replaces what is in `tables` by the content of a snapshot. A table that the snapshot does not have becomes empty. An
 /// empty table in the snapshot need not be declared.
-pub(super) fn load(
+pub(crate) fn load(
     tables: &[StateTable],
     transaction: &WriteTransaction,
     input: &mut impl Read,
 ) -> io::Result<()> {
     for table in tables {
-        table.clear(transaction).map_err(io_error)?;
+        table
+            .delete(transaction, Scope::Whole)
+            .and_then(|()| table.create(transaction, Scope::Whole))
+            .map_err(io_error)?;
     }
     let mut reader = TableReader::new(input)?;
     while let Some(head) = reader.next_table()? {
-        let table = tables.iter().find(|table| table.name() == head.name).ok_or_else(|| head.undeclared())?;
-        let (key, value) = table.types();
-        head.check_types(&key, &value)?;
-        table.load(transaction, &mut || reader.next_pair())?;
+        tables[position(tables, &head)?].load(transaction, Scope::Whole, &mut || reader.next_pair())?;
     }
     Ok(())
+}
+
+/// Finds the declaration of a snapshot's table.
+pub(crate) fn position(tables: &[StateTable], head: &TableHead) -> io::Result<usize> {
+    let at = tables.iter().position(|table| table.name() == head.name).ok_or_else(|| head.undeclared())?;
+    let (key, value) = tables[at].types();
+    head.check_types(&key, &value).map(|()| at)
 }

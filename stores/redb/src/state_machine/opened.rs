@@ -9,6 +9,7 @@ use redb::{ReadTransaction, ReadableDatabase};
 
 use crate::database::check_format;
 use crate::error::{About, AboutRedb, OpenError};
+use crate::scope::Scope;
 use crate::verified::VerifiedDatabase;
 
 use super::records::{KIND, get_applied, get_current};
@@ -16,11 +17,15 @@ use super::records::{KIND, get_applied, get_current};
 /// How much of a state that is only looked at is kept in memory.
 const CACHE_BYTES: usize = 32 << 20;
 
-pub(super) fn read_opened<C: SendConfig>(
+pub(crate) fn read_opened<C: SendConfig>(
     transaction: &ReadTransaction,
+    scope: Scope,
     codec: &Codec<C>,
 ) -> io::Result<Opened<C>> {
-    Ok(Opened { applied: get_applied(transaction, codec)?, current: get_current(transaction, codec)? })
+    Ok(Opened {
+        applied: get_applied(transaction, scope, codec)?,
+        current: get_current(transaction, scope, codec)?,
+    })
 }
 
 /// Verifies the state in the file `path` without changing it. Also returns its owner.
@@ -35,5 +40,5 @@ pub(crate) fn inspect_state<C: SendConfig>(
     let verified = VerifiedDatabase::open(path, CACHE_BYTES)?;
     let identity = check_format(verified.database(), KIND, codec.name, about)?;
     let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
-    Ok((identity, read_opened(&transaction, codec).map_err(|error| about.io(error))?))
+    Ok((identity, read_opened(&transaction, Scope::Whole, codec).map_err(|error| about.io(error))?))
 }

@@ -8,37 +8,46 @@ use openconsensus_store_state::{Codec, SendConfig};
 use redb::{ReadTransaction, WriteTransaction};
 
 use crate::database;
+use crate::scope::Scope;
 
-pub(super) const KIND: &str = "openconsensus state";
+pub(crate) const KIND: &str = "openconsensus state";
 const APPLIED: &str = "applied_state";
 const SNAPSHOT: &str = "snapshot";
 
-pub(super) fn put_applied<C: SendConfig>(
+pub(crate) fn put_applied<C: SendConfig>(
     transaction: &WriteTransaction,
+    scope: Scope,
     codec: &Codec<C>,
     applied: &AppliedState<C>,
 ) -> io::Result<()> {
-    database::put_with(transaction, APPLIED, |out| codec.encode_applied(out, applied))
+    database::put_with(transaction, &scope.name(APPLIED), |out| codec.encode_applied(out, applied))
 }
 
 pub(crate) fn get_applied<C: SendConfig>(
     transaction: &ReadTransaction,
+    scope: Scope,
     codec: &Codec<C>,
 ) -> io::Result<AppliedState<C>> {
-    database::required(transaction, APPLIED, |bytes| codec.decode_applied(bytes))
+    database::required(transaction, &scope.name(APPLIED), |bytes| codec.decode_applied(bytes))
 }
 
-pub(super) fn put_current<C: SendConfig>(
+pub(crate) fn put_current<C: SendConfig>(
     transaction: &WriteTransaction,
+    scope: Scope,
     codec: &Codec<C>,
     current: &Current<C>,
 ) -> io::Result<()> {
-    database::put_with(transaction, SNAPSHOT, |out| current.encode(out, codec))
+    database::put_with(transaction, &scope.name(SNAPSHOT), |out| current.encode(out, codec))
 }
 
-pub(super) fn get_current<C: SendConfig>(
+pub(crate) fn get_current<C: SendConfig>(
     transaction: &ReadTransaction,
+    scope: Scope,
     codec: &Codec<C>,
 ) -> io::Result<Option<Current<C>>> {
-    database::get(transaction, SNAPSHOT, |bytes| Current::decode(bytes, codec))
+    database::get(transaction, &scope.name(SNAPSHOT), |bytes| Current::decode(bytes, codec))
+}
+
+pub(crate) fn remove_records(transaction: &WriteTransaction, scope: Scope) -> io::Result<()> {
+    [APPLIED, SNAPSHOT].iter().try_for_each(|key| database::remove(transaction, &scope.name(key)))
 }

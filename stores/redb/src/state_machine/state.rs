@@ -12,15 +12,16 @@ use openconsensus_store_state::snapshot::{Built, Current, Folder, Header, Receiv
 use openconsensus_store_state::{Codec, SendConfig, misuse};
 use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
 
-use crate::application::{Application, StateTable, Transaction};
-use crate::error::{About, AboutRedb, OpenError, io_error, io_error_from_box};
+use crate::application::{Application, StateTable, Transaction, apply_batch};
+use crate::error::{About, AboutRedb, OpenError, io_error};
 use crate::options::Options;
+use crate::scope::Scope;
 use crate::verified::Integrity;
 
 use super::checked::CheckedState;
 use super::content;
 use super::records::{put_applied, put_current};
-use super::tables::{SESSIONS, load_sessions, store_sessions};
+use super::tables::{SESSIONS, load_sessions, read_sessions, store_sessions};
 use super::unsynced::{Unsynced, tables_bytes_max};
 use super::view::View;
 
@@ -102,14 +103,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             None => self.begin_volatile()?,
         };
         let changing = Transaction::new(&transaction, &self.tables);
-        let responses = self.application.apply(&changing, batch);
+        let responses = apply_batch(&self.application, &changing, batch);
         // The application may have ignored a failed read.
         self.integrity.check()?;
-        let responses = responses.map_err(io_error_from_box)?;
-        let (count, commands) = (responses.len(), batch.commands_len());
-        if count != commands {
-            return Err(misuse(format!("the application gave {count} responses to {commands} commands")));
-        }
+        let responses = responses?;
         let rows = (self.codec.session_rows)(batch, &responses)?;
         self.session_rows.extend(rows.into_iter().map(|row| (row.key, row.value)));
         self.applied = batch.applied_state().clone();
@@ -122,8 +119,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     /// The sessions as they are stored now.
     pub(super) fn sessions(&mut self) -> io::Result<Sessions<C>> {
         self.show()?;
-        let transaction = self.database.begin_read().map_err(io_error)?;
-        load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec)
+        read_sessions(&self.database.begin_read().map_err(io_error)?, Scope::Whole, self.codec)
     }
 
     fn begin_volatile(&self) -> io::Result<WriteTransaction> {
@@ -141,8 +137,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     }
 
     fn commit_applied(&mut self, transaction: WriteTransaction) -> io::Result<()> {
-        store_sessions(&transaction, std::mem::take(&mut self.session_rows))?;
-        put_applied(&transaction, self.codec, &self.applied)?;
+        store_sessions(&transaction, Scope::Whole, std::mem::take(&mut self.session_rows))?;
+        put_applied(&transaction, Scope::Whole, self.codec, &self.applied)?;
         transaction.commit().map_err(io_error)?;
         self.unseen.store(false, Ordering::Release);
         Ok(())
@@ -220,7 +216,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     ) -> io::Result<io::Result<()>> {
         let current = Current::after(self.current.as_ref(), &built);
         let number = current.number;
-        put_current(&transaction, self.codec, &current)?;
+        put_current(&transaction, Scope::Whole, self.codec, &current)?;
         if let Err(error) = built.unfinished.finish(&current.name) {
             return Ok(Err(error));
         }
@@ -275,7 +271,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             Err(error) => return Err(error),
         };
         let applied = header.applied.clone();
-        put_applied(&transaction, self.codec, &applied)?;
+        put_applied(&transaction, Scope::Whole, self.codec, &applied)?;
         self.replace_current(transaction, Built { unfinished: received.unfinished, header, size_bytes })??;
         self.applied = applied;
         Ok(Ok(()))

@@ -1,6 +1,6 @@
 //! The tables that an application declares, the one of its sessions, and those that a file has.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -15,13 +15,16 @@ use redb::{
 use crate::application::{Application, StateTable};
 use crate::database::META;
 use crate::error::{About, AboutRedb, OpenError, io_error};
+use crate::scope::Scope;
 
 /// What the state machine stores of sessions. It is part of the state, as the application's own tables are.
-pub(super) const SESSIONS: TableDefinition<'_, &[u8; 24], &[u8]> =
+pub(crate) const SESSIONS: TableDefinition<'_, &[u8; 24], &[u8]> =
     TableDefinition::new("openconsensus.sessions");
 
+type SessionTable<'a> = TableDefinition<'a, &'static [u8; 24], &'static [u8]>;
+
 /// All that belong to the state, in the order of their names.
-pub(super) fn declared_tables<C: SendConfig, A: Application<C>>(application: &A) -> Arc<[StateTable]> {
+pub(crate) fn declared_tables<C: SendConfig, A: Application<C>>(application: &A) -> Arc<[StateTable]> {
     let mut tables = application.tables();
     tables.push(StateTable::of(SESSIONS));
     tables.sort_by(|a, b| a.name().cmp(b.name()));
@@ -32,27 +35,31 @@ pub(super) fn declared_tables<C: SendConfig, A: Application<C>>(application: &A)
 }
 
 /// How the tables of a file differ from the declared ones.
-pub(super) struct TableChanges {
-    /// Empty tables that another version of the application declared.
+pub(crate) struct TableChanges {
+    /// Empty tables that another version of the application declared, and those of an interrupted install.
     undeclared: Vec<UntypedTableHandle>,
-    is_any_missing: bool,
+    /// The states that lack a table.
+    incomplete: Vec<Scope>,
 }
 
 impl TableChanges {
     /// Rejects a table of other types, and an undeclared table that has rows: snapshots would omit them.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         transaction: &ReadTransaction,
+        scopes: &[Scope],
         tables: &[StateTable],
         about: About<'_>,
     ) -> Result<Self, OpenError> {
-        let mut changes = Self { undeclared: Vec::new(), is_any_missing: false };
+        let mut changes = Self { undeclared: Vec::new(), incomplete: Vec::new() };
+        let names = |scope: Scope| tables.iter().map(move |table| scope.name(table.name()));
+        let declared: BTreeSet<_> = scopes.iter().copied().flat_map(names).collect();
         for stored in transaction.list_tables().map_err(|error| about.redb(error))? {
             let name = stored.name();
-            if name == META.name() || tables.iter().any(|table| table.name() == name) {
+            if name == META.name() || declared.contains(name) {
                 continue;
             }
             let table = transaction.open_untyped_table(stored.clone()).map_err(|error| about.redb(error))?;
-            if !table.is_empty().map_err(|error| about.redb(error))? {
+            if !Scope::is_staged(name) && !table.is_empty().map_err(|error| about.redb(error))? {
                 return Err(OpenError::UnsupportedFormat {
                     file: about.0.into(),
                     found: format!("rows in a table {name:?}"),
@@ -61,15 +68,20 @@ impl TableChanges {
             }
             changes.undeclared.push(stored);
         }
-        for table in tables {
-            changes.is_any_missing |= !table.exists(transaction).map_err(|error| about.redb(error))?;
+        for scope in scopes {
+            for table in tables {
+                if !table.exists(transaction, *scope).map_err(|error| about.redb(error))? {
+                    changes.incomplete.push(*scope);
+                }
+            }
         }
+        changes.incomplete.dedup();
         Ok(changes)
     }
 
     /// Creates the missing tables. Deletes the undeclared ones, so that a later version can declare them with other types.
-    pub(super) fn apply(self, database: &Database, tables: &[StateTable]) -> Result<(), redb::Error> {
-        if self.undeclared.is_empty() && !self.is_any_missing {
+    pub(crate) fn apply(self, database: &Database, tables: &[StateTable]) -> Result<(), redb::Error> {
+        if self.undeclared.is_empty() && self.incomplete.is_empty() {
             return Ok(());
         }
         let mut transaction = database.begin_write()?;
@@ -77,22 +89,25 @@ impl TableChanges {
         for table in self.undeclared {
             transaction.delete_table(table)?;
         }
-        for table in tables {
-            table.create(&transaction)?;
+        for scope in self.incomplete {
+            tables.iter().try_for_each(|table| table.create(&transaction, scope))?;
         }
         Ok(transaction.commit()?)
     }
 }
 
 /// Stores rows of the sessions, and removes those without a value.
-pub(super) fn store_sessions(
+pub(crate) fn store_sessions(
     transaction: &WriteTransaction,
-    rows: BTreeMap<[u8; 24], Option<Vec<u8>>>,
+    scope: Scope,
+    rows: impl IntoIterator<Item = ([u8; 24], Option<Vec<u8>>), IntoIter: ExactSizeIterator>,
 ) -> io::Result<()> {
-    if rows.is_empty() {
+    let rows = rows.into_iter();
+    if rows.len() == 0 {
         return Ok(());
     }
-    let mut table = transaction.open_table(SESSIONS).map_err(io_error)?;
+    let mut table =
+        transaction.open_table(SessionTable::new(&scope.name(SESSIONS.name()))).map_err(io_error)?;
     for (key, value) in rows {
         match value {
             Some(value) => table.insert(&key, &*value),
@@ -103,8 +118,32 @@ pub(super) fn store_sessions(
     Ok(())
 }
 
+/// Rejects sessions that this program cannot decode.
+pub(crate) fn check_sessions<C: SendConfig>(
+    transaction: &ReadTransaction,
+    scope: Scope,
+    codec: &Codec<C>,
+    about: About<'_>,
+) -> Result<(), OpenError> {
+    match transaction.open_table(SessionTable::new(&scope.name(SESSIONS.name()))) {
+        Ok(table) => load_sessions(&table, codec).map(drop).map_err(|error| about.io(error)),
+        Err(redb::TableError::TableDoesNotExist(_)) => Ok(()),
+        Err(error) => Err(about.redb(error)),
+    }
+}
+
+/// The committed sessions of a state.
+pub(crate) fn read_sessions<C: SendConfig>(
+    transaction: &ReadTransaction,
+    scope: Scope,
+    codec: &Codec<C>,
+) -> io::Result<Sessions<C>> {
+    let table = transaction.open_table(SessionTable::new(&scope.name(SESSIONS.name())));
+    load_sessions(&table.map_err(io_error)?, codec)
+}
+
 /// The sessions as they are stored.
-pub(super) fn load_sessions<C: SendConfig>(
+pub(crate) fn load_sessions<C: SendConfig>(
     table: &impl ReadableTable<&'static [u8; 24], &'static [u8]>,
     codec: &Codec<C>,
 ) -> io::Result<Sessions<C>> {

@@ -20,13 +20,13 @@ const LOOK_BYTES: u64 = 8 << 20;
 
 /// How much room the tables of a snapshot of `size_bytes` may take. Values of somewhat more than half a page, or of somewhat
 /// more than a page, take twice their size; small ones hardly more than they have.
-pub(super) fn tables_bytes_max(size_bytes: u64) -> u64 {
+pub(crate) fn tables_bytes_max(size_bytes: u64) -> u64 {
     size_bytes.saturating_mul(2).saturating_add(size_bytes / 8)
 }
 
 /// What was applied since the last sync. It is in memory, and takes its room on the disk all at once.
 #[derive(Debug)]
-pub(super) struct Unsynced {
+pub(crate) struct Unsynced {
     /// The file of the state.
     path: PathBuf,
     entries: u64,
@@ -38,21 +38,25 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
-    pub(super) fn nothing(path: &Path) -> Self {
+    pub(crate) fn nothing(path: &Path) -> Self {
         Self { path: path.into(), entries: 0, bytes: 0, lacks_room: false, look_bytes: LOOK_BYTES }
     }
 
     /// To be called when everything that was applied has been synced.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::nothing(&self.path);
     }
 
-    pub(super) fn add<C: SendConfig>(&mut self, batch: &ApplyBatch<C>) {
-        self.entries += batch.entries().len() as u64;
-        self.bytes += batch.entries().iter().map(Entry::size_bytes).sum::<u64>();
+    pub(crate) fn add<C: SendConfig>(&mut self, batch: &ApplyBatch<C>) {
+        self.count(batch.entries().len() as u64, batch.entries().iter().map(Entry::size_bytes).sum());
     }
 
-    pub(super) fn is_nothing(&self) -> bool {
+    pub(crate) fn count(&mut self, entries: u64, bytes: u64) {
+        self.entries += entries;
+        self.bytes += bytes;
+    }
+
+    pub(crate) fn is_nothing(&self) -> bool {
         self.entries == 0
     }
 
@@ -60,7 +64,7 @@ impl Unsynced {
     ///
     /// Example: 40 entries have written 256 KiB each, always to the same key. They might take 21 MiB; but the file has 8 MiB,
     /// of which 6 are on the disk already. So the sync takes 2 MiB, and perhaps one more.
-    pub(super) fn room_bytes(&self) -> u64 {
+    pub(crate) fn room_bytes(&self) -> u64 {
         let holes = room::hole_bytes(&self.path).unwrap_or(u64::MAX);
         self.written_bytes().min(holes.saturating_add(SYNC_BYTES))
     }
@@ -72,7 +76,7 @@ impl Unsynced {
 
     /// Whether it is time for a sync. Where room is scarce that is sooner: others must see how much is left. `free_bytes` says
     /// how much there is, and is asked now and then.
-    pub(super) fn is_due(&mut self, options: &Options, free_bytes: impl FnOnce() -> u64) -> bool {
+    pub(crate) fn is_due(&mut self, options: &Options, free_bytes: impl FnOnce() -> u64) -> bool {
         if options.state_sync_entries_max <= self.entries || options.state_sync_bytes_max <= self.bytes {
             return true;
         }
@@ -86,7 +90,7 @@ impl Unsynced {
     }
 
     /// Whether there is room for a sync. Says so once when there is none.
-    pub(super) fn has_room(&mut self, folder: &Folder) -> bool {
+    pub(crate) fn has_room(&mut self, folder: &Folder) -> bool {
         let room = folder.check_room_for_state(self.room_bytes());
         if let Err(error) = &room
             && !self.lacks_room

@@ -8,6 +8,7 @@ use openconsensus_store_state::{Codec, SendConfig};
 use redb::ReadTransaction;
 
 use crate::application::StateTable;
+use crate::scope::Scope;
 
 use super::content;
 
@@ -25,7 +26,7 @@ impl<C: SendConfig> View<C> {
     pub(super) fn write(self, is_wanted: &dyn Fn() -> bool) -> io::Result<Built<C>> {
         let Self { transaction, codec, tables, unfinished, header } = self;
         Built::write(unfinished, header, codec, |output| {
-            content::dump(&tables, &transaction, output, is_wanted)
+            content::dump(&tables, &transaction, Scope::Whole, output, is_wanted)
         })
     }
 }

@@ -2,20 +2,23 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::path::Path;
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
 
 use fastrand::Rng;
 use futures::executor::block_on;
+use openconsensus::{Entry, Groups, LogId, Payload, PostcardCodec, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::{KvApplication, KvReader};
-use openconsensus_redb::{OpenError, Options, RedbLog, RedbStateMachine};
+use openconsensus_redb::{GroupStateMachine, Options, RedbGroups, RedbLog, RedbStateMachine};
 use openconsensus_tests::conformance::{
     KvSamples, LogStorageFactory, Samples, StateMachineFactory, check_log_storage, check_state_machine,
 };
 use tempfile::TempDir;
 
 use crate::disk::{CrashPoint, Disk};
-use crate::helpers::{KvState, identity};
+use crate::groups::{options, write};
+use crate::helpers::{KvState, identity, put};
 
 /// Makes stores. Chance decides what of that which was not synced a crash leaves, and what is damaged.
 struct Stores {
@@ -93,12 +96,64 @@ fn the_log_conforms() {
 }
 
 /// The state machine is synced when so many entries were applied.
-struct StateMachines {
+struct StateMachines<M> {
     stores: Stores,
     sync_entries: u64,
+    machine: PhantomData<M>,
 }
 
-impl Samples<Kv> for StateMachines {
+trait Machine: RaftStateMachine<Kv> + Sized {
+    async fn open(disk: &Disk, folder: &Path, options: Options) -> io::Result<Self>;
+    fn snapshots(folder: &Path) -> PathBuf;
+    fn reader(&self) -> KvReader;
+}
+
+impl Machine for KvState {
+    async fn open(disk: &Disk, folder: &Path, options: Options) -> io::Result<Self> {
+        Ok(RedbStateMachine::open_on("disk", disk.clone(), folder, &identity(), KvApplication, &options)?)
+    }
+
+    fn snapshots(folder: &Path) -> PathBuf {
+        folder.into()
+    }
+
+    fn reader(&self) -> KvReader {
+        KvReader::new(self)
+    }
+}
+
+/// Group 1, beside a group 11 that must never change.
+impl Machine for GroupStateMachine<Kv> {
+    async fn open(disk: &Disk, folder: &Path, state: Options) -> io::Result<Self> {
+        let options = options().state(state).snapshot_threads(2);
+        let groups =
+            RedbGroups::open_on(folder, disk.clone(), &identity(), KvApplication, PostcardCodec, &options)?;
+        let is_new = groups.load().await?.is_empty();
+        if is_new {
+            write(&mut groups.open(11, 1).await?, [put("neighbour", "intact")]).await?;
+        }
+        let (mut log, machine) = groups.open(1, 1).await?;
+        if is_new {
+            // The suite writes no log, but opening rejects a state that is ahead of its log.
+            let blanks: Vec<_> =
+                (1..200).map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).collect();
+            log.append(blanks.into(), 0).await?;
+        }
+        let neighbour = KvReader::from(groups.reader(11).unwrap()).scan(.., usize::MAX)?;
+        assert_eq!(neighbour, [("neighbour".into(), b"intact".into())]);
+        Ok(machine)
+    }
+
+    fn snapshots(folder: &Path) -> PathBuf {
+        folder.join("snapshots/1")
+    }
+
+    fn reader(&self) -> KvReader {
+        self.reader().into()
+    }
+}
+
+impl<M> Samples<Kv> for StateMachines<M> {
     fn command(&self, number: u64, bytes: usize) -> Command {
         self.stores.command(number, bytes)
     }
@@ -115,22 +170,15 @@ impl Samples<Kv> for StateMachines {
 /// A disk for the database, and a folder for the snapshots.
 type Place = (Disk, TempDir);
 
-fn open(disk: &Disk, snapshots: &Path, sync_entries: u64) -> Result<KvState, OpenError> {
-    // Syncs come at places that do not depend on time.
-    let options =
-        Options { state_sync_entries_max: sync_entries, state_sync_idle_ms: 1 << 40, ..Options::default() };
-    RedbStateMachine::open_on("disk", disk.clone(), snapshots, &identity(), KvApplication, &options)
-}
-
 fn place_of(point: &CrashPoint, disk: Disk) -> Place {
     let folder = TempDir::new().expect("there is a place for temporary files");
     point.write_files(folder.path());
     (disk, folder)
 }
 
-impl StateMachineFactory<Kv> for StateMachines {
+impl<M: Machine> StateMachineFactory<Kv> for StateMachines<M> {
     type Disk = Place;
-    type Machine = KvState;
+    type Machine = M;
 
     fn disk(&self) -> Place {
         let (disk, folder) = (Disk::default(), TempDir::new().expect("there is a place for temporary files"));
@@ -138,19 +186,25 @@ impl StateMachineFactory<Kv> for StateMachines {
         (disk, folder)
     }
 
-    async fn open(&self, (disk, folder): &Place) -> io::Result<KvState> {
-        let machine = open(disk, folder.path(), self.sync_entries).map_err(io::Error::other)?;
+    async fn open(&self, (disk, folder): &Place) -> io::Result<M> {
+        // Syncs come at places that do not depend on time.
+        let options = Options {
+            state_sync_entries_max: self.sync_entries,
+            state_sync_idle_ms: 1 << 40,
+            ..Options::default()
+        };
+        let machine = M::open(disk, folder.path(), options).await?;
         // Whatever a crash or a failure has left over is gone when it is open.
-        let files = std::fs::read_dir(folder.path())?.count();
+        let files = std::fs::read_dir(M::snapshots(folder.path())).map_or(0, Iterator::count);
         if 1 < files {
             return Err(io::Error::other(format!("{files} files are in the folder of snapshots")));
         }
         Ok(machine)
     }
 
-    async fn contents(&self, machine: &mut KvState) -> io::Result<Vec<u8>> {
+    async fn contents(&self, machine: &mut M) -> io::Result<Vec<u8>> {
         let mut contents = Vec::new();
-        for (key, value) in KvReader::new(machine).scan(.., usize::MAX)? {
+        for (key, value) in machine.reader().scan(.., usize::MAX)? {
             contents.extend(format!("{key} {} ", value.len()).into_bytes());
             contents.extend(value);
         }
@@ -158,7 +212,7 @@ impl StateMachineFactory<Kv> for StateMachines {
     }
 
     fn damage_snapshot(&self, (_, folder): &Place) -> bool {
-        let files = std::fs::read_dir(folder.path()).expect("the folder is there");
+        let files = std::fs::read_dir(M::snapshots(folder.path())).expect("the folder is there");
         for file in files.map(|file| file.expect("the folder can be read").path()) {
             let mut bytes = std::fs::read(&file).expect("the snapshot can be read");
             let middle = bytes.len() / 2;
@@ -187,15 +241,24 @@ impl StateMachineFactory<Kv> for StateMachines {
     }
 }
 
-#[test]
-#[ignore = "needs a long run"]
-fn the_state_machine_conforms_when_it_is_synced_with_every_batch() {
-    let machines = StateMachines { stores: Stores::new(), sync_entries: 1 };
+fn assert_conforms<M: Machine>(sync_entries: u64) {
+    let machines = StateMachines::<M> { stores: Stores::new(), sync_entries, machine: PhantomData };
     block_on(check_state_machine(&machines)).assert_passed_except(&[]);
 }
 
 #[test]
+#[ignore = "needs a long run"]
+fn the_state_machine_conforms_when_it_is_synced_with_every_batch() {
+    assert_conforms::<KvState>(1);
+}
+
+#[test]
 fn the_state_machine_conforms_when_it_is_synced_now_and_then() {
-    let machines = StateMachines { stores: Stores::new(), sync_entries: 20 };
-    block_on(check_state_machine(&machines)).assert_passed_except(&[]);
+    assert_conforms::<KvState>(20);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn the_state_machine_of_a_group_conforms() {
+    assert_conforms::<GroupStateMachine<Kv>>(20);
 }

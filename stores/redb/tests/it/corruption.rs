@@ -21,7 +21,7 @@ use crate::helpers::{
 const KEY: &str = "key 000100";
 const VALUE: &[u8] = b"balance=1";
 
-fn uncached() -> Options {
+pub(crate) fn uncached() -> Options {
     Options { state_cache_bytes: 0, log_cache_bytes: 0, state_sync_entries_max: 1, ..Options::default() }
 }
 
@@ -50,7 +50,7 @@ fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
 }
 
 /// Flips one bit in each stored copy of `text`.
-fn flip(path: &Path, text: &[u8]) {
+pub(crate) fn flip(path: &Path, text: &[u8]) {
     let bytes = fs::read(path).unwrap();
     let offsets: Vec<_> =
         (0..bytes.len()).filter(|at| bytes[*at] == text[0] && bytes[*at..].starts_with(text)).collect();
@@ -61,7 +61,7 @@ fn flip(path: &Path, text: &[u8]) {
 }
 
 #[track_caller]
-fn assert_corrupt(error: &io::Error) {
+pub(crate) fn assert_corrupt(error: &io::Error) {
     let text = error.to_string();
     assert!(text.contains("is corrupt") && text.contains("replace the node"), "{text}");
 }

@@ -44,7 +44,7 @@ enum Change {
 pub(crate) struct CrashPoint {
     synced: Vec<u8>,
     unsynced: Vec<Change>,
-    files: BTreeMap<String, Vec<u8>>,
+    files: BTreeMap<PathBuf, Vec<u8>>,
     /// The mark that the test had set by then.
     pub(crate) mark: usize,
 }
@@ -53,7 +53,9 @@ impl CrashPoint {
     /// Makes the folder as it was.
     pub(crate) fn write_files(&self, folder: &Path) {
         for (name, content) in &self.files {
-            std::fs::write(folder.join(name), content).unwrap();
+            let path = folder.join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
         }
     }
 
@@ -157,12 +159,7 @@ impl Disk {
 
 impl Content {
     fn crash_point(&self) -> CrashPoint {
-        let files = self.folder.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap());
-        let files = files.filter_map(|file| {
-            let file = file.unwrap();
-            // It may be removed at this very moment.
-            Some((file.file_name().into_string().unwrap(), std::fs::read(file.path()).ok()?))
-        });
+        let files = self.folder.iter().flat_map(|folder| files_below(folder, Path::new("")));
         CrashPoint {
             synced: self.synced.clone(),
             unsynced: self.unsynced.clone(),
@@ -184,6 +181,17 @@ impl Content {
         change.apply(&mut self.now);
         self.unsynced.push(change);
     }
+}
+
+/// The files in and below `folder/below`, by their path from `folder`. Any of them may be removed at this very moment.
+fn files_below(folder: &Path, below: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let files = std::fs::read_dir(folder.join(below)).into_iter().flatten().flatten();
+    let read = |file: std::fs::DirEntry| {
+        let name = below.join(file.file_name());
+        std::fs::read(file.path())
+            .map_or_else(|_| files_below(folder, &name), |bytes| vec![(name.clone(), bytes)])
+    };
+    files.flat_map(read).collect()
 }
 
 impl StorageBackend for Disk {

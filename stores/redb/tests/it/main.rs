@@ -7,6 +7,7 @@ mod conformance;
 mod corruption;
 mod disk;
 mod garbage;
+mod groups;
 mod helpers;
 mod identity;
 mod known_bugs;

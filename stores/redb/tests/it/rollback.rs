@@ -5,17 +5,18 @@ use std::path::Path;
 
 use futures::executor::block_on;
 use openconsensus::{
-    AppliedState, ApplyBatch, Entries, Entry, LogId, Payload, RaftLogStorage, RaftStateMachine, Schema,
-    Sessions, TypeConfig,
+    AppliedState, ApplyBatch, Entries, Entry, Groups, LogId, Payload, PostcardCodec, RaftLogStorage,
+    RaftStateMachine, Schema, Sessions, TypeConfig,
 };
 use openconsensus_redb::redb::{Database, TableDefinition};
 use openconsensus_redb::{
-    Application, BoxError, OpenError, Options, RedbStateMachine, StateTable, Survivor, Transaction,
-    open_in_redb, open_with,
+    Application, BoxError, OpenError, Options, RedbGroups, RedbStateMachine, StateTable, Survivor,
+    Transaction, open_in_redb, open_with,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
+use crate::groups::options;
 use crate::helpers::{copy_of, files_of, identity, small_wal};
 
 const ADDED: TableDefinition<'static, u64, u64> = TableDefinition::new("added");
@@ -97,7 +98,7 @@ const SNAPSHOT: &str = "snapshots/00000001-at-1.snapshot";
 /// Runs one command, and returns the directory as a kill leaves it.
 fn run(
     dir: &Path,
-    (mut log, mut state): (impl RaftLogStorage<New>, RedbStateMachine<New, New>),
+    (mut log, mut state): (impl RaftLogStorage<New>, impl RaftStateMachine<New>),
     command: Command,
 ) -> TempDir {
     let entries: Entries<New> = vec![Entry::new(LogId::new(1, 1), Payload::Command(command))].into();
@@ -168,6 +169,38 @@ fn data_of_a_newer_application_is_rejected_unchanged() {
             assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error:?}");
             assert_unsupported(error, cause);
             assert_eq!(block_on(open(&dir, New).unwrap().applied_state()).unwrap().last_applied.index, 1);
+        }
+    }
+}
+
+#[test]
+fn groups_of_a_newer_application_are_rejected_unchanged() {
+    let open_new =
+        |dir: &Path| RedbGroups::open_with(dir, &identity(), New, PostcardCodec, &options()).unwrap();
+    for (command, cause) in [
+        (Command::NewVariant, Some("log")),
+        (Command::FillsTable, Some("\"7/added\"")),
+        (Command::RaisesSchema, Some("schema version 2")),
+        (Command::Plain, None),
+    ] {
+        let stopped = tempfile::tempdir().unwrap();
+        let stores = block_on(open_new(stopped.path()).open(7, 1)).unwrap();
+        for dir in [run(stopped.path(), stores, command), stopped] {
+            let before = files_of(dir.path());
+            let old = RedbGroups::open_with(&dir, &identity(), Old, PostcardCodec, &options()).map(drop);
+            if let Some(cause) = cause {
+                assert_unsupported(old.unwrap_err(), cause);
+                assert!(files_of(dir.path()) == before, "a file changed");
+            } else {
+                old.unwrap();
+            }
+            let groups = open_new(dir.path());
+            let view = groups.reader(7).unwrap().view().unwrap();
+            assert_eq!(view.last_applied().unwrap().index, 1);
+            assert_eq!(
+                view.open_table(ADDED).unwrap().get(1).unwrap().is_some(),
+                command == Command::FillsTable
+            );
         }
     }
 }

@@ -1,0 +1,106 @@
+//! Whole hosts on `RedbGroups`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use futures::future::join_all;
+use openconsensus::{Config, Host, Raft, SessionWrite, TokioRuntime, restore_cluster};
+use openconsensus_redb::{Backup, Identity};
+use openconsensus_tests::{ClusterOptions, MemNetwork, eventually};
+
+use super::*;
+use crate::helpers::copy_of;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+async fn start(dir: &TempDir, id: u64, network: &MemNetwork<Kv>) -> (Host<Kv>, RedbGroups<Kv>) {
+    let identity = Identity::new("test", id);
+    let groups = RedbGroups::open_with(dir, &identity, KvApplication, PostcardCodec, &options()).unwrap();
+    let config = Config { election_timeout_ms: 500, log_keep_entries: 0, ..ClusterOptions::config() };
+    let started =
+        Host::start_with(id, config, TokioRuntime, network.node(id), groups.clone(), groups.host_options());
+    let host = started.await.unwrap();
+    network.connect_receiver(id, Arc::new(host.clone()));
+    (host, groups)
+}
+
+async fn begin(host: &Host<Kv>, group: u64) -> Raft<Kv> {
+    let raft = host.open(group, host.id()).await.unwrap();
+    raft.initialize(BTreeMap::from([(host.id(), "first".into())])).await.unwrap();
+    raft.session().write(&put("name", format!("group {group}"))).await.unwrap();
+    raft
+}
+
+#[tokio::test]
+async fn an_invited_node_gets_a_snapshot_and_a_killed_host_keeps_its_writes_and_sessions() {
+    let (dirs, network) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), MemNetwork::new(1));
+    let (first, _) = start(&dirs[0], 1, &network).await;
+    let (second, groups) = start(&dirs[1], 2, &network).await;
+    let raft = begin(&first, 7).await;
+    let once = SessionWrite { session: raft.new_session(), number: 1, oldest_open: 1 };
+    let response = raft.write_in_session(once, put("once", "value")).await.unwrap();
+    raft.purge_log(raft.snapshot().await.unwrap().last.index).await.unwrap();
+    raft.add_learner(2, "second".into(), Some(PATIENCE)).await.unwrap();
+    raft.write(put("late", "value")).await.unwrap();
+    eventually("the learner's write", || reader(&groups, 7).get("late").unwrap().ok_or(())).await;
+    assert_eq!(name(&groups, 7).unwrap(), "group 7");
+    second.remove(7, 2).await.unwrap();
+    assert!(groups.reader(7).is_none() && !groups.invited(7, 2));
+
+    let killed = copy_of(dirs[0].path());
+    first.shutdown().await;
+    let (first, groups) = start(&killed, 1, &MemNetwork::new(2)).await;
+    let raft = first.get(7).expect("the host opens it");
+    raft.wait(PATIENCE).leader().await.unwrap();
+    assert_eq!(
+        raft.write_in_session(once, put("once", "value")).await.unwrap(),
+        response,
+        "a repeat is not applied"
+    );
+    assert!(reader(&groups, 7).get("late").unwrap().is_some());
+}
+
+#[tokio::test]
+async fn the_backup_of_a_group_restores_as_another_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let (host, groups) = start(&dir, 1, &MemNetwork::new(1)).await;
+    let raft = begin(&host, 7).await;
+    let snapshot = raft.open_snapshot(raft.read().await.unwrap()).await.unwrap();
+    let file = dir.path().join("backup");
+    std::fs::write(&file, snapshot.data.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
+
+    let (log, machine) = groups.open(8, 1).await.unwrap();
+    let backup = Backup::<Kv>::open(&file).unwrap().snapshot().unwrap();
+    restore_cluster(1, "first".into(), TokioRuntime, log, machine, backup).await.unwrap();
+    host.open(8, 1).await.unwrap().session().write(&put("new", "value")).await.unwrap();
+    assert_eq!(name(&groups, 8).unwrap(), "group 7");
+    assert_eq!([7, 8].map(|group| reader(&groups, group).len().unwrap()), [1, 2]);
+}
+
+/// Runs itself in a process of its own, because other tests have threads and files too.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn threads_and_open_files_do_not_grow_with_the_groups() {
+    if std::env::var_os("ALONE").is_none() {
+        let name = "groups::hosts::threads_and_open_files_do_not_grow_with_the_groups";
+        let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = test.args(["--exact", name]).env("ALONE", "1").output().unwrap();
+        let output = String::from_utf8_lossy(&output.stdout);
+        assert!(output.contains("1 passed"), "{output}");
+        return;
+    }
+    let count = |what| std::fs::read_dir(format!("/proc/self/{what}")).unwrap().count();
+    let dir = tempfile::tempdir().unwrap();
+    let (host, _) = start(&dir, 1, &MemNetwork::new(1)).await;
+    let (threads, files) = (count("task"), count("fd"));
+    join_all((0..100).map(async |group| {
+        let raft = begin(&host, group).await;
+        raft.snapshot().await.unwrap();
+        assert_eq!(count("task"), threads);
+    }))
+    .await;
+    // The log may have more segments.
+    assert!(count("fd") < files + 10, "{files} files before, {} after", count("fd"));
+}
