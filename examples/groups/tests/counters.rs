@@ -1,32 +1,87 @@
 //! The example does what it says, in a real process, and is as short as it says.
 
+use std::fs;
 use std::net::TcpListener;
-use std::process::Command;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+fn run(dir: &Path, counters: u64) -> Output {
+    static RUNS: AtomicU16 = AtomicU16::new(0);
+    // Below the ports that the system hands out by itself, and apart from those of concurrent runs.
+    let first = 20_000 + std::process::id() as u16 % 100 * 100 + RUNS.fetch_add(1, Ordering::Relaxed) * 4;
+    let port = (first..32_000)
+        .step_by(100)
+        .find(|port| (1..4).all(|i| TcpListener::bind(("127.0.0.1", port + i)).is_ok()))
+        .expect("there are free ports");
+    let arguments = [port.to_string(), counters.to_string()];
+    let mut program = Command::new(env!("CARGO_BIN_EXE_groups"));
+    let mut program =
+        program.arg(dir).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while program.try_wait().unwrap().is_none() {
+        if deadline < Instant::now() {
+            program.kill().unwrap();
+        }
+        std::thread::sleep(Duration::from_millis(10)); // paces the looks
+    }
+    program.wait_with_output().unwrap()
+}
+
+#[track_caller]
+fn assert_counts(dir: &Path, counters: u64, sum: u64) {
+    let Output { stdout, stderr, .. } = run(dir, counters);
+    let (said, errors) = (String::from_utf8(stdout).unwrap(), String::from_utf8_lossy(&stderr));
+    assert_eq!(said.trim(), format!("{counters} counters have counted to {sum} together"), "{errors}");
+}
+
+/// Five counters that add up to 20, written by `golden/record`.
+fn old_data() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/ab677ea.tar.gz");
+    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(&dir).status().unwrap().success());
+    dir
+}
 
 #[test]
-fn a_thousand_counters_need_less_than_150_lines() {
+fn a_thousand_counters_need_less_than_90_lines() {
     let source = include_str!("../src/main.rs");
     let lines =
         source.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count();
-    assert!(lines < 150, "{lines} lines");
+    assert!(lines < 90, "{lines} lines");
 }
 
 #[test]
 fn all_counters_go_on_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    // Below the ports that the system hands out by itself.
-    let port = (20_000 + std::process::id() as u16 % 1000 * 4..32_000)
-        .step_by(4)
-        .find(|port| (1..4).all(|i| TcpListener::bind(("127.0.0.1", port + i)).is_ok()))
-        .expect("there are free ports");
-    for sum in [100, 200] {
-        let program = Command::new(env!("CARGO_BIN_EXE_groups"))
-            .arg(folder.path())
-            .args([&port.to_string(), "100"])
-            .output();
-        let program = program.unwrap();
-        let (said, errors) =
-            (String::from_utf8(program.stdout).unwrap(), String::from_utf8_lossy(&program.stderr));
-        assert_eq!(said.trim(), format!("100 counters have counted to {sum} together"), "{errors}");
-    }
+    let dir = tempfile::tempdir().unwrap();
+    assert_counts(dir.path(), 100, 100);
+    assert_counts(dir.path(), 100, 200);
+}
+
+#[test]
+fn the_data_of_ab677ea_is_converted_even_if_a_crash_interrupts_that() {
+    let dir = old_data();
+    let path = |name| dir.path().join(name);
+    // Host 1 crashed while it copied.
+    fs::create_dir(path("1.new")).unwrap();
+    fs::write(path("1.new/groups.redb"), "partial").unwrap();
+    assert_counts(dir.path(), 5, 25);
+    // Two hosts, a quorum, crashed between the two renames.
+    fs::rename(path("2"), path("2.new")).unwrap();
+    fs::rename(path("3"), path("3.new")).unwrap();
+    assert_counts(dir.path(), 5, 30);
+    assert!(path("1.old/1").exists() && !path("2.new").exists());
+}
+
+#[test]
+fn old_data_that_lacks_a_snapshot_is_not_converted() {
+    let dir = old_data();
+    fs::remove_file(dir.path().join("1/2")).unwrap();
+    let Output { status, stderr, .. } = run(dir.path(), 5);
+    let error = String::from_utf8_lossy(&stderr);
+    assert!(!status.success() && error.contains("in group 2"), "{error}");
+    assert!(dir.path().join("1/1").exists() && !dir.path().join("1.old").exists());
 }
