@@ -36,7 +36,7 @@ impl Logs for Arc<HostLog<Shard, PostcardCodec>> {
     type Log = WalLog<Shard, PostcardCodec>;
 
     fn has(&self, group: GroupId) -> bool {
-        self.groups().contains(&group)
+        self.contains(group)
     }
 
     async fn open(&self, group: GroupId) -> io::Result<Self::Log> {

@@ -9,11 +9,11 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use futures::channel::oneshot;
 use openconsensus::{AppliedState, GroupId};
+use openconsensus_redb::group_commit::GroupCommit;
 use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
@@ -24,17 +24,15 @@ use crate::versions::{
     LOCKS, Lock, MARKS, Rows, Timestamp, VERSIONS, Version, decode, encode, io_error, row_bytes,
 };
 
-mod fault;
 mod identity;
 mod open;
 mod view;
 mod writer;
 
-use fault::Fault;
 pub(crate) use identity::Identity;
 pub(crate) use open::{CACHE_MIB, Checked};
 pub(crate) use view::View;
-use writer::{Answer, Job, Mode, Shared, begin, write_all};
+use writer::{Answer, Job, Mode, SYNC_IDLE, Shared, Writer, report};
 
 /// By group.
 const REPLICAS: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("replicas");
@@ -75,15 +73,16 @@ pub(crate) struct Replica {
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
-    writer: Writer,
+    writer: Arc<GroupCommit<Writer>>,
+    threads: Threads,
 }
 
-#[derive(Clone)]
-enum Writer {
-    /// A thread of its own.
-    Thread(Sender<Job>),
-    /// Whoever writes, in a simulation.
-    Here(Arc<Mutex<()>>),
+/// Where writes and long reads run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Threads {
+    Own,
+    /// For simulations.
+    Callers,
 }
 
 /// All tables, in a transaction that writes.
@@ -125,18 +124,26 @@ impl Store {
     /// The backend fails.
     pub fn simulated(backend: impl redb::StorageBackend) -> io::Result<Self> {
         let database = Database::builder().create_with_backend(backend).map_err(io::Error::other)?;
-        Self::with(database, Writer::Here(Arc::default()))
+        Self::with(database, Threads::Callers)
     }
 
-    fn with(database: Database, writer: Writer) -> io::Result<Self> {
+    fn with(database: Database, threads: Threads) -> io::Result<Self> {
         // So that all tables exist.
-        let transaction = begin(&database, true)?;
+        let mut transaction = database.begin_write().map_err(io::Error::other)?;
+        transaction.set_two_phase_commit(true);
         Tables::open(&transaction)?
             .single
             .insert(FORMAT, encode(&FORMAT_NOW)?.as_slice())
             .map_err(io_error)?;
         transaction.commit().map_err(io::Error::other)?;
-        Ok(Self { shared: Arc::new(Shared::new(database)), writer })
+        let shared = Arc::new(Shared::new(database));
+        let (database, fault, writer) =
+            (shared.database.clone(), shared.fault.clone(), Writer::new(shared.clone()));
+        let writer = match threads {
+            Threads::Own => GroupCommit::spawn("shards-store", database, fault, writer, SYNC_IDLE)?,
+            Threads::Callers => GroupCommit::inline(database, fault, writer),
+        };
+        Ok(Self { shared, writer: Arc::new(writer), threads })
     }
 
     /// Waits until the store finds a corrupt page, or a write finds an undecodable row. All later reads and writes fail.
@@ -174,7 +181,7 @@ impl Store {
         read: impl FnOnce(&View) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let view = self.read()?;
-        if let Writer::Here(_) = self.writer {
+        if self.threads == Threads::Callers {
             return read(&view);
         }
         let (respond, response) = oneshot::channel();
@@ -193,18 +200,12 @@ impl Store {
         fault.check()?;
         let (answer, answered) = oneshot::channel();
         let work = move |tables: &mut Tables<'_>| -> Answer {
-            let result = work(tables).inspect_err(|error| fault.report(error));
+            let result = work(tables).inspect_err(|error| report(&fault, error));
             Box::new(move |committed| drop(answer.send(committed.and(result))))
         };
-        let job = Job { work: Box::new(work), mode };
-        match &self.writer {
-            Writer::Thread(jobs) => drop(jobs.send(job)),
-            Writer::Here(lock) => {
-                let _lock = lock.lock().unwrap_or_else(PoisonError::into_inner);
-                self.shared.commit(vec![job], mode);
-            }
-        }
-        answered.await.unwrap_or_else(|_| Err(io::Error::other("the database was closed")))
+        self.writer.submit(Job { work: Box::new(work), mode });
+        let closed = |_| self.shared.fault.check().and(Err(io::Error::other("the database was closed")));
+        answered.await.unwrap_or_else(closed)
     }
 
     /// What the replicas on this host know of their regions.

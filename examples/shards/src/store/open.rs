@@ -2,12 +2,11 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::mpsc;
 
 use openconsensus_redb::{OpenError, VerifiedDatabase};
 use redb::{Database, ReadableDatabase, TableError};
 
-use super::{FORMAT, FORMAT_NOW, SINGLE, Store, View, Writer, write_all};
+use super::{FORMAT, FORMAT_NOW, SINGLE, Store, Threads, View};
 use crate::versions::{decode, io_error};
 
 /// The default size of the page cache.
@@ -32,12 +31,9 @@ impl Checked {
     /// Starts writing to the database.
     pub(crate) fn accept(self) -> io::Result<Store> {
         let integrity = self.0.integrity();
-        let (jobs, queue) = mpsc::channel();
-        let store = Store::with(self.0.accept()?, Writer::Thread(jobs))?;
+        let store = Store::with(self.0.accept()?, Threads::Own)?;
         let fault = store.shared.fault.clone();
-        integrity.on_corruption(move |error| fault.report(&error));
-        let shared = store.shared.clone();
-        std::thread::Builder::new().name("shards-store".into()).spawn(move || write_all(&shared, &queue))?;
+        integrity.on_corruption(move |error| fault.set(&error));
         Ok(store)
     }
 }

@@ -99,6 +99,6 @@ fn a_write_that_finds_an_undecodable_row_commits_nothing_and_stops_the_store() {
 impl Store {
     /// A store in a file that syncs only on request, and closes as soon as it is dropped.
     pub(crate) fn without_thread(file: &Path) -> Self {
-        Self::with(Database::create(file).unwrap(), Writer::Here(Arc::default())).unwrap()
+        Self::with(Database::create(file).unwrap(), Threads::Callers).unwrap()
     }
 }

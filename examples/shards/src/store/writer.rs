@@ -1,25 +1,25 @@
-//! Runs the jobs of all replicas in shared transactions.
+//! Runs the jobs of all replicas in the transactions of a [`GroupCommit`](openconsensus_redb::group_commit::GroupCommit).
 //!
 //! A crash undoes every commit since the last durable one, so only durable commits need each replica's applied state. In between it stays in
 //! memory, which saves rewriting a row with the membership for every batch.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus::{AppliedState, GroupId};
-use redb::{Database, Durability, WriteTransaction};
+use openconsensus_redb::group_commit::{Attempt, Committer, Fault};
+use redb::{Database, WriteTransaction};
 
-use super::{Fault, Tables, View};
+use super::{Tables, View};
 use crate::Shard;
 
 /// The database is synced when it has been idle for so long, or after so many jobs. A sync writes every dirty page, and blocks all writes.
-const SYNC_IDLE: Duration = Duration::from_millis(200);
+pub(super) const SYNC_IDLE: Duration = Duration::from_millis(200);
 const SYNC_CHANGES: usize = 100_000;
 
-/// What the handles share with the writer thread.
+/// What the handles share with the writer.
 pub(super) struct Shared {
     /// The number of commits, and the view that readers share until the next one.
     pub(super) latest: Mutex<(u64, Option<View>)>,
@@ -61,83 +61,87 @@ impl Shared {
     pub(super) fn deferred(&self) -> MutexGuard<'_, BTreeMap<GroupId, AppliedState<Shard>>> {
         self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// Runs jobs in one transaction.
-    pub(super) fn commit(&self, jobs: Vec<Job>, mode: Mode) {
-        let mut answers = Vec::new();
-        let committed = (|| {
-            let transaction = begin(&self.database, mode == Mode::Durable)?;
-            let mut tables = Tables::open(&transaction)?;
-            if mode == Mode::Deferred {
-                tables.deferred = Some(Vec::new());
-            } else {
-                let flushed =
-                    self.deferred().iter().try_for_each(|(group, state)| tables.put_applied(*group, state));
-                flushed.inspect_err(|error| self.fault.report(error))?;
-            }
-            answers.extend(jobs.into_iter().map(|job| (job.work)(&mut tables)));
-            let deferred = tables.deferred.take();
-            drop(tables);
-            // A job that failed halfway must not be committed.
-            self.fault.check()?;
-            transaction.commit().map(|()| deferred).map_err(io::Error::other)
-        })();
+/// Stops the store if `error` reports corrupt or undecodable data. A job that failed halfway is then not committed.
+pub(super) fn report(fault: &Fault, error: &io::Error) {
+    if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Unsupported) {
+        fault.set(error);
+    }
+}
+
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    /// The jobs since the last sync.
+    changes: usize,
+    /// Of the transaction in flight.
+    answers: Vec<Answer>,
+    deferred: Option<Vec<(GroupId, AppliedState<Shard>)>>,
+}
+
+impl Writer {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, changes: 0, answers: Vec::new(), deferred: None }
+    }
+}
+
+impl Committer for Writer {
+    type Job = Job;
+
+    fn needs_fsync(&mut self, jobs: &mut Vec<Job>) -> bool {
+        self.changes += jobs.len();
+        jobs.is_empty() || SYNC_CHANGES <= self.changes || jobs.iter().any(|job| job.mode == Mode::Durable)
+    }
+
+    fn write(
+        &mut self,
+        transaction: &WriteTransaction,
+        jobs: &mut Vec<Job>,
+        is_durable: bool,
+    ) -> io::Result<Attempt> {
+        if is_durable {
+            self.changes = 0;
+        }
+        let mut tables = Tables::open(transaction)?;
+        if !is_durable && jobs.iter().all(|job| job.mode == Mode::Deferred) {
+            tables.deferred = Some(Vec::new());
+        } else {
+            let flushed = self
+                .shared
+                .deferred()
+                .iter()
+                .try_for_each(|(group, state)| tables.put_applied(*group, state));
+            flushed.inspect_err(|error| report(&self.shared.fault, error))?;
+        }
+        self.answers.extend(jobs.drain(..).map(|job| (job.work)(&mut tables)));
+        self.deferred = tables.deferred.take();
+        Ok(Attempt::Commit)
+    }
+
+    fn finish(&mut self, _unstarted: Vec<Job>, committed: io::Result<()>) {
         {
-            let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut latest = self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner);
             *latest = (latest.0 + 1, None);
         }
-        let committed = committed.map(|deferred| match deferred {
-            Some(states) => self.deferred().extend(states),
-            None => self.deferred().clear(),
-        });
-        for answer in answers {
-            answer(
-                committed.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())),
-            );
+        match (&committed, self.deferred.take()) {
+            (Ok(()), Some(states)) => self.shared.deferred().extend(states),
+            (Ok(()), None) => self.shared.deferred().clear(),
+            (Err(_), _) => {}
+        }
+        // The kind of a disk error is dropped: after `StorageFull`, a replica would take its state for unchanged and keep running.
+        let fail =
+            |error: &io::Error| self.shared.fault.check().and(Err(io::Error::other(error.to_string())));
+        for answer in self.answers.drain(..) {
+            answer(committed.as_ref().copied().or_else(fail));
         }
     }
 }
 
-impl Drop for Shared {
-    /// Closing the database makes all commits durable. If the applied states cannot be written first, it must stay open, as in a crash.
+impl Drop for Writer {
+    /// Closing the database makes all commits durable. If the applied states could not be written first, it must stay open, as in a crash.
     fn drop(&mut self) {
-        if !self.deferred().is_empty() && !std::thread::panicking() {
-            self.commit(Vec::new(), Mode::Durable);
-        }
-        if !self.deferred().is_empty() {
-            std::mem::forget(self.database.clone());
+        if !self.shared.deferred().is_empty() {
+            std::mem::forget(self.shared.database.clone());
         }
     }
-}
-
-/// Runs jobs until all senders are gone.
-pub(super) fn write_all(shared: &Shared, queue: &Receiver<Job>) {
-    let mut changes = 0;
-    loop {
-        let first = match queue.recv_timeout(SYNC_IDLE) {
-            Ok(job) => Some(job),
-            Err(RecvTimeoutError::Timeout) if changes == 0 => continue,
-            Err(RecvTimeoutError::Timeout) => None,
-            Err(RecvTimeoutError::Disconnected) => return,
-        };
-        let jobs: Vec<Job> = first.into_iter().chain(queue.try_iter()).collect();
-        changes += jobs.len();
-        let mode =
-            jobs.iter().map(|job| job.mode).max().filter(|_| changes < SYNC_CHANGES).unwrap_or(Mode::Durable);
-        if mode == Mode::Durable {
-            changes = 0;
-        }
-        shared.commit(jobs, mode);
-    }
-}
-
-pub(super) fn begin(database: &Database, is_durable: bool) -> io::Result<WriteTransaction> {
-    let mut transaction = database.begin_write().map_err(io::Error::other)?;
-    if is_durable {
-        // Otherwise crash recovery takes a flipped bit in this commit for a torn write, and silently rolls it back.
-        transaction.set_two_phase_commit(true);
-    } else {
-        transaction.set_durability(Durability::None).map_err(io::Error::other)?;
-    }
-    Ok(transaction)
 }
