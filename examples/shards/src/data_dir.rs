@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use kv::outcome::{Failure, Result};
 use openconsensus::PostcardCodec;
-use openconsensus_wal::disk::Folder;
 use openconsensus_wal::{HostLog, Identity, WalOptions, inspect};
 
 use crate::Shard;
@@ -25,16 +24,14 @@ pub(crate) fn open(
     openconsensus_store_common::files::create_dir(dir).map_err(Failure::refused)?;
     let open = || {
         let log = dir.join("log");
-        if inspect::exists(&log)? {
-            // The database is created first. A new one would make the host discard the log.
-            if !dir.join(DATABASE).try_exists()? {
-                let message = format!("{} has a log but no {DATABASE}", dir.display());
-                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-            }
-            inspect::verify_decodable::<Shard, PostcardCodec>(&Folder::new(&log))?;
+        // The database is created first. A new one would make the host discard the log.
+        if inspect::exists(&log)? && !dir.join(DATABASE).try_exists()? {
+            let message = format!("{} has a log but no {DATABASE}", dir.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         let database = Checked::open(&dir.join(DATABASE), cache_mib)?;
-        let log = HostLog::open(log, &Identity::new("shards", host), &WalOptions::default())?;
+        let log =
+            HostLog::open_checked(log, &Identity::new("shards", host), &WalOptions::default(), |_| Ok(()))?;
         Ok(Replicas::new(database.accept()?, Arc::new(log)))
     };
     open().map_err(|error| Failure::refused(with_remedy(&error, host)))
