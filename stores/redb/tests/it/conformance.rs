@@ -10,7 +10,7 @@ use futures::executor::block_on;
 use openconsensus::{Entry, Groups, LogId, Payload, PostcardCodec, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::{KvApplication, KvReader};
-use openconsensus_redb::{GroupStateMachine, Options, RedbGroups, RedbLog, RedbStateMachine};
+use openconsensus_redb::{GroupStateMachine, Options, RedbGroups, RedbLog};
 use openconsensus_tests::conformance::{
     KvSamples, LogStorageFactory, Samples, StateMachineFactory, check_log_storage, check_state_machine,
 };
@@ -110,7 +110,7 @@ trait Machine: RaftStateMachine<Kv> + Sized {
 
 impl Machine for KvState {
     async fn open(disk: &Disk, folder: &Path, options: Options) -> io::Result<Self> {
-        Ok(RedbStateMachine::open_on("disk", disk.clone(), folder, &identity(), KvApplication, &options)?)
+        Ok(Self::open_on("disk", disk.clone(), folder, &identity(), KvApplication, &options)?)
     }
 
     fn snapshots(folder: &Path) -> PathBuf {

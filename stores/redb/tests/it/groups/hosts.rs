@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use futures::future::join_all;
 use openconsensus::{Config, Host, Raft, SessionWrite, TokioRuntime, restore_cluster};
 use openconsensus_redb::{Backup, Identity};
 use openconsensus_tests::{ClusterOptions, MemNetwork, eventually};
@@ -95,7 +94,7 @@ async fn threads_and_open_files_do_not_grow_with_the_groups() {
     let dir = tempfile::tempdir().unwrap();
     let (host, _) = start(&dir, 1, &MemNetwork::new(1)).await;
     let (threads, files) = (count("task"), count("fd"));
-    join_all((0..100).map(async |group| {
+    futures::future::join_all((0..100).map(async |group| {
         let raft = begin(&host, group).await;
         raft.snapshot().await.unwrap();
         assert_eq!(count("task"), threads);
