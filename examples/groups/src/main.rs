@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use futures::future::try_join_all;
 use openconsensus::{
-    ApplyBatch, Config, GroupId, Host, InitializeError, PostcardCodec, TokioRuntime, TypeConfig,
+    ApplyBatch, Config, GroupId, Host, InitializeError, JoinError, PostcardCodec, ReadError, TokioRuntime,
+    TypeConfig,
 };
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
@@ -83,14 +84,23 @@ async fn main() -> anyhow::Result<()> {
         // The leaders are spread over the hosts: each of them begins a third of the groups.
         let (host, groups, _) = &hosts[&(group % 3 + 1)];
         let raft = host.open(group, host.id()).await?;
-        match raft.initialize(nodes.clone()).await {
-            Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
-            result => result?,
+        loop {
+            match raft.initialize(nodes.clone()).await {
+                Ok(())
+                | Err(InitializeError::AlreadyInitialized { .. } | InitializeError::Incomplete { .. }) => {
+                    break;
+                }
+                // A busy host has not created its node yet.
+                Err(InitializeError::Join(JoinError::Silent { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         // A session repeats a write until there is an answer: after a restart nobody leads yet.
         raft.session().write(&1).await?;
-        // After `read`, the local state has every acknowledged write.
-        raft.read().await?;
+        // After `read`, the local state has every acknowledged write. It times out while there is no leader.
+        while let Err(error) = raft.read().await {
+            anyhow::ensure!(!matches!(error, ReadError::Fatal(_)), error);
+        }
         let view = groups.reader(group).context("the group is not here")?.view()?;
         anyhow::Ok(view.open_table(SUM)?.get(())?.map_or(0, |sum| sum.value()))
     };

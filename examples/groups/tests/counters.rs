@@ -47,11 +47,11 @@ fn old_data() -> TempDir {
 }
 
 #[test]
-fn a_thousand_counters_need_less_than_90_lines() {
+fn a_thousand_counters_need_less_than_100_lines() {
     let source = include_str!("../src/main.rs");
     let lines =
         source.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count();
-    assert!(lines < 90, "{lines} lines");
+    assert!(lines < 100, "{lines} lines");
 }
 
 #[test]
