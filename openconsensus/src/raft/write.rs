@@ -206,8 +206,7 @@ impl<C: TypeConfig> Raft<C> {
         (part, bytes)
     }
 
-    /// A caller with many commands has at most so many bytes of them in the queue and under way at a time. So others wait
-    /// behind no more than that.
+    /// The most bytes that one caller has queued or in flight, which bounds how long other callers wait for it.
     pub(super) fn part_bytes_max(&self) -> u64 {
         let config = self.shared().config();
         config.tuning.append_bytes_max.min(config.uncommitted_bytes_max)
