@@ -10,7 +10,7 @@ use anyhow::Context;
 use futures::future::try_join_all;
 use openconsensus::{
     ApplyBatch, Config, GroupId, Host, InitializeError, JoinError, PostcardCodec, ReadError, TokioRuntime,
-    TypeConfig,
+    TypeConfig, WriteError,
 };
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
@@ -96,7 +96,10 @@ async fn main() -> anyhow::Result<()> {
             }
         }
         // A session repeats a write until there is an answer: after a restart nobody leads yet.
-        raft.session().write(&1).await?;
+        while let Err(error) = raft.session().write(&1).await {
+            // After a long downtime, a session from before the node caught up counts as expired. It has applied nothing.
+            anyhow::ensure!(matches!(error, WriteError::SessionOver), error);
+        }
         // After `read`, the local state has every acknowledged write. It times out while there is no leader.
         while let Err(error) = raft.read().await {
             anyhow::ensure!(!matches!(error, ReadError::Fatal(_)), error);
