@@ -85,8 +85,8 @@ impl Plan {
             // Two of three voters would be a quorum.
             (plan.voters, plan.nodes) = (5, 5);
         }
-        // Without pre-votes these cause elections whatever the priorities: a stalled voter by waking its quiesced peers.
-        plan.config.tuning.pre_vote |= matches!(plan.sickness, Some(ReachesOnlyLeader | StalledDisk));
+        // Without pre-votes, an isolated voter causes elections whatever the priorities.
+        plan.config.tuning.pre_vote |= plan.sickness == Some(ReachesOnlyLeader);
         plan
     }
 }
@@ -223,7 +223,9 @@ pub(super) fn check_sickness(plan: &Plan, planner: &mut Planner, world: &mut Wor
         }
     }
     planner.pass(world, BACKOFF + PROBATION_MAX);
-    let is_undisturbed = world.hand_overs.is_empty() && world.latest_term() == term;
+    // A stalled follower keeps waking its quiesced peers. If the leader quiesces before that arrives, they may hold an election.
+    let keeps_leader = world.latest_term() == term || plan.may_rest && sickness == StalledDisk;
+    let is_undisturbed = world.hand_overs.is_empty() && keeps_leader;
     assert!(is_undisturbed, "node {sick} attracts leadership with {sickness:?}:\n{}", world.describe());
 }
 
