@@ -102,7 +102,11 @@ impl Folder {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
             if path.extension().is_some_and(|kind| kind == UNFINISHED) {
-                fs::remove_file(path)?;
+                // A cancelled build of an earlier instance in this process may remove its file at the same time.
+                match fs::remove_file(path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
             }
         }
         self.remove_old(current, kept)
