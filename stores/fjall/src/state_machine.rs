@@ -1,5 +1,6 @@
 //! `FjallStateMachine`: any [`Application`] as a durable state machine.
 
+mod builds;
 mod checked;
 mod content;
 mod state;
@@ -28,7 +29,7 @@ use state::State;
 /// A durable state machine that runs an [`Application`] on a fjall database and a directory of snapshots. See the crate documentation
 /// for [durability](crate#durability) and [corruption](crate#corruption).
 ///
-/// Dropping it completes the queued calls, flushes the write buffer, and waits for a running compaction.
+/// Dropping it completes the queued calls, flushes the write buffer, cancels snapshot builds, and waits for a running compaction.
 pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
     worker: Worker<State<C, A>>,
     sender: Worker<Sender>,
@@ -122,8 +123,8 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
         let (handle, name) = (self.worker.handle().clone(), self.path.display().to_string());
         let begun = handle.call(|state| state.begin_snapshot());
         Box::pin(async move {
-            let job = begun.await??;
-            let built = run_aside("fjall snapshot", name, move |is_wanted| job.write(is_wanted))?.await?;
+            let build = begun.await??;
+            let built = run_aside("fjall snapshot", name, move |is_wanted| build.run(is_wanted))?.await?;
             handle.call_if_wanted(move |state| state.publish(built)).await?
         })
     }

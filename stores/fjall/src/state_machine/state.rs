@@ -17,6 +17,7 @@ use crate::options::Options;
 use crate::reader::{StateReader, StateView};
 use crate::tables::{Layers, Tables};
 
+use super::builds::{Build, Builds};
 use super::checked::Checked;
 use super::content::{SnapshotJob, SnapshotRows, applied_row, load_sessions};
 use super::tree::Tree;
@@ -33,6 +34,7 @@ type Attempt<T> = io::Result<io::Result<T>>;
 pub(super) struct State<C: SendConfig, A> {
     application: A,
     applied: AppliedState<C>,
+    builds: Builds<C>,
     tree: Tree,
     reader: StateReader<C>,
     directory: Arc<Directory>,
@@ -46,7 +48,18 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     pub(super) fn new(checked: Checked<C>, application: A, reader: StateReader<C>) -> io::Result<Self> {
         let Checked { directory, header, layers, applied, codec, folder, options } = checked;
         let tree = Tree::start(layers, applied.last_applied.index)?;
-        let state = Self { application, applied, tree, reader, directory, header, folder, codec, options };
+        let state = Self {
+            application,
+            applied,
+            builds: Builds::new(),
+            tree,
+            reader,
+            directory,
+            header,
+            folder,
+            codec,
+            options,
+        };
         state.show();
         Ok(state)
     }
@@ -108,7 +121,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     }
 
     /// Captures the state. It also begins the flush that [`publish`](Self::publish) needs, so that `apply` need not wait for it then.
-    pub(super) fn begin_snapshot(&mut self) -> Attempt<SnapshotJob<C>> {
+    pub(super) fn begin_snapshot(&mut self) -> Attempt<Arc<Build<C>>> {
         let room = self.folder.check_room(self.tree.layers().active.bytes());
         let unfinished = match room.and_then(|()| self.folder.unfinished()) {
             Ok(unfinished) => unfinished,
@@ -117,7 +130,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         self.begin_flush()?;
         let header =
             snapshot::Header { cluster: self.header.identity.cluster.clone(), applied: self.applied.clone() };
-        Ok(Ok(SnapshotJob { tables: self.tables(), header, codec: self.codec, unfinished }))
+        let job = SnapshotJob { tables: self.tables(), header, codec: self.codec, unfinished };
+        Ok(Ok(self.builds.add(job)))
     }
 
     /// Makes a snapshot that was built the current one, unless there is a later one.

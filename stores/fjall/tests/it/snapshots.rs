@@ -27,6 +27,19 @@ fn a_view_outlives_an_install_and_then_its_database_is_removed() {
 }
 
 #[test]
+fn a_snapshot_in_progress_does_not_keep_a_dropped_state_locked() {
+    let dir = directory();
+    let mut machine = open(dir.path()).unwrap();
+    apply(&mut machine, puts(0..10)).unwrap();
+    let build = machine.build_snapshot();
+    drop(machine);
+    let mut reopened = open(dir.path()).unwrap();
+    assert!(futures::executor::block_on(build).unwrap_err().to_string().contains("closed"));
+    apply(&mut reopened, puts(0..10)).unwrap();
+    assert_eq!(names(&dir.path().join("snapshots")), [""; 0]);
+}
+
+#[test]
 fn overwritten_rows_do_not_pile_up_on_disk() {
     let dir = directory();
     let mut machine = open_as(dir.path(), Pairs, &options(1)).unwrap();
