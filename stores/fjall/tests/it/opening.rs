@@ -85,13 +85,8 @@ fn rejected<T>(dir: &TempDir, open: impl FnOnce(&Path) -> Result<T, OpenError>) 
     let data = || {
         let mut files = files(dir.path()).unwrap();
         files.retain(|path, _| {
-            !path
-                .file_name()
-                .unwrap()
-                .to_str()
-                .unwrap()
-                .strip_prefix('v')
-                .is_some_and(|rest| rest.parse::<u64>().is_ok())
+            let name = path.file_name().unwrap().to_str().unwrap();
+            name.strip_prefix('v').is_none_or(|rest| rest.parse::<u64>().is_err())
         });
         files
     };
