@@ -10,7 +10,7 @@ use anyhow::Context;
 use futures::future::try_join_all;
 use openconsensus::{
     ApplyBatch, Config, GroupId, Host, InitializeError, JoinError, PostcardCodec, ReadError, TokioRuntime,
-    TypeConfig, WriteError,
+    TypeConfig,
 };
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
@@ -95,11 +95,8 @@ async fn main() -> anyhow::Result<()> {
                 Err(error) => return Err(error.into()),
             }
         }
-        // A session repeats a write until there is an answer: after a restart nobody leads yet.
-        while let Err(error) = raft.session().write(&1).await {
-            // After a long downtime, a session from before the node caught up counts as expired. It has applied nothing.
-            anyhow::ensure!(matches!(error, WriteError::SessionOver), error);
-        }
+        // A session retries until it has a response, also while there is no leader after a restart.
+        raft.session().write(&1).await?;
         // After `read`, the local state has every acknowledged write. It times out while there is no leader.
         while let Err(error) = raft.read().await {
             anyhow::ensure!(!matches!(error, ReadError::Fatal(_)), error);

@@ -1,6 +1,7 @@
 //! Exactly-once writes.
 
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -52,8 +53,9 @@ impl<C: TypeConfig> Raft<C> {
     /// Creates a session id for a remote client, which numbers its writes with [`SessionNumbers`]. Call it on an
     /// up-to-date node: an id from a lagging one may already count as expired.
     pub fn new_session(&self) -> SessionId {
-        let after = self.shared().watch.latest().applied.index;
-        SessionId { after, random: self.shared().clock.random_bits() as u64 }
+        let shared = self.shared();
+        let after = shared.watch.latest().applied.index.max(shared.session_applied.load(Ordering::Relaxed));
+        SessionId { after, random: shared.clock.random_bits() as u64 }
     }
 
     /// Like [`write`](Self::write), but deduplicated by its sequence number. After an unknown outcome or a lost

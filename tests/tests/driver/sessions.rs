@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use openconsensus::{Config, SessionNumbers, Tuning};
-use openconsensus_memstore::kv::Response;
+use openconsensus::{Config, SessionNumbers, Sessions, Tuning};
+use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimCluster, SimOptions};
 use openconsensus_tests::{StateKind, put};
 
@@ -38,6 +38,29 @@ fn a_leader_knows_sessions_from_a_snapshot() {
             let again = cluster.raft(away).write_in_session(write.name(), put("key", "first")).await;
             assert_eq!(again, first);
             assert_eq!(cluster.read(away).await.expect("it leads").get("key"), Some(b"second".to_vec()));
+        });
+    }
+}
+
+/// The first write expires all earlier sessions, and with them every id from before the node has replayed its log.
+#[test]
+fn a_session_works_right_after_a_long_downtime() {
+    for kind in [StateKind::Volatile, StateKind::Persistent] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            // The metrics lag, as they do on a host.
+            let tuning = Tuning { metrics_interval_ms: 1000, ..Tuning::default() };
+            let config = Config { tuning, ..SimOptions::default().config };
+            let options = SimOptions { config, ..SimOptions::default() };
+            let cluster = SimCluster::of_voters(&sim, 1, options, KvApplication::new(kind)).await;
+            let id = cluster.leader().await;
+            cluster.raft(id).wait(Duration::from_secs(10)).applied(2).await.expect("it leads");
+            cluster.raft(id).session().write(&put("key", "first")).await.expect("it leads");
+            cluster.kill(id);
+            sim.world().let_pass(2 * Sessions::<Kv>::IDLE).await;
+            cluster.start(id).await;
+            let written = cluster.raft(id).session().write(&put("key", "second")).await;
+            assert_eq!(written, Ok(Response::Previous(Some(b"first".to_vec()))));
         });
     }
 }

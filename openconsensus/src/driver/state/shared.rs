@@ -55,6 +55,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) host_histograms: Option<Arc<Latest<Histograms>>>,
     /// The node rests.
     pub(crate) is_resting: AtomicBool,
+    /// The last applied batch with a session write ends here. It is stored before that write's client gets its response, unlike the metrics.
+    pub(crate) session_applied: AtomicU64,
     /// The state machine stores sessions.
     pub(crate) keeps_sessions: bool,
     pub(crate) admission: Admission<C>,
@@ -105,6 +107,7 @@ impl<C: TypeConfig> Shared<C> {
             incoming: Mutex::default(),
             traffic,
             is_resting: AtomicBool::new(false),
+            session_applied: AtomicU64::new(0),
             keeps_sessions,
             admission,
             writes: WriteQueue::new(

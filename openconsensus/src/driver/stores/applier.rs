@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyerror::AnyError;
 use futures::channel::oneshot;
@@ -244,6 +245,7 @@ where
         let entries = batch.entries();
         let superseded = match &mut self.sessions {
             Some(sessions) if batch.has_sessions() => {
+                self.shared.session_applied.store(self.applied.last_applied.index, Ordering::Relaxed);
                 let outcomes = sessions.outcomes(batch, responses);
                 let over = || Box::new(WriteError::SessionOver);
                 let (commands, outcomes) = (outcomes.len(), outcomes.into_iter());
