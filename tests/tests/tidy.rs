@@ -682,6 +682,7 @@ fn the_minimum_version_of_each_dependency_is_the_locked_one() {
             let Some(version) = field(if value.starts_with('"') { "" } else { "version = " }) else {
                 continue;
             };
+            let version = version.trim_start_matches('=');
             let entry = format!("name = \"{}\"\nversion = \"", field("package = ").unwrap_or(key));
             let is_locked = ['"', '+'].iter().any(|end| lock.contains(&format!("{entry}{version}{end}")));
             assert!(
