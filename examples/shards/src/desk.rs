@@ -333,6 +333,8 @@ impl Desk {
     async fn order(&self, raft: &Raft<Shard>, region: GroupId, plan: Plan) -> Result<Option<Order>, Failure> {
         Ok(match plan {
             Plan::Remove(replica) => Some(Order::Remove(replica)),
+            // An order that changes nothing would block the region's other orders until it times out.
+            Plan::Lead(replica) if self.standing(region).is_some_and(|(_, leader)| leader == replica) => None,
             Plan::Lead(replica) => Some(Order::Lead(replica)),
             Plan::Promote(replica) => self
                 .directory()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, GroupId, MembershipChange, Raft};
+use openconsensus::{AsyncRuntime, GroupId, Index, MembershipAt, MembershipChange, Raft};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
@@ -104,7 +104,7 @@ impl Order {
         }
     }
 
-    /// Carries it out. `raft` leads the region.
+    /// Carries it out. `raft` leads the region, and the directory knew its membership of index `members_at`.
     ///
     /// # Errors
     ///
@@ -112,12 +112,16 @@ impl Order {
     pub(crate) async fn carry_out<R: AsyncRuntime, T: Transport>(
         &self,
         raft: &Raft<Shard>,
-        region: GroupId,
+        (region, members_at): (GroupId, Index),
         store: &Store,
         client: &Client<R, T>,
     ) -> Result<(), String> {
         let text = |error: &dyn fmt::Display| error.to_string();
-        let members = raft.metrics().latest().membership.membership.clone();
+        let MembershipAt { log_id, membership: members } = raft.metrics().latest().membership.clone();
+        // A replica that was surplus in the membership which the directory knew may be needed in this one.
+        if matches!(self, Self::Add(..) | Self::Remove(_) | Self::Replace(..)) && log_id.index != members_at {
+            return Err("the membership has changed since the last report".into());
+        }
         // The directory's view may be stale, and a wiped host would accept a second replica.
         if let Self::Add(new, _) | Self::Replace(_, new, _) = self
             && members.nodes().keys().any(|id| id != new && id % HOSTS_MAX == new % HOSTS_MAX)
@@ -129,12 +133,18 @@ impl Order {
             Self::Add(id, address) => {
                 let mut nodes = members.nodes().clone();
                 nodes.insert(*id, address.clone());
-                raft.change_membership(all_vote(nodes), None).await.map(drop).map_err(|error| text(&error))
+                raft.change_membership(all_vote(nodes), Some(log_id))
+                    .await
+                    .map(drop)
+                    .map_err(|error| text(&error))
             }
             Self::Remove(id) if members.is_member(*id) => {
                 let mut nodes = members.nodes().clone();
                 nodes.remove(id);
-                raft.change_membership(all_vote(nodes), None).await.map(drop).map_err(|error| text(&error))
+                raft.change_membership(all_vote(nodes), Some(log_id))
+                    .await
+                    .map(drop)
+                    .map_err(|error| text(&error))
             }
             Self::Replace(old, new, address) if members.is_member(*old) => {
                 let replaced = raft.replace(*old, *new, address.clone(), COPY_TIMEOUT).await;

@@ -337,8 +337,9 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
             None => nothing(format!("it has {has} of {wanted} replicas, and no other host is available")),
         });
     }
-    // Whoever began to add it may have lost the leadership before it had all data.
-    if let Some(id) = condition.lagging.first() {
+    // The leader that added it may have lost its leadership before the promotion.
+    let learner = placed.replicas.iter().find(|(_, votes)| !**votes).map(|(id, _)| id);
+    if let Some(id) = condition.lagging.first().or(learner) {
         return Some(this(Plan::Promote(*id), format!("replica {id} is catching up")));
     }
     if wanted < has {

@@ -341,6 +341,15 @@ fn an_unhealthy_replica_moves_first_and_never_leads() {
     assert_eq!(world.plan(6), Some(Plan::Lead(replica_id(1, 3))));
 }
 
+/// A report takes the replicas from the applied membership, and the lagging ones from the effective membership, which may be newer.
+#[test]
+fn a_learner_is_no_surplus_replica() {
+    let mut world = World::new(4);
+    world.region(1, &[1, 2, 3], 10);
+    world.directory.regions.get_mut(&1).unwrap().replicas.insert(replica_id(2, 4), false);
+    assert_eq!(world.plan(1), Some(Plan::Promote(replica_id(2, 4))));
+}
+
 #[test]
 fn a_region_with_fewer_hosts_than_replicas_splits() {
     let mut world = World::new(1);

@@ -294,14 +294,19 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// Carries out an order beside the caller. A region has one at a time.
     fn carry_out(&self, group: GroupId, order: Order) {
         let Inner { host, runtime, led, .. } = &*self.inner;
-        let is_free =
-            lock(led).get_mut(&group).is_some_and(|led| !std::mem::replace(&mut led.has_order, true));
-        let Some(raft) = host.get(group).filter(|_| is_free) else { return };
+        let Some(raft) = host.get(group) else { return };
+        let members_at = match lock(led).get_mut(&group) {
+            Some(Led { has_order: has_order @ false, reported: Some((placed, _)), .. }) => {
+                *has_order = true;
+                placed.members_at
+            }
+            _ => return,
+        };
         let server = self.clone();
         runtime.spawn(async move {
             tracing::info!(group, ?order, "a region gets an order");
             let Inner { client, replicas, .. } = &*server.inner;
-            match order.carry_out(&raft, group, replicas.store(), client).await {
+            match order.carry_out(&raft, (group, members_at), replicas.store(), client).await {
                 Ok(()) => server.has_news(),
                 // It comes again with the next report, if it is still wanted.
                 Err(reason) => tracing::info!(group, ?order, reason, "the order was not executed"),

@@ -96,6 +96,12 @@ fn a_region_moves_to_another_host_and_back() {
         let begun = until(&world, "three replicas", all_have_three).await;
         let from = *hosts_of(&begun, 1).iter().max().unwrap();
         let to = (1..=4).find(|host| !hosts_of(&begun, 1).contains(host)).unwrap();
+        // A wish that is already fulfilled does not delay the next one.
+        let leads = until_led(&world, 1, 0, false).await;
+        client.ask_directory(|| Request::Wish(Wish::Lead(1, leads))).await.unwrap();
+        world.hosts.world().let_pass(Duration::from_secs(1)).await;
+        let Ok(Reply::Map(map)) = client.ask_directory(|| Request::Map).await else { panic!("no map") };
+        assert!(!map.orders.get(&1).is_some_and(|order| order.contains("operator")), "{:?}", map.orders);
         for (from, to) in [(from, to), (to, from)] {
             client.ask_directory(|| Request::Wish(Wish::Move(1, from, to))).await.unwrap();
             until(&world, "the move", |now| {
@@ -107,6 +113,32 @@ fn a_region_moves_to_another_host_and_back() {
             assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
         }
         world.hosts.check();
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
+
+#[test]
+fn moves_never_leave_a_region_with_fewer_voters() {
+    async fn run(sim: &Sim) {
+        let world = World::start(sim, 5, small()).await;
+        let client = world.client();
+        until(&world, "three replicas", all_have_three).await;
+        // The applied membership then lags behind the effective one.
+        (1..=5).for_each(|host| world.hosts.machine_faults(host).slow_down(Duration::from_millis(30)));
+        for _ in 0..12 {
+            let hosts = hosts_of(&directory(&client).await, 1);
+            let to = (1..=5).find(|host| !hosts.contains(host)).unwrap();
+            let wish = Wish::Move(1, *hosts.iter().max().unwrap(), to);
+            client.ask_directory(|| Request::Wish(wish.clone())).await.unwrap();
+            for _ in 0..100 {
+                world.hosts.world().let_pass(Duration::from_millis(10)).await;
+                for raft in (1..=5).filter_map(|host| world.hosts.host(host).get(1)) {
+                    let metrics = raft.metrics().latest();
+                    let members = &metrics.membership.membership;
+                    assert!(metrics.leader != Some(raft.id()) || 3 <= members.voters().len(), "{members}");
+                }
+            }
+        }
     }
     scenario(|sim| sim.run(run(sim)));
 }
