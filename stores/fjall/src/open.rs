@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use openconsensus::{EntryCodec, PostcardCodec};
-use openconsensus_store_common::{About, Identity, OpenError, files};
-use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
+use openconsensus::{EntryCodec, MessagePackCodec};
+use openconsensus_store_common::{About, Identity, OpenError};
+use openconsensus_store_state::{Codec, SendConfig, StoreKind, StoredConfig};
 use openconsensus_wal::{WalLog, inspect};
 
 use crate::application::Application;
@@ -13,21 +13,23 @@ use crate::options::Options;
 use crate::state_machine::{Checked, FjallStateMachine};
 
 /// The log and the state machine of a node.
-pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, FjallStateMachine<C, A>);
+pub type Stores<C, A, K = MessagePackCodec> = (WalLog<C, K>, FjallStateMachine<C, A>);
 
 /// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the state in `state.fjall/`, and `snapshots/`. Uses
-/// postcard and the default [`Options`]. Blocks.
+/// [`MessagePackCodec`] and the default [`Options`]. Blocks.
 ///
 /// # Errors
 ///
 /// See [`OpenError`]. Log and state must belong to `identity` and to each other: it is an error if one is missing, if the state has
 /// applied entries that the log never had, or if the log is purged beyond the state. Rejected stores keep their data unchanged.
+///
+/// A state that has never been flushed is empty, so without its log it opens as a new store. The node's peers reject that store.
 pub fn open<C: StoredConfig, A: Application<C>>(
     dir: impl AsRef<Path>,
     identity: &Identity,
     application: A,
 ) -> Result<Stores<C, A>, OpenError> {
-    open_with(dir, identity, application, PostcardCodec, &Options::default())
+    open_with(dir, identity, application, MessagePackCodec, &Options::default())
 }
 
 /// As [`open`], with options and any codec. The codec encodes commands, responses, node ids and memberships. The stores record its name,
@@ -43,11 +45,9 @@ pub fn open_with<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
     _codec: K,
     options: &Options,
 ) -> Result<Stores<C, A, K>, OpenError> {
-    let [state, snapshots, wal, redb] =
-        ["state.fjall", "snapshots", "log", "state.redb"].map(|name| dir.as_ref().join(name));
-    if files::len(&redb)?.is_some() {
-        return Err(About(&redb).foreign("it is the state of this node, which `openconsensus-redb` opens"));
-    }
+    StoreKind::Fjall.check_directory(dir.as_ref())?;
+    let [state, snapshots, wal] =
+        [StoreKind::Fjall.marker(), "snapshots", "log"].map(|name| dir.as_ref().join(name));
     let has_wal = inspect::exists(&wal).map_err(|error| About(&wal).io(error))?;
     if has_wal && !Directory::has_state(&state)? {
         return Err(About(&state).damaged("the state is missing, though the log is there"));

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openconsensus::{DeploymentId, EntryCodec, GroupId, Groups, HostOptions, PostcardCodec, StoreId};
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::Worker;
+use openconsensus_store_state::StoreKind;
 use openconsensus_store_state::snapshot::Sender;
 use openconsensus_store_state::{SendConfig, misuse};
 use openconsensus_wal::{HostLog, WalLog};
@@ -24,7 +25,6 @@ use redb::StorageBackend;
 use crate::application::Application;
 use crate::database::Place;
 use crate::error::OpenError;
-use crate::open::GROUPS_DATABASE;
 use crate::reader::StateReader;
 pub use machine::GroupStateMachine;
 pub use options::GroupsOptions;
@@ -97,7 +97,7 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         options: &GroupsOptions,
     ) -> Result<Self, OpenError> {
         let dir = dir.as_ref();
-        open::open(dir, Place::File(dir.join(GROUPS_DATABASE)), identity, application, options)
+        open::open(dir, Place::File(dir.join(StoreKind::RedbGroups.marker())), identity, application, options)
     }
 
     /// As [`open_with`](Self::open_with), with the database on a custom backend, such as a simulated disk.
@@ -110,7 +110,13 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         options: &GroupsOptions,
     ) -> Result<Self, OpenError> {
         let dir = dir.as_ref();
-        open::open(dir, Place::backend(dir.join(GROUPS_DATABASE), backend), identity, application, options)
+        open::open(
+            dir,
+            Place::backend(dir.join(StoreKind::RedbGroups.marker()), backend),
+            identity,
+            application,
+            options,
+        )
     }
 
     /// A reader of `group`, if it has a node here. It stays valid across restarts of that node, until the node is removed.

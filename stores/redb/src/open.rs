@@ -4,6 +4,7 @@ use std::path::Path;
 
 use openconsensus::{EntryCodec, LogState, PostcardCodec};
 use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::StoreKind;
 use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
@@ -13,9 +14,6 @@ use crate::error::{About, OpenError};
 use crate::log::{CheckedLog, RedbLog};
 use crate::options::Options;
 use crate::state_machine::{CheckedState, RedbStateMachine};
-
-pub(crate) const STATE_DATABASE: &str = "state.redb";
-pub(crate) const GROUPS_DATABASE: &str = "groups.redb";
 
 /// The log and the state machine of a node.
 pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>);
@@ -145,10 +143,8 @@ fn open_both<C: SendConfig, A: Application<C>, L>(
     options: &Options,
     open_log: impl FnOnce(&Path, &CheckLog<'_, C>) -> Result<L, OpenError>,
 ) -> Result<(L, RedbStateMachine<C, A>), OpenError> {
-    let [state_path, wal, redb] = [STATE_DATABASE, "log", "log.redb"].map(|name| dir.join(name));
-    if files::len(&dir.join(GROUPS_DATABASE))?.is_some() {
-        return Err(About(dir).foreign("it holds the groups of a host, which `RedbGroups` opens"));
-    }
+    let [state_path, wal, redb] = [StoreKind::Redb.marker(), "log", "log.redb"].map(|name| dir.join(name));
+    StoreKind::Redb.check_directory(dir)?;
     let has_wal = inspect::exists(&wal).map_err(|error| About(&wal).io(error))?;
     let has_redb = files::len(&redb)?.is_some();
     if (has_wal || has_redb) && files::len(&state_path)?.is_none() {

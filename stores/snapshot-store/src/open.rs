@@ -1,5 +1,6 @@
 //! Opens the log and the state machine of a node in one directory.
 
+use std::any::TypeId;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -7,7 +8,7 @@ use std::path::Path;
 use openconsensus::{AppliedState, EntryCodec, LogState, MessagePackCodec, Schema};
 use openconsensus_store_common::{About, Identity, OpenError, files};
 use openconsensus_store_state::snapshot::{Current, Folder, SnapshotFrames};
-use openconsensus_store_state::{Codec, SendConfig, misuse};
+use openconsensus_store_state::{Codec, SendConfig, StoreKind, misuse};
 use openconsensus_wal::{WalLog, inspect};
 
 use crate::contents::Contents;
@@ -18,7 +19,7 @@ use crate::options::Options;
 use crate::state::{State, Types};
 use crate::store::{Recovered, Store};
 
-const FORMAT_FILE: &str = "snapshot-store";
+const FORMAT_FILE: &str = StoreKind::Snapshot.marker();
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 
@@ -43,11 +44,11 @@ pub fn open<S: State>(dir: impl AsRef<Path>, identity: &Identity) -> Result<Stor
 /// As [`open`], with options, any `TypeConfig`, and any codec for commands, responses and nodes. The state itself is always encoded in
 /// MessagePack.
 ///
-/// A `TypeConfig` other than [`Types`] supplies the schema, command versions and command sizes in place of `S`.
+/// A `TypeConfig` other than [`Types`] supplies the schema, command versions, command sizes and priorities in place of `S`.
 ///
 /// # Errors
 ///
-/// As for [`open`]. It is also an error if `S` declares a schema that differs from that of `C`.
+/// As for [`open`]. It is also an error if `S` declares a schema, and `C` is not [`Types`].
 pub fn open_with<S, C, K>(
     dir: impl AsRef<Path>,
     identity: &Identity,
@@ -88,10 +89,11 @@ where
 }
 
 fn check_types<S: State, C: SendConfig>() -> io::Result<()> {
-    if S::SCHEMA != Schema::UNDECLARED && S::SCHEMA != C::SCHEMA {
-        let (state, config) = (S::SCHEMA, C::SCHEMA);
+    // The node would ignore `S::command_version`, and send new commands to old nodes.
+    if S::SCHEMA != Schema::UNDECLARED && TypeId::of::<C>() != TypeId::of::<Types<S>>() {
         return Err(misuse(format!(
-            "the state declares the schema {state}, but its `TypeConfig` has {config}"
+            "the state declares the schema {}: move `SCHEMA` and `command_version` to your `TypeConfig`",
+            S::SCHEMA
         )));
     }
     if C::SCHEMA.newest() < S::FIELDS_REMOVED_IN {
@@ -107,13 +109,14 @@ fn check_types<S: State, C: SendConfig>() -> io::Result<()> {
 
 /// Rejects a directory in which a new log would replace a lost one, or that of another store.
 fn check_layout(dir: &Path, folder: &Folder) -> Result<(), OpenError> {
+    StoreKind::Snapshot.check_directory(dir)?;
     let log = dir.join(LOG);
     if files::len(&dir.join(FORMAT_FILE))?.is_some() {
         let exists = inspect::exists(&log).map_err(|error| About(&log).io(error))?;
         return if exists { Ok(()) } else { Err(About(&log).damaged("the log is missing")) };
     }
     let has_snapshot = folder.has_snapshot().map_err(|error| About(dir).io(error))?;
-    if has_snapshot || files::len(&dir.join("state.redb"))?.is_some() {
+    if has_snapshot {
         return Err(not_a_snapshot_store(dir));
     }
     Ok(())

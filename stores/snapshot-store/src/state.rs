@@ -53,6 +53,12 @@ pub trait State:
         let _ = rmp_serde::encode::write_named(&mut counter, command);
         counter.0
     }
+
+    /// See [`TypeConfig::election_priority`].
+    fn election_priority(id: u64, address: &str) -> u32 {
+        let _ = (id, address);
+        0
+    }
 }
 
 struct ByteCounter(u64);
@@ -131,5 +137,9 @@ impl<S: State> TypeConfig for Types<S> {
 
     fn command_bytes(command: &S::Command) -> u64 {
         S::command_bytes(command)
+    }
+
+    fn election_priority(id: u64, address: &String) -> u32 {
+        S::election_priority(id, address)
     }
 }

@@ -18,7 +18,7 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    fn open(&self, id: u64) -> Stores<Kv, Pairs> {
+    fn open(&self, id: u64) -> Stores<Kv, Pairs, PostcardCodec> {
         open_with(
             self.dir.join(id.to_string()),
             &Identity::new("test", id),

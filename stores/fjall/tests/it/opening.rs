@@ -61,7 +61,9 @@ impl<const VERSION: u32> Application<Self> for Release<VERSION> {
     }
 }
 
-fn open<const VERSION: u32>(dir: &Path) -> Result<Stores<Release<VERSION>, Release<VERSION>>, OpenError> {
+fn open<const VERSION: u32>(
+    dir: &Path,
+) -> Result<Stores<Release<VERSION>, Release<VERSION>, PostcardCodec>, OpenError> {
     open_with(dir, &identity(), Release, PostcardCodec, &options(1 << 20))
 }
 
@@ -128,11 +130,11 @@ fn an_older_release_takes_a_state_or_snapshot_unless_it_has_newer_data() {
 fn another_owner_codec_or_format_is_rejected() {
     let dir = written(PLAIN);
     for other in [Identity::new("test", 2), Identity::new("other", 1)] {
-        let error = rejected(&dir, |dir| openconsensus_fjall::open(dir, &other, Release::<2>));
+        let error = rejected(&dir, |dir| open_with(dir, &other, Release::<2>, PostcardCodec, &options(1)));
         assert!(matches!(error, OpenError::WrongIdentity { .. }), "{error}");
     }
     assert_unsupported(
-        rejected(&dir, |dir| open_with(dir, &identity(), Release::<2>, MessagePackCodec, &options(1))),
+        rejected(&dir, |dir| openconsensus_fjall::open(dir, &identity(), Release::<2>)),
         "postcard",
     );
     let mut header = Vec::new();

@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use openconsensus::{EntryCodec, GroupId, LogState};
 use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::StoreKind;
 use openconsensus_store_state::snapshot::{Folder, Sender};
 use openconsensus_store_state::{Codec, Opened, SendConfig};
 use openconsensus_wal::{HostLog, inspect};
@@ -22,7 +23,6 @@ use crate::application::{Application, StateTable};
 use crate::database::{Opening, Place};
 use crate::error::{About, AboutRedb, OpenError, catch_damage};
 use crate::group_commit::{Fault, GroupCommit};
-use crate::open::STATE_DATABASE;
 use crate::options::Options;
 use crate::scope::Scope;
 use crate::state_machine::read_opened;
@@ -42,9 +42,7 @@ pub(super) fn open<C: SendConfig, K: EntryCodec<C>>(
     let (path, log_dir) = (place.path().to_path_buf(), dir.join("log"));
     options.wal.check().map_err(|error| About(&log_dir).io(error))?;
     let has_log = inspect::exists(&log_dir).map_err(|error| About(&log_dir).io(error))?;
-    if files::len(&dir.join(STATE_DATABASE))?.is_some() {
-        return Err(About(dir).foreign("it holds a single node, which `open` opens"));
-    }
+    StoreKind::RedbGroups.check_directory(dir)?;
     // The database is created first, so a crash leaves it without a log, but never the reverse.
     if matches!(place, Place::File(_)) && files::len(&path)?.is_none() && (has_log || has_snapshots(dir)?) {
         return Err(About(&path).damaged("the file is missing, though its log or snapshots are there"));

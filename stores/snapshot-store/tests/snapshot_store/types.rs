@@ -138,7 +138,7 @@ fn an_unusable_initial_state_is_rejected_before_any_file_exists() {
 }
 
 #[test]
-fn a_type_config_of_ones_own_must_have_the_schema_of_the_state() {
+fn only_the_default_type_config_takes_schema_and_priority_from_the_state() {
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Declared;
     impl State for Declared {
@@ -146,7 +146,11 @@ fn a_type_config_of_ones_own_must_have_the_schema_of_the_state() {
         type Response = ();
         const SCHEMA: Schema = Schema::new("declared", 1..=2);
         fn apply(&mut self, (): &(), _: Stamp) {}
+        fn election_priority(id: u64, _: &str) -> u32 {
+            id as u32
+        }
     }
+    assert_eq!(Types::<Declared>::election_priority(7, &String::new()), 7);
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     struct Own;
     impl TypeConfig for Own {
@@ -154,6 +158,7 @@ fn a_type_config_of_ones_own_must_have_the_schema_of_the_state() {
         type Response = ();
         type NodeId = u16;
         type Node = IpAddr;
+        const SCHEMA: Schema = Declared::SCHEMA;
         fn command_bytes((): &()) -> u64 {
             1
         }

@@ -76,6 +76,14 @@ fn the_data_of_another_owner_codec_version_or_kind_is_rejected() {
     assert_rejected(&dir, "`RedbGroups` opens", open_single);
     open_single(single.path()).unwrap();
     assert_rejected(&single, "a single node", |dir| open(dir));
+    let mut marker = single.path().join("state.redb");
+    for (name, store) in [("state.fjall", "fjall"), ("snapshot-store", "snapshot-store")] {
+        let renamed = single.path().join(name);
+        fs::rename(std::mem::replace(&mut marker, renamed.clone()), renamed).unwrap();
+        let cause = format!("`openconsensus-{store}` opens");
+        assert_rejected(&single, &cause, |dir| open(dir));
+        assert_rejected(&single, &cause, open_single);
+    }
     let database = Database::open(dir.path().join("groups.redb")).unwrap();
     let transaction = database.begin_write().unwrap();
     transaction.open_table(META).unwrap().insert("format", &b"openconsensus groups\x05\0\0\0"[..]).unwrap();
