@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, GroupId, Index, MembershipAt, MembershipChange, Raft};
+use openconsensus::{AsyncRuntime, GroupId, Index, Membership, MembershipAt, MembershipChange, Raft};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
@@ -104,6 +104,23 @@ impl Order {
         }
     }
 
+    /// Rejects a membership change that the directory decided on a stale view.
+    fn check_current(&self, members: &Membership<Shard>, are_reported: bool) -> Result<(), String> {
+        match self {
+            // A replica that was surplus in the membership which the directory knew may be needed in this one.
+            Self::Add(..) | Self::Remove(_) | Self::Replace(..) if !are_reported => {
+                Err("the membership has changed since the last report".into())
+            }
+            // A wiped host would accept a second replica.
+            Self::Add(new, _) | Self::Replace(_, new, _)
+                if members.nodes().keys().any(|id| id != new && id % HOSTS_MAX == new % HOSTS_MAX) =>
+            {
+                Err(format!("host {} already has a replica", new % HOSTS_MAX))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Carries it out. `raft` leads the region, and the directory knew its membership of index `members_at`.
     ///
     /// # Errors
@@ -118,16 +135,7 @@ impl Order {
     ) -> Result<(), String> {
         let text = |error: &dyn fmt::Display| error.to_string();
         let MembershipAt { log_id, membership: members } = raft.metrics().latest().membership.clone();
-        // A replica that was surplus in the membership which the directory knew may be needed in this one.
-        if matches!(self, Self::Add(..) | Self::Remove(_) | Self::Replace(..)) && log_id.index != members_at {
-            return Err("the membership has changed since the last report".into());
-        }
-        // The directory's view may be stale, and a wiped host would accept a second replica.
-        if let Self::Add(new, _) | Self::Replace(_, new, _) = self
-            && members.nodes().keys().any(|id| id != new && id % HOSTS_MAX == new % HOSTS_MAX)
-        {
-            return Err(format!("host {} already has a replica", new % HOSTS_MAX));
-        }
+        self.check_current(&members, log_id.index == members_at)?;
         match self {
             Self::Add(id, _) if members.voters().contains(id) => Ok(()),
             Self::Add(id, address) => {
