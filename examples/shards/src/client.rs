@@ -166,6 +166,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
+    /// Changes the route to `key` if it is still the one that a request `used`. Otherwise the response to a concurrent request has changed it
+    /// already, and a second change would discard the new route.
+    fn amend<V>(&self, key: &[u8], used: &Route, change: impl FnOnce(&mut Routes) -> V) -> Option<V> {
+        let mut routes = lock(&self.inner.routes);
+        (routes.find(key).as_ref() == Some(used)).then(|| change(&mut routes))
+    }
+
     /// Asks the region of a key until it has answered, and settles what a transaction has locked. `request` is told the region. It may arrive more than
     /// once, and must do no harm then. Returns what was refused for good, and also that some of many keys are in another region.
     async fn ask<V>(
@@ -177,8 +184,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let mut attempts = self.attempts();
         let (mut was_sent, mut last, mut resolved) = (false, String::new(), None);
         loop {
-            let Route { region, hosts } =
+            let route =
                 self.route(key).await.map_err(|error| if was_sent { Error::Unknown } else { error })?;
+            let Route { region, hosts } = &route;
             if let Some(host) = hosts.front() {
                 match self.inner.transport.ask(host, request(region.id)).await {
                     Ok(reply) => return take(reply).map(Ok),
@@ -192,24 +200,30 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                             continue;
                         }
                     }
+                    // The route is current: the keys were grouped before it was corrected.
+                    Err(Failure::Refused(Refused::OtherRegion(now)))
+                        if has_many_keys && now.contains(key) && now.end == region.end =>
+                    {
+                        return Ok(Err(Refused::OtherRegion(now)));
+                    }
                     Err(Failure::Refused(Refused::OtherRegion(now))) => {
-                        let is_corrected = lock(&self.inner.routes).correct(key, &now);
+                        let is_corrected = self.amend(key, &route, |routes| routes.correct(key, &now));
                         if has_many_keys {
                             return Ok(Err(Refused::OtherRegion(now)));
                         }
-                        if is_corrected {
+                        if is_corrected == Some(true) {
                             continue;
                         }
                         last = format!("{region} has become {now}");
                     }
                     Err(Failure::NotHere) => {
-                        lock(&self.inner.routes).forget(key);
+                        self.amend(key, &route, |routes| routes.forget(key));
                         last = format!("{region} is not on host {host}");
                     }
                     Err(Failure::NotLeader(leader)) => {
                         last = self.transport().describe(host, format_args!("does not lead {region}"));
                         let is_known = leader.is_some();
-                        lock(&self.inner.routes).turn(key, leader);
+                        self.amend(key, &route, |routes| routes.turn(key, leader));
                         if is_known && attempts.pause == PAUSE {
                             attempts.pause = PAUSE + PAUSE;
                             continue;
@@ -220,7 +234,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Unknown) => {
                         was_sent = matches!(request(region.id), Request::Change { .. });
                         last = self.transport().describe(host, "no response");
-                        lock(&self.inner.routes).turn(key, None);
+                        self.amend(key, &route, |routes| routes.turn(key, None));
                     }
                     Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
                         return Err(if was_sent { Error::Unknown } else { Error::Unavailable(reason) });

@@ -101,18 +101,21 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         command: &impl Fn(&[Write]) -> Command,
         may_be_applied: &AtomicBool,
     ) -> Result<Vec<Part>, Error> {
-        let (mut attempts, mut unsent) = (self.attempts(), Vec::new());
+        let (mut attempts, mut unsent) = (None, Vec::new());
         loop {
             let result = self.change(&part[0].key, || command(&part)).await;
             // Even a rejection may follow an attempt whose response was lost.
             may_be_applied.fetch_or(!matches!(result, Err(Error::Unavailable(_))), Ordering::Relaxed);
-            match result? {
+            let region = match result? {
                 Ok(_) => return Ok(unsent),
-                Err(Refused::OtherRegion(_)) => {}
+                Err(Refused::OtherRegion(region)) => region,
                 Err(rejection) => return Err(refused(rejection)),
-            }
-            if !self.may_try_again(&mut attempts).await {
-                return Err(Error::Unavailable("region boundaries keep changing".into()));
+            };
+            // The timeout starts at the first rejection: `change` has its own.
+            if !self.may_try_again(attempts.get_or_insert_with(|| self.attempts())).await {
+                return Err(Error::Unavailable(format!(
+                    "region boundaries keep changing; last seen: {region}"
+                )));
             }
             let mut pieces = self.parts(part).await?;
             part = pieces.remove(0);

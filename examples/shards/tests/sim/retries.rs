@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::lock::Mutex;
 use openconsensus::{BoxFuture, GroupId, Host};
 use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
@@ -109,6 +110,11 @@ impl Cluster {
 /// Decides what happens to each write request of a client.
 trait Faults: Send + 'static {
     fn deliver(&mut self, request: Request) -> impl Future<Output = Result<Reply, Failure>> + Send;
+
+    /// Whether the directory tells the client where a key is.
+    fn locates(&self) -> bool {
+        true
+    }
 }
 
 struct Faulty<F>(Links, Arc<Mutex<F>>);
@@ -129,6 +135,10 @@ impl<F: Faults> Transport for Faulty<F> {
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>> {
         match request {
             Request::Change { .. } => Box::pin(async { self.1.lock().await.deliver(request).await }),
+            Request::Locate(_) => Box::pin(async {
+                let locates = self.1.lock().await.locates();
+                if locates { self.0.ask(address, request).await } else { Err(Failure::Unknown) }
+            }),
             request => self.0.ask(address, request),
         }
     }
@@ -330,4 +340,54 @@ fn a_delayed_copy_of_a_divided_batch_changes_nothing_after_a_merge() {
         assert_eq!(client.get(b"b").await, Ok(Some(vec![1])));
     }
     scenario(|sim| sim.run(run(sim)));
+}
+
+/// Splits the region at `b` under the first request, and holds that request for `delay`. The directory does not learn of the split.
+struct SplitUnderFirst {
+    cluster: Cluster,
+    delay: Duration,
+    /// The first request that starts with this key is lost.
+    lost: Option<u8>,
+}
+
+impl Faults for SplitUnderFirst {
+    async fn deliver(&mut self, request: Request) -> Result<Reply, Failure> {
+        if self.locates() {
+            self.cluster.toggle_boundary(b'b').await;
+            self.cluster.runtime.let_pass(self.delay).await;
+        }
+        let Request::Change { command: Command::Write { writes, .. }, .. } = &request else { panic!() };
+        if self.lost.take_if(|key| writes[0].key == [*key]).is_some() {
+            return Err(Failure::Unknown);
+        }
+        self.cluster.send(&request).await
+    }
+
+    fn locates(&self) -> bool {
+        self.cluster.regions.len() == 1
+    }
+}
+
+async fn write_across_split(sim: &Sim, batches: &[&[u8]], delay: Duration, lost: Option<u8>) {
+    let (world, cluster) = Cluster::start(sim).await;
+    let (client, faults) = client(&world, SplitUnderFirst { cluster, delay, lost });
+    assert_eq!(client.get(b"a").await, Ok(None));
+    let write = |keys: &&[u8]| client.put_all(keys.iter().map(|key| (vec![*key], Some(vec![1]))).collect());
+    assert_eq!(join_all(batches.iter().map(write)).await, vec![Ok(()); batches.len()]);
+    for key in batches.concat() {
+        assert_eq!(faults.lock().await.cluster.get(key).await.0, Some(vec![1]));
+    }
+}
+
+/// The first rejection reveals the new routes. Later rejections and timeouts must not discard them.
+#[test]
+fn concurrent_batches_follow_a_split_without_the_directory() {
+    for lost in [None, Some(b'a')] {
+        scenario(|sim| sim.run(write_across_split(sim, &[b"cd", b"ab", b"ef"], Duration::ZERO, lost)));
+    }
+}
+
+#[test]
+fn a_batch_follows_a_split_after_a_slow_first_attempt() {
+    scenario(|sim| sim.run(write_across_split(sim, &[b"ab"], Duration::from_secs(10), None)));
 }
