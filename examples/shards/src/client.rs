@@ -10,7 +10,7 @@ use openconsensus::{AsyncRuntime, GroupId};
 use crate::command::{Answer, Command, Refused};
 use crate::limits::INVALID;
 use crate::protocol::{Failure, Reply, Request, Transport};
-use crate::region::Key;
+use crate::region::{Key, Region};
 use crate::route::{Route, Routes};
 use crate::transaction::{Refusal, Write};
 use crate::versions::{LATEST, Timestamp, Value};
@@ -173,6 +173,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         (routes.find(key).as_ref() == Some(used)).then(|| change(&mut routes))
     }
 
+    /// Corrects a route whose region has rejected some key, and is `now` this. Returns whether that revealed the route to `key`.
+    fn correct(&self, key: &[u8], used: &Route, now: &Region) -> bool {
+        // The other keys of a batch may have been grouped by an older route.
+        let is_current = now.contains(key) && now.end == used.region.end;
+        !is_current && self.amend(key, used, |routes| routes.correct(key, now)) == Some(true)
+    }
+
     /// Asks the region of a key until it has answered, and settles what a transaction has locked. `request` is told the region. It may arrive more than
     /// once, and must do no harm then. Returns what was refused for good, and also that some of many keys are in another region.
     async fn ask<V>(
@@ -200,18 +207,12 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                             continue;
                         }
                     }
-                    // The route is current: the keys were grouped before it was corrected.
-                    Err(Failure::Refused(Refused::OtherRegion(now)))
-                        if has_many_keys && now.contains(key) && now.end == region.end =>
-                    {
-                        return Ok(Err(Refused::OtherRegion(now)));
-                    }
                     Err(Failure::Refused(Refused::OtherRegion(now))) => {
-                        let is_corrected = self.amend(key, &route, |routes| routes.correct(key, &now));
+                        let is_corrected = self.correct(key, &route, &now);
                         if has_many_keys {
                             return Ok(Err(Refused::OtherRegion(now)));
                         }
-                        if is_corrected == Some(true) {
+                        if is_corrected {
                             continue;
                         }
                         last = format!("{region} has become {now}");
