@@ -261,11 +261,7 @@ async fn run(command: Command) -> Result<Exit> {
             let status = status(&args.store.client()?).await?;
             show(args.json, &status.regions, || status.region_table())?;
         }
-        Command::Why { store, region } => {
-            if let Reply::Reason(reason) = store.client()?.ask_directory(|| Request::Why(region)).await? {
-                write_line(format_args!("{reason}"))?;
-            }
-        }
+        Command::Why { store, region } => why(&store.client()?, region).await?,
         Command::Split { store, key } => wish(&store, &Wish::Split(key.into())).await?,
         Command::Merge { store, region } => wish(&store, &Wish::Merge(region)).await?,
         Command::Balance { store } => wish(&store, &Wish::Balance).await?,
@@ -275,6 +271,16 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Recover(args) => return recover::run(args).await,
     }
     Ok(Exit::Done)
+}
+
+async fn why(client: &Client<TokioRuntime, Grpc>, region: GroupId) -> Result<()> {
+    if !client.overview().await?.map.directory.regions.contains_key(&region) {
+        return Err(Failure::negative(format!("region {region} is not known")));
+    }
+    match client.ask_directory(|| Request::Why(region)).await? {
+        Reply::Reason(reason) => write_line(format_args!("{reason}")),
+        _ => Ok(()),
+    }
 }
 
 async fn drain(store: &StoreArgs, host: u64, undo: bool, wait: bool) -> Result<()> {

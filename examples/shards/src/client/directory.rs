@@ -55,7 +55,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         attempt: impl Fn(String) -> F,
     ) -> Result<V, Error> {
         let mut attempts = self.attempts();
-        let mut causes = BTreeMap::new();
+        let (mut causes, mut saw_follower) = (BTreeMap::new(), false);
         loop {
             let hosts = self.directory_hosts();
             self.transport().discover(&self.inner.runtime, &hosts).await?;
@@ -71,6 +71,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(failure) => failure,
                 };
                 causes.insert(host.clone(), self.transport().describe(&host, &failure));
+                saw_follower |= matches!(failure, Failure::NotLeader(_));
                 // Its redirect may be stale, so all other hosts come before it is asked again.
                 hosts.push(host);
                 if let Failure::NotLeader(Some(leader)) = failure {
@@ -81,7 +82,10 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             }
             if !self.may_try_again(&mut attempts).await {
                 let causes = causes.into_values().collect::<Vec<_>>().join("; ");
-                return Err(Error::Unavailable(format!("the request to the directory failed: {causes}")));
+                let hint = if saw_follower { "; check that a quorum of its hosts is up" } else { "" };
+                return Err(Error::Unavailable(format!(
+                    "the request to the directory failed: {causes}{hint}"
+                )));
             }
         }
     }

@@ -14,6 +14,10 @@ use crate::{Shard, command};
 /// After an operator has asked for it, the scheduler does away with small differences for so long.
 const BALANCE_TIME: Duration = Duration::from_secs(60);
 
+fn unknown(region: GroupId) -> String {
+    format!("region {region} is not known")
+}
+
 impl Desk {
     /// Notes what an operator wants, or answers why it cannot be.
     pub(super) async fn note(&self, raft: &Raft<Shard>, now: Instant, wish: Wish) -> Result<Reply, Failure> {
@@ -70,7 +74,7 @@ impl Desk {
     /// Whether a region can get the keys of the next region; if not, why.
     fn check_merge(&self, region: GroupId) -> Result<(), String> {
         let (state, directory) = self.state_and_directory();
-        let placed = directory.regions.get(&region).ok_or_else(|| format!("region {region} is not known"))?;
+        let placed = directory.regions.get(&region).ok_or_else(|| unknown(region))?;
         let next = placed.region.next.ok_or_else(|| format!("region {region} is the last one"))?;
         // Not known before it is reported. If it is too large, it refuses to close.
         let bytes = state.regions.get(&next).map_or(0, |behind| behind.bytes);
@@ -82,8 +86,8 @@ impl Desk {
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {
         let directory = self.directory();
-        let placed = directory.regions.get(&region);
-        let replica = placed.and_then(|placed| placed.replicas.keys().find(|id| **id % HOSTS_MAX == host));
+        let placed = directory.regions.get(&region).ok_or_else(|| unknown(region))?;
+        let replica = placed.replicas.keys().find(|id| **id % HOSTS_MAX == host);
         replica.copied().ok_or_else(|| format!("region {region} has no replica on host {host}"))
     }
 }

@@ -127,6 +127,7 @@ fn one_survivor_of_three_recovers_the_deployment() {
     site.fill(&first);
     drop(first);
     until("the health check to fail", || get(&second.metrics, "/health").0.contains("503"));
+    assert!(site.ask(&second, "status").unwrap_err().contains("quorum"));
     let recover = |dirs| site.run(&format!("recover {dirs} --data-dir new1 --address 127.0.0.1:1"));
     recover("2").expect_err("host 2 is running");
     drop(second);
@@ -168,4 +169,14 @@ fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
     until("the rejection", || get(&second.metrics, "/health").1.contains("host 1 responds there"));
     assert_eq!(site.list(&first, "status").len(), 1);
     site.assert_has_data(&first);
+}
+
+#[test]
+fn a_command_that_names_an_unknown_region_fails() {
+    let site = Site(TempDir::new().unwrap());
+    let host = site.serve("1 --data-dir 1", None);
+    until("the first region", || site.ask(&host, "why 1").is_ok());
+    for line in ["why 999", "merge 999", "lead 999 1", "move 999 1 1"] {
+        assert_eq!(site.ask(&host, line), Err("shards: region 999 is not known\n".into()), "{line}");
+    }
 }
