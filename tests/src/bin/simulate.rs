@@ -7,7 +7,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use openconsensus_tests::simulation::{Effort, Report, Run, Sabotage, Story, campaign, replay, run};
+use openconsensus_tests::simulation::{
+    Effort, PRIORITY_SEEDS, Report, Run, Sabotage, Story, campaign, replay, run,
+};
 
 const USAGE: &str = "\
 Simulates clusters of engines under faults and checks everything that Raft promises.
@@ -114,7 +116,8 @@ fn run_many(options: &Options) -> ExitCode {
     if let Some(run) = report.violations.first() {
         return tell(run, options);
     }
-    let missing = report.missing();
+    // Seeds with election priorities omit some faults.
+    let missing = if options.from < PRIORITY_SEEDS { report.missing() } else { Vec::new() };
     if !missing.is_empty() {
         eprintln!("the simulation is silent: in all these runs there were no {}", missing.join(", no "));
         return ExitCode::FAILURE;
