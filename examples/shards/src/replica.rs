@@ -15,13 +15,13 @@ use openconsensus::{
 use crate::Shard;
 use crate::command::{Answer, Command, Refused};
 use crate::directory::{self, DIRECTORY, Directory};
-use crate::region::Key;
 use crate::store::{Contents, Replica, Row, Store, Tables};
 use crate::transaction::Refusal;
-use crate::versions::{Timestamp, decode, encode};
+use crate::versions::{Garbage, Timestamp, decode, encode};
 
-/// So many versions are removed by one command at most.
-const COLLECTED_MAX: usize = 1000;
+mod gc;
+
+use gc::{Swept, split_at_next_gc};
 
 /// So many bytes of a snapshot go in one piece, about.
 const PIECE_BYTES: usize = 256 << 10;
@@ -53,31 +53,6 @@ pub struct RegionMachine {
     swept: Swept,
 }
 
-/// The keys before `next` have no garbage at `before`, so the next GC command can start there.
-///
-/// It only saves work. A replica that has restarted, or runs an earlier release, scans from the start and removes the same rows.
-#[derive(Debug, Default)]
-struct Swept {
-    before: Timestamp,
-    next: Key,
-}
-
-impl Swept {
-    /// Starts over if the command may turn a version of a swept key into garbage.
-    fn prepare_for(&mut self, command: &Command) {
-        match command {
-            Command::Collect { before } if *before != self.before => {
-                *self = Self { before: *before, next: Key::new() }
-            }
-            Command::Write { commit, .. } | Command::Commit { commit, .. } if *commit <= self.before => {
-                self.next.clear()
-            }
-            Command::Begin(_) | Command::Join { .. } => self.next.clear(),
-            _ => {}
-        }
-    }
-}
-
 impl RegionMachine {
     pub(crate) fn new(
         group: GroupId,
@@ -92,6 +67,55 @@ impl RegionMachine {
         }
         Ok(Self { group, store, applied, directory, born, swept: Swept::default() })
     }
+
+    /// Applies a batch in one transaction. Only its first entry may be a GC command.
+    async fn apply_atomically(&mut self, batch: ApplyBatch<Shard>) -> io::Result<Vec<Response>> {
+        let (group, directory) = (self.group, self.directory.clone());
+        let garbage = match batch.entries().iter().next() {
+            Some(first) => self.swept.find_garbage(&self.store, group, first).await?,
+            None => None,
+        };
+        let is_new_membership = self.applied.membership.log_id != batch.applied_state().membership.log_id;
+        let swept = std::mem::take(&mut self.swept);
+        let membership =
+            std::mem::replace(&mut self.applied, batch.applied_state().clone()).membership.membership;
+        let work = move |tables: &mut Tables<'_>| {
+            let replica = tables.replica(group)?.ok_or_else(removed)?;
+            let before = replica.clone();
+            let mut applying = Applying {
+                group,
+                tables,
+                replica,
+                membership,
+                directory: &directory,
+                born: Vec::new(),
+                swept,
+                garbage,
+            };
+            let mut responses = Vec::with_capacity(batch.commands_len());
+            for entry in batch.entries().iter() {
+                responses.extend(applying.apply(entry)?);
+            }
+            let Applying { tables, mut replica, born, swept, .. } = applying;
+            replica.is_new = false;
+            if replica != before {
+                tables.put_replica(group, &replica)?;
+            }
+            tables.advance_applied(group, batch.applied_state(), is_new_membership)?;
+            Ok((responses, born, swept))
+        };
+        let (responses, born, swept) = self.store.apply(work).await?;
+        self.swept = swept;
+        for born in born {
+            // Nobody opens it any more when the host stops. It is found at the next start.
+            let _ = self.born.unbounded_send(born);
+        }
+        Ok(responses)
+    }
+}
+
+fn removed() -> io::Error {
+    io::Error::other("the replica was removed")
 }
 
 /// What one batch works on.
@@ -104,6 +128,8 @@ struct Applying<'a, 't> {
     directory: &'a RwLock<Directory>,
     born: Vec<Born>,
     swept: Swept,
+    /// What the first entry removes, if it is a GC command. No other entry is one.
+    garbage: Option<Garbage>,
 }
 
 impl Applying<'_, '_> {
@@ -148,10 +174,10 @@ impl Applying<'_, '_> {
                 Ok(Answer::Became(rows.look_at(entry.time, *start, primary)?))
             }
             Command::Collect { before } => {
-                let count =
-                    rows.collect((&region.start, &region.end), &mut self.swept.next, *before, COLLECTED_MAX)?;
+                let garbage = self.garbage.take().expect("a GC command starts its batch");
+                rows.remove_garbage((&region.start, &region.end), &garbage, *before)?;
                 self.replica.collected = collected.max(*before);
-                Ok(Answer::Collected(count))
+                Ok(Answer::Collected(garbage.len() as u64))
             }
             Command::Begin(region) => {
                 if self.replica.region.version == 0 {
@@ -249,43 +275,13 @@ impl RaftStateMachine<Shard> for RegionMachine {
         false
     }
 
-    async fn apply(&mut self, batch: ApplyBatch<Shard>) -> io::Result<Vec<Response>> {
-        let (group, directory) = (self.group, self.directory.clone());
-        let is_new_membership = self.applied.membership.log_id != batch.applied_state().membership.log_id;
-        let swept = std::mem::take(&mut self.swept);
-        let membership =
-            std::mem::replace(&mut self.applied, batch.applied_state().clone()).membership.membership;
-        let work = move |tables: &mut Tables<'_>| {
-            let replica =
-                tables.replica(group)?.ok_or_else(|| io::Error::other("the replica was removed"))?;
-            let before = replica.clone();
-            let mut applying = Applying {
-                group,
-                tables,
-                replica,
-                membership,
-                directory: &directory,
-                born: Vec::new(),
-                swept,
-            };
-            let mut responses = Vec::with_capacity(batch.commands_len());
-            for entry in batch.entries().iter() {
-                responses.extend(applying.apply(entry)?);
-            }
-            let Applying { tables, mut replica, born, swept, .. } = applying;
-            replica.is_new = false;
-            if replica != before {
-                tables.put_replica(group, &replica)?;
-            }
-            tables.advance_applied(group, batch.applied_state(), is_new_membership)?;
-            Ok((responses, born, swept))
-        };
-        let (responses, born, swept) = self.store.apply(work).await?;
-        self.swept = swept;
-        for born in born {
-            // Nobody opens it any more when the host stops. It is found at the next start.
-            let _ = self.born.unbounded_send(born);
+    async fn apply(&mut self, mut batch: ApplyBatch<Shard>) -> io::Result<Vec<Response>> {
+        let mut responses = Vec::new();
+        while let Some((head, tail)) = split_at_next_gc(batch.entries()) {
+            responses.extend(self.apply_atomically(ApplyBatch::new(&self.applied, head)).await?);
+            batch = ApplyBatch::new(&self.applied, tail);
         }
+        responses.extend(self.apply_atomically(batch).await?);
         Ok(responses)
     }
 
@@ -331,7 +327,7 @@ impl RaftStateMachine<Shard> for RegionMachine {
         };
         let state = applied.clone();
         let replace = move |tables: &mut Tables<'_>| {
-            let old = tables.replica(group)?.ok_or_else(|| io::Error::other("the replica was removed"))?;
+            let old = tables.replica(group)?.ok_or_else(removed)?;
             tables.clear(&old)?;
             tables.put_replica(group, &Replica { id: old.id, space, is_new: false, ..received })?;
             directory.iter().try_for_each(|directory| tables.put_directory(directory))?;

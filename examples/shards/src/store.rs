@@ -425,4 +425,6 @@ impl Row {
 }
 
 #[cfg(test)]
+mod gc_tests;
+#[cfg(test)]
 mod tests;

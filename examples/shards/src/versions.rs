@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::region::Key;
 
+mod garbage;
 mod scan;
+
+pub(crate) use garbage::Garbage;
 
 /// A value: any bytes.
 pub type Value = Vec<u8>;
@@ -302,60 +305,5 @@ impl<'t> Rows<'_, 't> {
         self.versions.retain_in(range, |_, _| false).map_err(io_error)?;
         self.marks.retain_in(range, |_, ()| false).map_err(io_error)?;
         self.locks.retain_in(lock_range(self.space, from, to), |_, _| false).map_err(io_error)
-    }
-
-    /// Removes about `limit` versions that no snapshot at `before` or later needs, and returns how many. Skips the keys before `next`, which
-    /// must have no such versions, and advances it.
-    pub(crate) fn collect(
-        &mut self,
-        (from, to): (&[u8], &[u8]),
-        next: &mut Key,
-        before: Timestamp,
-        limit: usize,
-    ) -> io::Result<u64> {
-        let mut useless: Vec<(Key, u64)> = Vec::new();
-        let mut seen: Option<Key> = None;
-        // It goes behind all that it hides.
-        let mut deletion: Option<(Key, u64)> = None;
-        for row in
-            self.versions.range(version_range(self.space, from.max(next.as_slice()), to)).map_err(io_error)?
-        {
-            let (place, version) = row.map_err(io_error)?;
-            let (_, key, place) = place.value();
-            if limit <= useless.len() {
-                break;
-            }
-            if before < !place {
-                continue;
-            }
-            // The first of them is what the key was at that time. If it was deleted, that need not be remembered either.
-            if seen.as_deref() == Some(key) {
-                useless.push((key.into(), place));
-                continue;
-            }
-            seen = Some(key.into());
-            useless.extend(deletion.take());
-            if Version::parse(version.value())?.1.is_none() {
-                deletion = Some((key.into(), place));
-            }
-        }
-        if let Some(last) = seen {
-            *next = last;
-        }
-        if useless.len() < limit {
-            useless.extend(deletion);
-        }
-        for (key, place) in &useless {
-            let removed = self.versions.remove((self.space, key.as_slice(), *place)).map_err(io_error)?;
-            self.grown -= removed.map_or(0, |version| row_bytes(key, version.value()));
-        }
-        let range = version_range(self.space, from, to);
-        let stays = |(_, key, start): (u64, &[u8], u64), ()| {
-            let stays = before <= start;
-            self.grown -= if stays { 0 } else { row_bytes(key, &[]) };
-            stays
-        };
-        self.marks.retain_in(range, stays).map_err(io_error)?;
-        Ok(useless.len() as u64)
     }
 }

@@ -289,6 +289,13 @@ fn a_transaction_that_was_given_up_cannot_write_any_more() {
     });
 }
 
+/// Runs one GC step with a limit of one version, and returns how many it removed.
+fn collect_one(rows: &mut Rows<'_, '_>, next: &mut Key, before: Timestamp) -> usize {
+    let garbage = rows.reader().find_garbage((b"", b""), next, before, 1).unwrap();
+    rows.remove_garbage((b"", b""), &garbage, before).unwrap();
+    garbage.len()
+}
+
 #[test]
 fn versions_that_nobody_reads_any_more_are_removed_and_no_deleted_key_comes_back() {
     with_rows(|rows| {
@@ -299,7 +306,7 @@ fn versions_that_nobody_reads_any_more_are_removed_and_no_deleted_key_comes_back
         transact(rows, 80, 82, &[put("a", "80")]);
         rows.give_up(20, &keys(&["a"])).unwrap().unwrap();
         let mut next = Key::new();
-        while 0 < rows.collect((b"", b""), &mut next, 70, 1).unwrap() {
+        while 0 < collect_one(rows, &mut next, 70) {
             assert_eq!(
                 [get(rows, "a", 70), get(rows, "b", 70), get(rows, "a", 82)],
                 [some("50"), Ok(None), some("80")]
@@ -355,7 +362,7 @@ fn gc_continues_at_the_key_where_it_stopped() {
             transact(rows, start, start + 2, &[put("a", "1"), put("b", "1"), put("c", "1")]);
         }
         let mut next = b"b".to_vec();
-        let counts = [(); 3].map(|()| rows.collect((b"", b""), &mut next, 70, 1).unwrap());
+        let counts = [(); 3].map(|()| collect_one(rows, &mut next, 70));
         assert_eq!((counts, next), ([1, 1, 0], b"c".into()));
         assert_eq!(get(rows, "a", 12), some("1"));
     });
