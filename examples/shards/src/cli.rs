@@ -3,11 +3,13 @@
 mod transfer;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
 use comfy_table::Table;
 use kv::address::parse_port;
+use kv::cli::parse_seconds;
 use kv::format::escape;
 use kv::outcome::{Exit, Failure, Result, write_line};
 use kv::tls::TlsArgs;
@@ -163,6 +165,9 @@ pub struct StoreArgs {
         value_parser = parse_port
     )]
     hosts: Vec<String>,
+    /// How long to retry a request, in seconds. Keep it below the hosts' --retention
+    #[arg(long, env = "SHARDS_TIMEOUT", default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
+    timeout: Duration,
     #[command(flatten)]
     tls: TlsArgs,
 }
@@ -183,7 +188,7 @@ impl StoreArgs {
     ///
     /// The certificates cannot be used.
     pub(crate) fn client(&self) -> Result<Client<TokioRuntime, Grpc>> {
-        Ok(Grpc::new(self.tls.tls("shards", false)?).client(self.hosts.clone()))
+        Ok(Grpc::new(self.tls.tls("shards", false)?).client(self.hosts.clone()).with_timeout(self.timeout))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, GroupId};
 
@@ -15,6 +15,7 @@ use crate::route::{Route, Routes};
 use crate::transaction::{Refusal, Write};
 use crate::versions::{LATEST, Timestamp, Value};
 
+mod attempts;
 mod batch;
 mod commit;
 mod cursor;
@@ -27,12 +28,8 @@ pub use cursor::Cursor;
 use link::Link;
 pub use transaction::Transaction;
 
-/// How long a request may take, with all that is tried.
+/// The default deadline of a request, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Before something is tried again. Short at first, because a region that was split has a leader after some milliseconds.
-const PAUSE: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,6 +55,7 @@ impl Error {
 /// A client of the store. Cheap to clone; all clones are one.
 pub struct Client<R, T> {
     inner: Arc<Inner<R, T>>,
+    timeout: Duration,
 }
 
 struct Inner<R, T> {
@@ -69,12 +67,6 @@ struct Inner<R, T> {
     random: Mutex<fastrand::Rng>,
     /// The latest time that this client has heard of.
     latest: AtomicU64,
-}
-
-/// Tries something again and again, with pauses, until its time is over.
-struct Attempts {
-    until: Instant,
-    pause: Duration,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -95,26 +87,18 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 random,
                 latest: AtomicU64::new(0),
             }),
+            timeout: TIMEOUT,
         }
+    }
+
+    /// Sets how long a request is retried; the default is 10 s. Keep it below the hosts' retention, after which a retried write may apply twice.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     pub(crate) fn transport(&self) -> &Link<T> {
         &self.inner.transport
-    }
-
-    fn attempts(&self) -> Attempts {
-        Attempts { until: self.inner.runtime.now() + TIMEOUT, pause: PAUSE }
-    }
-
-    /// Waits before the next attempt. `false` when the time is over.
-    async fn may_try_again(&self, attempts: &mut Attempts) -> bool {
-        let at = self.inner.runtime.now() + attempts.pause;
-        attempts.pause = (attempts.pause * 2).min(PAUSE_MAX);
-        if attempts.until < at {
-            return false;
-        }
-        self.inner.runtime.sleep_until(at).await;
-        true
     }
 
     /// Returns all that are known, if some of these were not.
@@ -195,7 +179,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 self.route(key).await.map_err(|error| if was_sent { Error::Unknown } else { error })?;
             let Route { region, hosts } = &route;
             if let Some(host) = hosts.front() {
-                match self.inner.transport.ask(host, request(region.id)).await {
+                let timeout = attempts.response_timeout(host, self.inner.runtime.now());
+                match self.inner.transport.ask_within(timeout, host, request(region.id)).await {
                     Ok(reply) => return take(reply).map(Ok),
                     Err(
                         Failure::Locked(locked)
@@ -225,8 +210,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         last = self.transport().describe(host, format_args!("does not lead {region}"));
                         let is_known = leader.is_some();
                         self.amend(key, &route, |routes| routes.turn(key, leader));
-                        if is_known && attempts.pause == PAUSE {
-                            attempts.pause = PAUSE + PAUSE;
+                        if is_known && attempts.skip_first_pause() {
                             continue;
                         }
                     }
@@ -235,6 +219,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Unknown) => {
                         was_sent = matches!(request(region.id), Request::Change { .. });
                         last = self.transport().describe(host, "no response");
+                        attempts.note_timeout(host);
                         self.amend(key, &route, |routes| routes.turn(key, None));
                     }
                     Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
@@ -244,7 +229,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 }
             }
             if !self.may_try_again(&mut attempts).await {
-                return Err(if was_sent { Error::Unknown } else { Error::Unavailable(last) });
+                return Err(timed_out(was_sent, last));
             }
         }
     }
@@ -325,6 +310,14 @@ fn write_command((writer, is_transaction): (u64, bool), after: Timestamp, writes
     Command::Write { writer, after, is_transaction, commit: 0, term: 0, writes: writes.to_vec() }
 }
 
+fn timed_out(was_sent: bool, cause: String) -> Error {
+    if !was_sent {
+        return Error::Unavailable(cause);
+    }
+    tracing::warn!(cause, "a write timed out");
+    Error::Unknown
+}
+
 fn refused(refused: Refused) -> Error {
     match refused {
         Refused::Transaction(refusal) => Error::Conflict(refusal),
@@ -338,7 +331,7 @@ fn unexpected(reply: &Reply) -> Error {
 
 impl<R, T> Clone for Client<R, T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
+        Self { inner: self.inner.clone(), timeout: self.timeout }
     }
 }
 

@@ -15,7 +15,7 @@ use tonic::{Code, Request as Call, Response, Status};
 
 use crate::client::Client;
 use crate::control::{ControlRequest, ControlResponse, Delivery, DeploymentId, LinkError};
-use crate::protocol::{Failure, Reply, Request, Transport};
+use crate::protocol::{Failure, RESPONSE_TIMEOUT, Reply, Request, Transport};
 use crate::replicas::Logs;
 use crate::server::Server;
 use generated::shards_client::ShardsClient;
@@ -27,9 +27,8 @@ mod generated {
     include!("../proto/shards.v1.rs");
 }
 
-/// How long a host may take to connect, and to answer. Another one is asked then: all questions may be repeated.
+/// How long a host may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The most bytes of a question or an answer.
 const BYTES_MAX: usize = 64 << 20;
@@ -89,6 +88,7 @@ impl Grpc {
 
     async fn call<V: DeserializeOwned>(
         &self,
+        timeout: Duration,
         deployment: Option<DeploymentId>,
         address: &str,
         request: impl Serialize,
@@ -100,7 +100,7 @@ impl Grpc {
             call.metadata_mut().insert(DEPLOYMENT, to_metadata(deployment));
         }
         let mut host = self.connect(address).await.map_err(LinkError::Unreachable)?;
-        let cause = match tokio::time::timeout(ANSWER_TIMEOUT, host.ask(call)).await {
+        let cause = match tokio::time::timeout(timeout, host.ask(call)).await {
             Ok(Ok(answer)) => match postcard::from_bytes(&answer.into_inner().postcard) {
                 Ok(response) => return Ok(response),
                 Err(error) => {
@@ -115,7 +115,7 @@ impl Grpc {
                     std::error::Error::source(&status).map_or_else(|| status.message().into(), root_cause)
                 }
             },
-            Err(_) => format!("timed out after {ANSWER_TIMEOUT:?}"),
+            Err(_) => format!("timed out after {timeout:.1?}"),
         };
         self.connections().remove(address);
         Err(LinkError::NoResponse(cause))
@@ -157,7 +157,7 @@ pub(crate) fn check_deployment<L: Logs>(
 
 impl Transport for Grpc {
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(async move { self.call(None, address, request).await? })
+        Box::pin(async move { self.call(RESPONSE_TIMEOUT, None, address, request).await? })
     }
 
     fn ask_in<'a>(
@@ -166,7 +166,17 @@ impl Transport for Grpc {
         address: &'a str,
         request: Request,
     ) -> BoxFuture<'a, Delivery<Reply>> {
-        Box::pin(self.call(deployment, address, request))
+        self.ask_within(RESPONSE_TIMEOUT, deployment, address, request)
+    }
+
+    fn ask_within<'a>(
+        &'a self,
+        timeout: Duration,
+        deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, Delivery<Reply>> {
+        Box::pin(self.call(timeout, deployment, address, request))
     }
 
     fn control<'a>(
@@ -175,7 +185,7 @@ impl Transport for Grpc {
         address: &'a str,
         request: ControlRequest,
     ) -> BoxFuture<'a, Delivery<ControlResponse>> {
-        Box::pin(self.call(deployment, address, (CONTROL, request)))
+        Box::pin(self.call(RESPONSE_TIMEOUT, deployment, address, (CONTROL, request)))
     }
 }
 

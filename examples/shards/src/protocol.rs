@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use openconsensus::{BoxFuture, GroupId, Index};
 use serde::{Deserialize, Serialize};
@@ -171,6 +172,9 @@ pub enum Failure {
     Unavailable(String),
 }
 
+/// How long a client first waits for a host's response, before it tries another host.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+
 /// Delivers requests to hosts.
 pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
     /// Sends a request to the host at `address`. Returns [`Failure::Unknown`] if it may have arrived and no response came within a few seconds.
@@ -184,6 +188,17 @@ pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
         request: Request,
     ) -> BoxFuture<'a, Delivery<Reply>> {
         Box::pin(async move { Ok(self.ask(address, request).await) })
+    }
+
+    /// Like [`ask_in`](Self::ask_in), but waits for the response for `timeout`. The default keeps the transport's own timeout.
+    fn ask_within<'a>(
+        &'a self,
+        _timeout: Duration,
+        deployment: Option<DeploymentId>,
+        address: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, Delivery<Reply>> {
+        self.ask_in(deployment, address, request)
     }
 
     /// Sends a control request. The default fails with [`LinkError::Unsupported`].

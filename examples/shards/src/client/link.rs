@@ -98,6 +98,15 @@ impl<T: Transport> Link<T> {
         self.flatten(address, self.transport.ask_in(self.deployment(), address, request).await)
     }
 
+    pub(super) async fn ask_within(
+        &self,
+        timeout: Duration,
+        address: &str,
+        request: Request,
+    ) -> Result<Reply, Failure> {
+        self.flatten(address, self.transport.ask_within(timeout, self.deployment(), address, request).await)
+    }
+
     /// Turns a link error into the failure that makes a client try another host, and records it.
     pub(crate) fn flatten<V>(&self, address: &str, delivery: Delivery<V>) -> Result<V, Failure> {
         match delivery {

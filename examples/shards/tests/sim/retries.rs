@@ -391,3 +391,19 @@ fn concurrent_batches_follow_a_split_without_the_directory() {
 fn a_batch_follows_a_split_after_a_slow_first_attempt() {
     scenario(|sim| sim.run(write_across_split(sim, &[b"ab"], Duration::from_secs(10), None)));
 }
+
+#[test]
+fn a_write_outlasts_an_outage_that_is_shorter_than_its_timeout() {
+    async fn run(sim: &Sim) {
+        let (world, cluster) = Cluster::start(sim).await;
+        let (hasty, patient) = (world.client(), world.client().with_timeout(Duration::from_secs(60)));
+        world.cut_clients(&[1]);
+        let heal = async {
+            cluster.runtime.let_pass(Duration::from_secs(30)).await;
+            world.cut_clients(&[]);
+        };
+        let (hasty, patient, ()) = futures::join!(hasty.put(b"a", None), patient.put(b"b", None), heal);
+        assert!(hasty.is_err() && patient.is_ok(), "{hasty:?}, {patient:?}");
+    }
+    scenario(|sim| sim.run(run(sim)));
+}

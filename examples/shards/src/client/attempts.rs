@@ -1,0 +1,57 @@
+//! When a client retries a request, and how long it waits for each response.
+
+use std::time::{Duration, Instant};
+
+use openconsensus::AsyncRuntime;
+
+use super::Client;
+use crate::protocol::{RESPONSE_TIMEOUT, Transport};
+
+/// The first pause before a retry. It is short, because a new region has a leader within milliseconds.
+const PAUSE: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The retries of one request.
+pub(super) struct Attempts {
+    until: Instant,
+    pause: Duration,
+    /// The host of each attempt that got no response.
+    timed_out: Vec<String>,
+}
+
+impl Attempts {
+    /// Doubles each time that `host` does not respond. Otherwise no attempt would succeed on a slow link or disk.
+    pub(super) fn response_timeout(&self, host: &str, now: Instant) -> Duration {
+        let timeouts = self.timed_out.iter().filter(|other| *other == host).count();
+        let doubled = RESPONSE_TIMEOUT.saturating_mul(2_u32.saturating_pow(timeouts as u32));
+        doubled.min(self.until.saturating_duration_since(now)).max(RESPONSE_TIMEOUT)
+    }
+
+    pub(super) fn note_timeout(&mut self, host: &str) {
+        self.timed_out.push(host.into());
+    }
+
+    /// Whether this is the first retry, which then needs no pause.
+    pub(super) fn skip_first_pause(&mut self) -> bool {
+        let is_first = self.pause == PAUSE;
+        self.pause = self.pause.max(2 * PAUSE);
+        is_first
+    }
+}
+
+impl<R: AsyncRuntime, T: Transport> Client<R, T> {
+    pub(super) fn attempts(&self) -> Attempts {
+        Attempts { until: self.inner.runtime.now() + self.timeout, pause: PAUSE, timed_out: Vec::new() }
+    }
+
+    /// Waits before the next attempt. Returns `false` at the deadline.
+    pub(super) async fn may_try_again(&self, attempts: &mut Attempts) -> bool {
+        let at = self.inner.runtime.now() + attempts.pause;
+        attempts.pause = (attempts.pause * 2).min(PAUSE_MAX);
+        if attempts.until < at {
+            return false;
+        }
+        self.inner.runtime.sleep_until(at).await;
+        true
+    }
+}
