@@ -90,6 +90,8 @@ def transfer(command: str, lines: int, value: bytes = b"") -> int:
 
 def size(megabytes: int) -> None:
     lines = megabytes * 1_000_000 // LINE_BYTES
+    # The hosts share one disk, and a saturated virtual disk can stall for longer than the default.
+    os.environ["SHARDS_TIMEOUT"] = "50"
 
     def collect() -> int:
         memory = transfer("import", lines, b"x")

@@ -175,8 +175,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let mut attempts = self.attempts();
         let (mut was_sent, mut last, mut resolved) = (false, String::new(), None);
         loop {
-            let route =
-                self.route(key).await.map_err(|error| if was_sent { Error::Unknown } else { error })?;
+            let route = self.route(key).await.map_err(|error| failed(was_sent, error))?;
             let Route { region, hosts } = &route;
             if let Some(host) = hosts.front() {
                 let timeout = attempts.response_timeout(host, self.inner.runtime.now());
@@ -223,13 +222,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         self.amend(key, &route, |routes| routes.turn(key, None));
                     }
                     Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
-                        return Err(if was_sent { Error::Unknown } else { Error::Unavailable(reason) });
+                        return Err(failed(was_sent, Error::Unavailable(reason)));
                     }
                     Err(Failure::Unavailable(reason)) => last = reason,
                 }
             }
             if !self.may_try_again(&mut attempts).await {
-                return Err(timed_out(was_sent, last));
+                return Err(failed(was_sent, Error::Unavailable(last)));
             }
         }
     }
@@ -310,11 +309,12 @@ fn write_command((writer, is_transaction): (u64, bool), after: Timestamp, writes
     Command::Write { writer, after, is_transaction, commit: 0, term: 0, writes: writes.to_vec() }
 }
 
-fn timed_out(was_sent: bool, cause: String) -> Error {
+/// The error of a request whose last attempt failed with `cause`. If an earlier attempt `was_sent`, that one may have been applied.
+fn failed(was_sent: bool, cause: Error) -> Error {
     if !was_sent {
-        return Error::Unavailable(cause);
+        return cause;
     }
-    tracing::warn!(cause, "a write timed out");
+    tracing::warn!(%cause, "a write got no response");
     Error::Unknown
 }
 
