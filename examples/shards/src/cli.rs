@@ -112,7 +112,7 @@ enum Command {
         store: StoreArgs,
         region: GroupId,
     },
-    /// Move the replica of a region from one host to another
+    /// Request that a region's replica moves from one host to another. It does not wait: check `regions`
     Move {
         #[command(flatten)]
         store: StoreArgs,
@@ -120,7 +120,7 @@ enum Command {
         from: u64,
         to: u64,
     },
-    /// Transfer the leadership of a region to its replica on HOST
+    /// Request that a region's replica on HOST becomes its leader. It does not wait: check `regions`
     Lead {
         #[command(flatten)]
         store: StoreArgs,
@@ -165,7 +165,7 @@ pub struct StoreArgs {
         value_parser = parse_port
     )]
     hosts: Vec<String>,
-    /// How long to retry a request, in seconds. Keep it below the hosts' --retention
+    /// Start no retry of a request after so many seconds. Keep it below the hosts' --retention
     #[arg(long, env = "SHARDS_TIMEOUT", default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
     timeout: Duration,
     #[command(flatten)]

@@ -62,7 +62,7 @@ pub struct ServeArgs {
     /// Time after which the replicas of an unreachable host are replaced. Use the same value on all hosts
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
     gone_after: Duration,
-    /// How long old versions stay readable. A transaction must commit within half of it. Use the same value on all hosts
+    /// How long old versions stay readable, at least 60. A transaction must commit within half of it. Use the same value on all hosts
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(60..=604_800))]
     retention: u64,
     /// Threads for networking and consensus. Default: 1 on up to two cores, otherwise one per core

@@ -6,7 +6,7 @@ use clap::Args;
 use cli_common::export::{Export, OutputArgs};
 use cli_common::format::{Keys, Pair, escape};
 use cli_common::import::{InputArgs, Sink, Summary};
-use cli_common::outcome::{Exit, Result, unless_closed, write_line};
+use cli_common::outcome::{Exit, Failure, Result, unless_closed, write_line};
 
 use crate::cli::StoreArgs;
 use crate::load::GrpcClient;
@@ -70,6 +70,13 @@ impl Sink for Regions {
 
     async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
         let writes = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        Ok(self.0.put_all(writes).await?)
+        self.0.put_all(writes).await.map_err(Failure::from).map_err(|mut failure| {
+            if matches!(failure.exit, Exit::Unavailable | Exit::Unknown) {
+                failure
+                    .text
+                    .push_str("; run the import again, with a larger --timeout if the hosts are slow");
+            }
+            failure
+        })
     }
 }

@@ -27,6 +27,10 @@ impl Attempts {
         doubled.min(self.until.saturating_duration_since(now)).max(RESPONSE_TIMEOUT)
     }
 
+    pub(super) fn has_expired(&self, now: Instant) -> bool {
+        self.until < now
+    }
+
     pub(super) fn note_timeout(&mut self, host: &str) {
         self.timed_out.push(host.into());
     }
@@ -48,7 +52,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     pub(super) async fn may_try_again(&self, attempts: &mut Attempts) -> bool {
         let at = self.inner.runtime.now() + attempts.pause;
         attempts.pause = (attempts.pause * 2).min(PAUSE_MAX);
-        if attempts.until < at {
+        if attempts.has_expired(at) {
             return false;
         }
         self.inner.runtime.sleep_until(at).await;

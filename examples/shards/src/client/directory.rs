@@ -79,6 +79,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     hosts.insert(0, leader);
                     break;
                 }
+                if attempts.has_expired(self.inner.runtime.now()) {
+                    break;
+                }
             }
             if !self.may_try_again(&mut attempts).await {
                 let causes = causes.into_values().collect::<Vec<_>>().join("; ");

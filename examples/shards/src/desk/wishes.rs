@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use openconsensus::{GroupId, Raft};
 
 use super::{Desk, is_being_split};
-use crate::directory::{Command, HOSTS_MAX, HostInfo};
+use crate::directory::{Command, DIRECTORY, HOSTS_MAX, HostInfo};
 use crate::protocol::{Failure, Reply, Wish};
 use crate::scheduler::{MERGED_BYTES_MAX, Plan};
 use crate::server::write;
@@ -47,6 +47,7 @@ impl Desk {
                 }
                 Ok((region.id, Plan::Split(Some(key))))
             }
+            Wish::Merge(DIRECTORY) => Err(format!("region {DIRECTORY} is the directory, which has no keys")),
             Wish::Merge(region) => self.check_merge(region).map(|()| (region, Plan::Merge)),
             Wish::Lead(region, host) => self.replica(region, host).map(|id| (region, Plan::Lead(id))),
             Wish::Move(_, _, to) if !self.directory().hosts.contains_key(&to) => {
@@ -55,12 +56,12 @@ impl Desk {
             Wish::Move(_, _, to) if self.state().full_hosts().contains(&to) => {
                 Err(format!("the disk of host {to} is full"))
             }
-            Wish::Move(region, from, to) if from != to && self.replica(region, to).is_ok() => {
-                Err(format!("region {region} already has a replica on host {to}"))
-            }
-            Wish::Move(region, from, to) => {
-                self.replica(region, from).map(|id| (region, Plan::Replace(id, to)))
-            }
+            Wish::Move(region, from, to) => self.replica(region, from).and_then(|id| {
+                if from != to && self.replica(region, to).is_ok() {
+                    return Err(format!("region {region} already has a replica on host {to}"));
+                }
+                Ok((region, Plan::Replace(id, to)))
+            }),
         };
         Ok(match planned {
             Ok((region, plan)) => {
@@ -81,7 +82,9 @@ impl Desk {
         if bytes < MERGED_BYTES_MAX {
             return Ok(());
         }
-        Err(format!("the next region, {next}, has {bytes} bytes; the merge limit is {MERGED_BYTES_MAX}"))
+        Err(format!(
+            "the next region, {next}, has {bytes} bytes; a merge needs fewer than {MERGED_BYTES_MAX}"
+        ))
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {

@@ -172,11 +172,13 @@ fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
 }
 
 #[test]
-fn a_command_that_names_an_unknown_region_fails() {
+fn a_command_that_names_a_wrong_id_says_so() {
     let site = Site(TempDir::new().unwrap());
     let host = site.serve("1 --data-dir 1", None);
     until("the first region", || site.ask(&host, "why 1").is_ok());
     for line in ["why 999", "merge 999", "lead 999 1", "move 999 1 1"] {
         assert_eq!(site.ask(&host, line), Err("shards: region 999 is not known\n".into()), "{line}");
     }
+    assert!(site.ask(&host, "move 1 9 1").unwrap_err().contains("no replica on host 9"));
+    assert!(site.ask(&host, "merge 0").unwrap_err().contains("directory"));
 }

@@ -407,3 +407,19 @@ fn a_write_outlasts_an_outage_that_is_shorter_than_its_timeout() {
     }
     scenario(|sim| sim.run(run(sim)));
 }
+
+#[test]
+fn no_host_is_tried_after_the_timeout() {
+    async fn run(sim: &Sim) {
+        let world = World::start(sim, 3, Goals::default()).await;
+        let client = world.client().with_timeout(Duration::from_millis(500));
+        world.client().put(b"a", None).await.unwrap();
+        client.time().await.unwrap();
+        world.cut_clients(&[1, 2, 3]);
+        let start = sim.world().elapsed();
+        client.time().await.unwrap_err();
+        // The simulated transport waits a second for each host.
+        assert!(sim.world().elapsed() - start < Duration::from_secs(2));
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
