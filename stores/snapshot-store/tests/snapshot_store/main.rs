@@ -1,10 +1,7 @@
-//! The tests of the snapshot store, in one binary.
+//! The tests of the snapshot store's files and state machine. Those of whole nodes are in `nodes.rs`.
 
-mod cluster;
 mod conformance;
 mod golden;
 mod helpers;
-mod kill;
 mod opening;
 mod types;
-mod upgrades;

@@ -142,5 +142,5 @@ async fn a_new_version_drops_a_field_only_if_it_says_so() {
 async fn the_data_of_another_application_is_not_reported_as_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     run::<Old>(dir.path(), OldCommand::Add(1)).await;
-    assert_too_new::<Map>(dir.path(), "cannot decode the state as `snapshot_store::helpers::Map`");
+    assert_too_new::<Map>(dir.path(), "cannot decode the state as `nodes::helpers::Map`");
 }

@@ -1,0 +1,7 @@
+//! Whole nodes on the snapshot store. Each state type compiles a node of its own.
+
+mod cluster;
+#[expect(dead_code, reason = "shared with main.rs")]
+mod helpers;
+mod kill;
+mod upgrades;
