@@ -86,7 +86,7 @@ impl State {
         ages
     }
 
-    fn is_down(&self, host: u64, now: Instant) -> bool {
+    pub(super) fn is_down(&self, host: u64, now: Instant) -> bool {
         self.heard.get(&host).map(|(at, _)| *at).or(self.begun).is_some_and(|at| at + SILENT <= now)
     }
 

@@ -49,6 +49,9 @@ impl Desk {
             }
             Wish::Merge(DIRECTORY) => Err(format!("region {DIRECTORY} is the directory, which has no keys")),
             Wish::Merge(region) => self.check_merge(region).map(|()| (region, Plan::Merge)),
+            Wish::Lead(_, host) | Wish::Move(_, _, host) if self.is_down(host, now) => {
+                Err(format!("host {host} is down"))
+            }
             Wish::Lead(region, host) => self.replica(region, host).map(|id| (region, Plan::Lead(id))),
             Wish::Move(_, _, to) if !self.directory().hosts.contains_key(&to) => {
                 Err(format!("host {to} is not known"))
@@ -85,6 +88,11 @@ impl Desk {
         Err(format!(
             "the next region, {next}, has {bytes} bytes; a merge needs fewer than {MERGED_BYTES_MAX}"
         ))
+    }
+
+    fn is_down(&self, host: u64, now: Instant) -> bool {
+        let (state, directory) = self.state_and_directory();
+        directory.hosts.contains_key(&host) && state.is_down(host, now)
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {

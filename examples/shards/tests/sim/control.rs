@@ -6,7 +6,7 @@ use openconsensus::AsyncRuntime;
 use openconsensus_tests::sim_runtime::Sim;
 use shards::control::{Disk, HostState, Overview};
 use shards::directory::HostInfo;
-use shards::protocol::{Report, Request, Wish};
+use shards::protocol::{Reply, Report, Request, Wish};
 use shards::scheduler::Goals;
 
 use crate::world::World;
@@ -63,6 +63,20 @@ async fn assert_serves(world: &World) {
         client.put(key, Some(key.into())).await.unwrap();
     }
     world.hosts.check();
+}
+
+#[test]
+fn a_down_host_is_given_no_leadership_and_no_replica() {
+    async fn run(sim: &Sim) {
+        let world = two_regions(sim, 3, Goals::default()).await;
+        world.hosts.kill(2);
+        until(&world, "the dead host to show", |now| now.hosts[&2].state == HostState::Down).await;
+        for wish in [Wish::Lead(1, 2), Wish::Move(1, 2, 2)] {
+            let response = world.client_of(3).ask_directory(|| Request::Wish(wish.clone())).await;
+            assert!(matches!(&response, Ok(Reply::Reason(why)) if why == "host 2 is down"), "{response:?}");
+        }
+    }
+    scenario(|sim| sim.run(run(sim)));
 }
 
 #[test]
