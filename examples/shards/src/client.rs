@@ -24,6 +24,7 @@ mod link;
 mod locks;
 mod transaction;
 
+use attempts::InDoubt;
 pub use cursor::Cursor;
 use link::Link;
 pub use transaction::Transaction;
@@ -91,7 +92,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// Sets how long a request is retried; the default is 10 s. Keep it below the hosts' retention, after which a retried write may apply twice.
+    /// Sets how long a request is retried; the default is 10 s. A write that got no response is resent for at most 50 s.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -169,16 +170,20 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     async fn ask<V>(
         &self,
         (key, has_many_keys): (&[u8], bool),
+        in_doubt: &mut InDoubt,
         request: impl Fn(GroupId) -> Request,
         take: impl Fn(Reply) -> Result<V, Error>,
     ) -> Result<Result<V, Refused>, Error> {
         let mut attempts = self.attempts();
-        let (mut was_sent, mut last, mut resolved) = (false, String::new(), None);
+        let (mut last, mut resolved) = (String::new(), None);
         loop {
-            let route = self.route(key).await.map_err(|error| failed(was_sent, error))?;
-            let Route { region, hosts } = &route;
+            let route = self.route(key).await.map_err(|error| in_doubt.error(error))?;
+            let (Route { region, hosts }, sent) = (&route, self.inner.runtime.now());
+            if !in_doubt.may_resend(sent) {
+                return Err(in_doubt.error(Error::Unavailable("a later copy could apply twice".into())));
+            }
             if let Some(host) = hosts.front() {
-                let timeout = attempts.response_timeout(host, self.inner.runtime.now());
+                let timeout = attempts.response_timeout(host, sent);
                 match self.inner.transport.ask_within(timeout, host, request(region.id)).await {
                     Ok(reply) => return take(reply).map(Ok),
                     Err(
@@ -216,19 +221,19 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Refused(Refused::OldTerm | Refused::MembersChange)) => {}
                     Err(Failure::Refused(refused)) => return Ok(Err(refused)),
                     Err(Failure::Unknown) => {
-                        was_sent = matches!(request(region.id), Request::Change { .. });
+                        in_doubt.note(&request(region.id), sent);
                         last = self.transport().describe(host, "no response");
                         attempts.note_timeout(host);
                         self.amend(key, &route, |routes| routes.turn(key, None));
                     }
                     Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
-                        return Err(failed(was_sent, Error::Unavailable(reason)));
+                        return Err(in_doubt.error(Error::Unavailable(reason)));
                     }
                     Err(Failure::Unavailable(reason)) => last = reason,
                 }
             }
             if !self.may_try_again(&mut attempts).await {
-                return Err(failed(was_sent, Error::Unavailable(last)));
+                return Err(in_doubt.error(Error::Unavailable(last)));
             }
         }
     }
@@ -236,6 +241,16 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     async fn change(
         &self,
         key: &[u8],
+        command: impl Fn() -> Command,
+    ) -> Result<Result<Answer, Refused>, Error> {
+        self.change_part(key, &mut InDoubt::default(), command).await
+    }
+
+    /// Like `change`, for writes that an earlier command may have carried.
+    async fn change_part(
+        &self,
+        key: &[u8],
+        in_doubt: &mut InDoubt,
         command: impl Fn() -> Command,
     ) -> Result<Result<Answer, Refused>, Error> {
         let take = |reply| {
@@ -247,7 +262,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         };
         let request = |region| Request::Change { region, command: command() };
         let has_many_keys = 1 < command().keys().count();
-        self.ask((key, has_many_keys), request, take).await
+        self.ask((key, has_many_keys), in_doubt, request, take).await
     }
 
     /// The value of a key.
@@ -267,7 +282,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             self.inner.latest.fetch_max(commit, Ordering::Relaxed);
             Ok(value)
         };
-        self.ask((key, false), request, take).await?.map_err(refused)
+        self.ask((key, false), &mut InDoubt::default(), request, take).await?.map_err(refused)
     }
 
     /// Sets a key, or deletes it. Every read that starts after this returns sees the write.
@@ -307,15 +322,6 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
 fn write_command((writer, is_transaction): (u64, bool), after: Timestamp, writes: &[Write]) -> Command {
     // The host that leads the region says when, and in which term.
     Command::Write { writer, after, is_transaction, commit: 0, term: 0, writes: writes.to_vec() }
-}
-
-/// The error of a request whose last attempt failed with `cause`. If an earlier attempt `was_sent`, that one may have been applied.
-fn failed(was_sent: bool, cause: Error) -> Error {
-    if !was_sent {
-        return cause;
-    }
-    tracing::warn!(%cause, "a write got no response");
-    Error::Unknown
 }
 
 fn refused(refused: Refused) -> Error {

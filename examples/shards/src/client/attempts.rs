@@ -4,12 +4,41 @@ use std::time::{Duration, Instant};
 
 use openconsensus::AsyncRuntime;
 
-use super::Client;
-use crate::protocol::{RESPONSE_TIMEOUT, Transport};
+use super::{Client, Error};
+use crate::protocol::{RESPONSE_TIMEOUT, Request, Transport};
 
 /// The first pause before a retry. It is short, because a new region has a leader within milliseconds.
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// How long a write may be resent. A region recognizes a duplicate by the version that the first copy wrote, so this must be less than the
+/// minimum retention, 60 s.
+const RESEND_WINDOW: Duration = Duration::from_secs(50);
+
+/// When a write was first sent without a response, if it was. It may have been applied since.
+#[derive(Clone, Copy, Default)]
+pub(super) struct InDoubt(Option<Instant>);
+
+impl InDoubt {
+    pub(super) fn note(&mut self, request: &Request, sent: Instant) {
+        if matches!(request, Request::Change { .. }) {
+            self.0.get_or_insert(sent);
+        }
+    }
+
+    pub(super) fn may_resend(self, now: Instant) -> bool {
+        self.0.is_none_or(|sent| now < sent + RESEND_WINDOW)
+    }
+
+    /// The error of a request whose last attempt failed with `cause`.
+    pub(super) fn error(self, cause: Error) -> Error {
+        if self.0.is_none() {
+            return cause;
+        }
+        tracing::warn!(%cause, "a write got no response");
+        Error::Unknown
+    }
+}
 
 /// The retries of one request.
 pub(super) struct Attempts {

@@ -1,10 +1,11 @@
 //! Sends a batch of writes to its regions, and retries it while they split and merge.
 //!
-//! A region deduplicates a [`Command::Write`] by its writer id and *first* key. Two rules make that exactly-once for every key:
+//! A region deduplicates a [`Command::Write`] by its writer id and *first* key. Three rules make that exactly-once for every key:
 //!
 //! 1. Parts are divided, never combined. Otherwise a written first key would hide unwritten keys after it.
 //! 2. When a part is divided, the piece with its first key completes before the others are sent. Otherwise a delayed copy of the whole part
 //!    could arrive after a merge and write the other pieces again.
+//! 3. No piece is sent once GC may have removed what an earlier copy of its part wrote. See [`InDoubt`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::join_all;
 use openconsensus::AsyncRuntime;
 
+use super::attempts::InDoubt;
 use super::{Client, Error, lock, refused, write_command};
 use crate::command::{Command, Refused};
 use crate::limits::{INVALID, PAGE_BYTES, check_pair};
@@ -72,11 +74,12 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         command: impl Fn(&[Write]) -> Command,
     ) -> Result<(), Error> {
         let may_be_applied = AtomicBool::new(false);
-        let mut pending = self.parts(writes).await?;
+        let parts = self.parts(writes).await?;
+        let mut pending: Vec<_> = parts.into_iter().map(|part| (part, InDoubt::default())).collect();
         while !pending.is_empty() {
             let (mut count, mut bytes) = (0, 0);
             while count < pending.len() && bytes < IN_FLIGHT_BYTES {
-                bytes += pending[count].iter().map(Write::bytes).sum::<usize>();
+                bytes += pending[count].0.iter().map(Write::bytes).sum::<usize>();
                 count += 1;
             }
             let later = pending.split_off(count);
@@ -97,13 +100,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     /// Sends a part, dividing it until its first piece fits a region. Returns the other pieces, which are still to be sent.
     async fn send_part(
         &self,
-        mut part: Part,
+        (mut part, mut in_doubt): (Part, InDoubt),
         command: &impl Fn(&[Write]) -> Command,
         may_be_applied: &AtomicBool,
-    ) -> Result<Vec<Part>, Error> {
+    ) -> Result<Vec<(Part, InDoubt)>, Error> {
         let (mut attempts, mut unsent) = (None, Vec::new());
         loop {
-            let result = self.change(&part[0].key, || command(&part)).await;
+            let result = self.change_part(&part[0].key, &mut in_doubt, || command(&part)).await;
             // Even a rejection may follow an attempt whose response was lost.
             may_be_applied.fetch_or(!matches!(result, Err(Error::Unavailable(_))), Ordering::Relaxed);
             let region = match result? {
@@ -119,7 +122,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             }
             let mut pieces = self.parts(part).await?;
             part = pieces.remove(0);
-            unsent.extend(pieces);
+            unsent.extend(pieces.into_iter().map(|piece| (piece, in_doubt)));
         }
     }
 }

@@ -7,6 +7,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
+use super::attempts::InDoubt;
 use super::{Client, Error, refused, unexpected};
 use crate::protocol::{Reply, Request, Transport};
 use crate::region::Key;
@@ -101,7 +102,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             Reply::Pairs(pairs, region) => Ok((pairs, region.end)),
             reply => Err(unexpected(&reply)),
         };
-        let (pairs, end) = self.ask((from, false), request, take).await?.map_err(refused)?;
+        let (pairs, end) =
+            self.ask((from, false), &mut InDoubt::default(), request, take).await?.map_err(refused)?;
         let next = match pairs.last() {
             Some((last, _)) if pairs.len() == limit => Some([last.as_slice(), &[0]].concat()),
             _ => Some(end).filter(|end| !end.is_empty()),

@@ -22,8 +22,12 @@ use shards::versions::LATEST;
 use crate::scenario;
 use crate::world::{Links, World};
 
+mod timeouts;
+
 const HOST: &str = "host-1";
 const KEYS: &[u8] = b"abcdef";
+/// The least that `serve --retention` accepts.
+const RETENTION_MIN: Duration = Duration::from_secs(60);
 
 /// A single host whose regions the test splits and merges directly, so that it controls the timing.
 struct Cluster {
@@ -37,7 +41,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start(sim: &Sim) -> (World, Self) {
-        let world = World::start(sim, 1, Goals::default()).await;
+        let world = World::start(sim, 1, Goals { kept_for: RETENTION_MIN, ..Goals::default() }).await;
         let regions = vec![(Region::of_all_keys(1), replica_id(2, 1))];
         let cluster = Self {
             host: world.hosts.host(1),
@@ -390,36 +394,4 @@ fn concurrent_batches_follow_a_split_without_the_directory() {
 #[test]
 fn a_batch_follows_a_split_after_a_slow_first_attempt() {
     scenario(|sim| sim.run(write_across_split(sim, &[b"ab"], Duration::from_secs(10), None)));
-}
-
-#[test]
-fn a_write_outlasts_an_outage_that_is_shorter_than_its_timeout() {
-    async fn run(sim: &Sim) {
-        let (world, cluster) = Cluster::start(sim).await;
-        let (hasty, patient) = (world.client(), world.client().with_timeout(Duration::from_secs(60)));
-        world.cut_clients(&[1]);
-        let heal = async {
-            cluster.runtime.let_pass(Duration::from_secs(30)).await;
-            world.cut_clients(&[]);
-        };
-        let (hasty, patient, ()) = futures::join!(hasty.put(b"a", None), patient.put(b"b", None), heal);
-        assert!(hasty.is_err() && patient.is_ok(), "{hasty:?}, {patient:?}");
-    }
-    scenario(|sim| sim.run(run(sim)));
-}
-
-#[test]
-fn no_host_is_tried_after_the_timeout() {
-    async fn run(sim: &Sim) {
-        let world = World::start(sim, 3, Goals::default()).await;
-        let client = world.client().with_timeout(Duration::from_millis(500));
-        world.client().put(b"a", None).await.unwrap();
-        client.time().await.unwrap();
-        world.cut_clients(&[1, 2, 3]);
-        let start = sim.world().elapsed();
-        client.time().await.unwrap_err();
-        // The simulated transport waits a second for each host.
-        assert!(sim.world().elapsed() - start < Duration::from_secs(2));
-    }
-    scenario(|sim| sim.run(run(sim)));
 }
