@@ -165,7 +165,7 @@ pub struct StoreArgs {
         value_parser = parse_port
     )]
     hosts: Vec<String>,
-    /// Start no retry of a request after so many seconds. A write that got no response is resent for at most 50 s
+    /// Start no retry of a request after so many seconds, from 0.001 to 86400. A write that got no response is resent for at most 50 s
     #[arg(long, env = "SHARDS_TIMEOUT", default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
     timeout: Duration,
     #[command(flatten)]

@@ -177,11 +177,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let mut attempts = self.attempts();
         let (mut last, mut resolved) = (String::new(), None);
         loop {
-            let route = self.route(key).await.map_err(|error| in_doubt.error(error))?;
+            let route = self.look_up(*in_doubt, self.route(key)).await?;
             let (Route { region, hosts }, sent) = (&route, self.inner.runtime.now());
-            if !in_doubt.may_resend(sent) {
-                return Err(in_doubt.error(Error::Unavailable("a later copy could apply twice".into())));
-            }
             if let Some(host) = hosts.front() {
                 let timeout = attempts.response_timeout(host, sent);
                 match self.inner.transport.ask_within(timeout, host, request(region.id)).await {

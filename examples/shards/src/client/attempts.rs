@@ -1,7 +1,9 @@
 //! When a client retries a request, and how long it waits for each response.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
 use super::{Client, Error};
@@ -24,10 +26,6 @@ impl InDoubt {
         if matches!(request, Request::Change { .. }) {
             self.0.get_or_insert(sent);
         }
-    }
-
-    pub(super) fn may_resend(self, now: Instant) -> bool {
-        self.0.is_none_or(|sent| now < sent + RESEND_WINDOW)
     }
 
     /// The error of a request whose last attempt failed with `cause`.
@@ -75,6 +73,24 @@ impl Attempts {
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     pub(super) fn attempts(&self) -> Attempts {
         Attempts { until: self.inner.runtime.now() + self.timeout, pause: PAUSE, timed_out: Vec::new() }
+    }
+
+    /// Runs a route lookup for the next attempt. Fails at the end of the resend window, if a write is in doubt.
+    pub(super) async fn look_up<V>(
+        &self,
+        in_doubt: InDoubt,
+        lookup: impl Future<Output = Result<V, Error>>,
+    ) -> Result<V, Error> {
+        let Some(end) = in_doubt.0.map(|sent| sent + RESEND_WINDOW) else { return lookup.await };
+        let runtime = &self.inner.runtime;
+        let cause = match select(pin!(lookup), pin!(runtime.sleep_until(end))).await {
+            Either::Left((Ok(found), _)) if runtime.now() < end => return Ok(found),
+            Either::Left((Err(cause), _)) => cause,
+            _ => Error::Unavailable(format!(
+                "it is resent for at most {RESEND_WINDOW:?}, whatever the timeout"
+            )),
+        };
+        Err(in_doubt.error(cause))
     }
 
     /// Waits before the next attempt. Returns `false` at the deadline.

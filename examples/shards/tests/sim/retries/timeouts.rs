@@ -77,3 +77,17 @@ fn no_host_is_tried_after_the_timeout() {
     }
     scenario(|sim| sim.run(run(sim)));
 }
+
+#[test]
+fn a_write_that_may_not_be_resent_fails_before_its_timeout() {
+    async fn run(sim: &Sim) {
+        let world = World::start(sim, 1, Goals::default()).await;
+        let client = world.client().with_timeout(10 * RETENTION_MIN);
+        client.put(b"a", None).await.unwrap();
+        world.cut_clients(&[1]);
+        let start = sim.world().elapsed();
+        assert_eq!(client.put(b"a", None).await, Err(Error::Unknown));
+        assert!(sim.world().elapsed() - start < RETENTION_MIN);
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
