@@ -21,7 +21,7 @@ pub(crate) async fn follow(client: &Client<TokioRuntime, Grpc>, host: u64, waits
         let overview = client.overview().await?;
         if let Some(region) = blocked(&overview, host) {
             return Err(Failure::negative(format!(
-                "no other host can take the replica of region {region}: host {host} drains once you add one; \
+                "no other host can take the replica of region {region}: host {host} drains once you add or repair one (see `shards status`); \
                  `shards drain --undo {host}` cancels that"
             )));
         }

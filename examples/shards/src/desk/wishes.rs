@@ -49,17 +49,15 @@ impl Desk {
             }
             Wish::Merge(DIRECTORY) => Err(format!("region {DIRECTORY} is the directory, which has no keys")),
             Wish::Merge(region) => self.check_merge(region).map(|()| (region, Plan::Merge)),
-            Wish::Lead(_, host) | Wish::Move(_, _, host) if self.is_down(host, now) => {
-                Err(format!("host {host} is down"))
-            }
-            Wish::Lead(region, host) => self.replica(region, host).map(|id| (region, Plan::Lead(id))),
-            Wish::Move(_, _, to) if !self.directory().hosts.contains_key(&to) => {
-                Err(format!("host {to} is not known"))
-            }
+            Wish::Lead(region, host) => self
+                .check_target(host, now)
+                .and_then(|()| self.replica(region, host))
+                .map(|id| (region, Plan::Lead(id))),
             Wish::Move(_, _, to) if self.state().full_hosts().contains(&to) => {
                 Err(format!("the disk of host {to} is full"))
             }
             Wish::Move(region, from, to) => self.replica(region, from).and_then(|id| {
+                self.check_target(to, now)?;
                 if from != to && self.replica(region, to).is_ok() {
                     return Err(format!("region {region} already has a replica on host {to}"));
                 }
@@ -90,9 +88,17 @@ impl Desk {
         ))
     }
 
-    fn is_down(&self, host: u64, now: Instant) -> bool {
+    /// Whether a host may get a replica or a leadership; if not, why.
+    fn check_target(&self, host: u64, now: Instant) -> Result<(), String> {
         let (state, directory) = self.state_and_directory();
-        directory.hosts.contains_key(&host) && state.is_down(host, now)
+        match directory.hosts.get(&host) {
+            None => Err(format!("host {host} is not known")),
+            Some(_) if state.is_down(host, now) => Err(format!("host {host} is down")),
+            Some(info) if info.leaves => {
+                Err(format!("host {host} is drained; run `shards drain --undo {host}` first"))
+            }
+            Some(_) => Ok(()),
+        }
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {

@@ -66,14 +66,21 @@ async fn assert_serves(world: &World) {
 }
 
 #[test]
-fn a_down_host_is_given_no_leadership_and_no_replica() {
+fn a_down_or_drained_host_is_given_no_leadership_and_no_replica() {
     async fn run(sim: &Sim) {
         let world = two_regions(sim, 3, Goals::default()).await;
         world.hosts.kill(2);
         until(&world, "the dead host to show", |now| now.hosts[&2].state == HostState::Down).await;
-        for wish in [Wish::Lead(1, 2), Wish::Move(1, 2, 2)] {
-            let response = world.client_of(3).ask_directory(|| Request::Wish(wish.clone())).await;
-            assert!(matches!(&response, Ok(Reply::Reason(why)) if why == "host 2 is down"), "{response:?}");
+        let client = world.client_of(3);
+        client.ask_directory(|| Request::Wish(Wish::Leave(1, true))).await.unwrap();
+        for (host, cause) in [(2, "host 2 is down"), (1, "host 1 is drained")] {
+            for wish in [Wish::Lead(1, host), Wish::Move(1, host, host)] {
+                let response = client.ask_directory(|| Request::Wish(wish.clone())).await;
+                assert!(
+                    matches!(&response, Ok(Reply::Reason(why)) if why.starts_with(cause)),
+                    "{response:?}"
+                );
+            }
         }
     }
     scenario(|sim| sim.run(run(sim)));
