@@ -26,6 +26,7 @@ impl Oracle {
     ///
     /// Something does not hold.
     pub(crate) fn look(&mut self, hosts: &BTreeMap<u64, Replicas<MemLogs>>) {
+        let mut stored = BTreeSet::new();
         for (host, replicas) in hosts {
             let now = replicas.directory().read().unwrap().clone();
             let before = self.directories.entry(*host).or_default();
@@ -35,18 +36,22 @@ impl Oracle {
             }
             *before = now;
             for region in replicas.store().regions().unwrap() {
+                stored.insert(region.id);
                 let known = self.regions.entry(region.id).or_default();
                 if known.version < region.version {
                     *known = region;
                 }
             }
         }
-        self.check_regions();
+        self.check_regions(&stored);
     }
 
     /// Each key is in one region at most: two could both take writes to it.
-    fn check_regions(&self) {
-        let is_open = |region: &&Region| 0 < region.version && !region.is_closed;
+    ///
+    /// A region can be closed, merged and deleted between two looks, so only those that are `stored` on some host count.
+    fn check_regions(&self, stored: &BTreeSet<GroupId>) {
+        let is_open =
+            |region: &&Region| 0 < region.version && !region.is_closed && stored.contains(&region.id);
         let mut open: Vec<&Region> = self.regions.values().filter(is_open).collect();
         open.sort_by(|one, other| one.start.cmp(&other.start));
         for region in &open {
