@@ -149,7 +149,9 @@ impl Nodes {
             let is_equal = seen.iter().all(|node| {
                 node.last == seen[0].last && node.applied == node.last && node.committed == node.last.index
             });
-            if is_equal { Ok(()) } else { Err(seen) }
+            // Metrics may lag the state machines.
+            let is_current = nodes.values().all(|node| node.reader.last_applied().unwrap() == seen[0].last);
+            if is_equal && is_current { Ok(()) } else { Err(seen) }
         })
         .await;
         let checksum = nodes.values().next().expect("a node runs").reader.checksum().unwrap();

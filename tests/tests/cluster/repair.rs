@@ -75,7 +75,7 @@ async fn a_state_without_a_log_begins_a_new_cluster() {
             // Nothing else is left of it.
             cluster.raft(1).snapshot().await.unwrap();
         }
-        let (applied, before) = (cluster.metrics(1).applied.index, cluster.reader(1).view().checksum());
+        let (applied, before) = (cluster.wait_equal(&[1]).await, cluster.reader(1).view().checksum());
         cluster.stop(1).await;
         cluster.wipe_log(1);
         recover(&cluster, 1).await;
