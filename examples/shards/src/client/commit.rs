@@ -63,9 +63,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             Ok(commit) => commit,
             Err(error) => {
                 let error = match error {
-                    Error::Unknown => {
-                        Error::Unavailable("a region did not respond, so not all keys could be locked".into())
-                    }
+                    Error::Unknown => Error::Unavailable("not all keys could be locked".into()),
                     error => error,
                 };
                 let result =
