@@ -177,7 +177,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let mut attempts = self.attempts();
         let (mut last, mut resolved) = (String::new(), None);
         loop {
-            let route = self.look_up(*in_doubt, self.route(key)).await?;
+            let route = self.within_resend_window(*in_doubt, self.route(key)).await?;
             let (Route { region, hosts }, sent) = (&route, self.inner.runtime.now());
             if let Some(host) = hosts.front() {
                 let timeout = attempts.response_timeout(host, sent);

@@ -1,9 +1,13 @@
-//! Size limits, and the failure for requests that a retry cannot fix.
+//! Size and time limits, and the failure for requests that a retry cannot fix.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use crate::protocol::Failure;
 use crate::versions::{KEY_BYTES_MAX, LAST_KEY};
+
+/// The least that `serve --retention` accepts.
+pub const RETENTION_MIN: Duration = Duration::from_secs(60);
 
 /// The maximum size of a key plus its value: one log entry, less its header.
 pub const PAIR_BYTES_MAX: usize = (4 << 20) - 96;

@@ -20,6 +20,7 @@ use crate::dashboard::Dashboard;
 use crate::data_dir;
 use crate::directory::{HOSTS_MAX, HostInfo};
 use crate::grpc::{Grpc, service};
+use crate::limits::RETENTION_MIN;
 use crate::monitor::{Monitor, storage_failure, watch_disk};
 use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
@@ -63,7 +64,7 @@ pub struct ServeArgs {
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
     gone_after: Duration,
     /// How long old versions stay readable, at least 60. A transaction must commit within half of it. Use the same value on all hosts
-    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(60..=604_800))]
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(RETENTION_MIN.as_secs()..=604_800))]
     retention: u64,
     /// Threads for networking and consensus. Default: 1 on up to two cores, otherwise one per core
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]

@@ -7,15 +7,16 @@ use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
 use super::{Client, Error};
+use crate::limits::RETENTION_MIN;
 use crate::protocol::{RESPONSE_TIMEOUT, Request, Transport};
 
 /// The first pause before a retry. It is short, because a new region has a leader within milliseconds.
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// How long a write may be resent. A region recognizes a duplicate by the version that the first copy wrote, so this must be less than the
-/// minimum retention, 60 s.
-const RESEND_WINDOW: Duration = Duration::from_secs(50);
+/// How long a write may be resent. A region recognizes a duplicate by the version that the first copy wrote, which GC may remove after the
+/// retention. The margin is for the last copy's time in flight.
+const RESEND_WINDOW: Duration = RETENTION_MIN.saturating_sub(Duration::from_secs(10));
 
 /// When a write was first sent without a response, if it was. It may have been applied since.
 #[derive(Clone, Copy, Default)]
@@ -76,7 +77,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     }
 
     /// Runs a route lookup for the next attempt. Fails at the end of the resend window, if a write is in doubt.
-    pub(super) async fn look_up<V>(
+    pub(super) async fn within_resend_window<V>(
         &self,
         in_doubt: InDoubt,
         lookup: impl Future<Output = Result<V, Error>>,

@@ -120,7 +120,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     "region boundaries keep changing; last seen: {region}"
                 )));
             }
-            let mut pieces = self.look_up(in_doubt, self.parts(part)).await?;
+            let mut pieces = self.within_resend_window(in_doubt, self.parts(part)).await?;
             part = pieces.remove(0);
             unsent.extend(pieces.into_iter().map(|piece| (piece, in_doubt)));
         }

@@ -12,6 +12,7 @@ use shards::Shard;
 use shards::client::{Client, Error};
 use shards::command::{Answer, Command};
 use shards::directory::replica_id;
+use shards::limits::RETENTION_MIN;
 use shards::protocol::{Failure, Reply, Request, Transport};
 use shards::region::Region;
 use shards::replica::Response;
@@ -26,8 +27,6 @@ mod timeouts;
 
 const HOST: &str = "host-1";
 const KEYS: &[u8] = b"abcdef";
-/// The least that `serve --retention` accepts.
-const RETENTION_MIN: Duration = Duration::from_secs(60);
 
 /// A single host whose regions the test splits and merges directly, so that it controls the timing.
 struct Cluster {
