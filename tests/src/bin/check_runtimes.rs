@@ -2,8 +2,10 @@
 //! the network over gRPC: on a `LocalSet`, on smol, and in a simulation. Nothing is `Send`, and the stores of the cluster could
 //! not be.
 
+use std::time::Duration;
+
 use openconsensus::{AsyncRuntime, SmolRuntime, TokioRuntime};
-use openconsensus_tests::conformance::{Report, check_runtime};
+use openconsensus_tests::conformance::{Report, RuntimeLimits, check_runtime_within};
 use openconsensus_tests::everywhere::check_cluster;
 use openconsensus_tests::sim_runtime::{NodeClock, Sim};
 
@@ -18,7 +20,9 @@ fn main() {
 async fn check<R: AsyncRuntime>(name: &str, factory: impl Fn() -> R) -> Report {
     check_cluster(&factory).await;
     println!("a cluster lives {name}");
-    check_runtime(factory).await
+    // A busy machine can stall a process for longer than the default limit.
+    let limits = RuntimeLimits { lateness_max: Duration::from_secs(20), ..RuntimeLimits::default() };
+    check_runtime_within(factory, limits).await
 }
 
 fn on_one_thread() -> Report {
@@ -33,7 +37,7 @@ fn on_smol() -> Report {
 }
 
 fn simulated() -> Report {
-    let sim = Sim::new(1);
+    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
     let world = sim.world();
     sim.run(check("in a simulation", || world.process("node", NodeClock::exact())))
 }

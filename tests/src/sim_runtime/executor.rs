@@ -16,9 +16,6 @@ use super::trace::{Trace, TraceText};
 /// More decisions than this without any time passing mean that tasks wake each other for ever.
 const DECISIONS_AT_ONCE_MAX: u64 = 200_000;
 
-/// How long, in real time, a simulation in which nothing can happen any more waits for a thread outside of it.
-const OUTSIDE_PATIENCE: Duration = Duration::from_millis(500);
-
 /// The future that [`Executor::run`] was given.
 const MAIN: TaskId = 0;
 
@@ -138,7 +135,7 @@ impl Executor {
     }
 
     /// Runs `main` to its end, and everything else as far as it comes meanwhile.
-    pub(super) fn run<T>(&self, main: impl Future<Output = T>) -> T {
+    pub(super) fn run<T>(&self, main: impl Future<Output = T>, deadlock_timeout: Duration) -> T {
         let mut main = pin!(main);
         let waker = self.ready.waker(MAIN);
         self.ready.add(MAIN);
@@ -151,7 +148,7 @@ impl Executor {
                 }
                 Decision::Poll(task) => self.poll(task),
                 Decision::Again => {}
-                Decision::Stuck => self.wait_for_outside(),
+                Decision::Stuck => self.wait_for_outside(deadlock_timeout),
             }
         }
     }
@@ -218,14 +215,15 @@ impl Executor {
         drop(gone);
     }
 
-    fn wait_for_outside(&self) {
+    fn wait_for_outside(&self, deadlock_timeout: Duration) {
         let ready = lock(&self.ready.tasks);
         let is_empty = |ready: &mut Vec<TaskId>| ready.is_empty();
-        let waited = self.ready.woken.wait_timeout_while(ready, OUTSIDE_PATIENCE, is_empty);
+        let waited = self.ready.woken.wait_timeout_while(ready, deadlock_timeout, is_empty);
         let (_ready, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         assert!(
             !timeout.timed_out(),
-            "nothing can happen any more: every task waits, no timer runs, and the simulation is not over"
+            "nothing can happen any more: every task waits, no timer runs, and no thread woke a task within \
+             {deadlock_timeout:?} (see `Sim::with_deadlock_timeout`)"
         );
     }
 

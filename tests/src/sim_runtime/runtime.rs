@@ -15,6 +15,9 @@ use super::machine::Machine;
 use super::trace::TraceText;
 use crate::any_runtime::{AnyRuntime, Notes};
 
+/// Short, because most simulations have no other thread to wait for.
+const DEFAULT_DEADLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// A simulation: processes that run on one thread, in virtual time, in an order that a seed chooses.
 ///
 /// A seed reproduces a run exactly if the program takes time and randomness only from its [`SimRuntime`], stays on the
@@ -23,6 +26,7 @@ use crate::any_runtime::{AnyRuntime, Notes};
 /// Dropping it ends every task.
 pub struct Sim {
     world: SimRuntime,
+    deadlock_timeout: Duration,
 }
 
 /// The runtime of one process in a [`Sim`]: its tasks and its clock. A clone is another handle to the same process.
@@ -48,7 +52,19 @@ impl Sim {
         let executor = Executor::new(seed, text);
         let process = executor.add_process("world".into());
         let (clock, machine) = (NodeClock::exact(), Machine::default());
-        Self { world: SimRuntime { executor, process, clock, machine } }
+        let world = SimRuntime { executor, process, clock, machine };
+        Self { world, deadlock_timeout: DEFAULT_DEADLOCK_TIMEOUT }
+    }
+
+    /// Sets how long, in real time, [`run`](Self::run) waits for another thread to wake a task before it reports a
+    /// deadlock. Default 500 ms.
+    ///
+    /// Raise it if tasks wait for threads, as in [`check_runtime`](crate::conformance::check_runtime): a busy machine can
+    /// delay a thread for longer.
+    #[must_use]
+    pub fn with_deadlock_timeout(mut self, timeout: Duration) -> Self {
+        self.deadlock_timeout = timeout;
+        self
     }
 
     /// Its seed.
@@ -69,7 +85,7 @@ impl Sim {
     /// When `main` or a task panics; when nothing can happen any more; when tasks wake each other for ever without any
     /// time passing.
     pub fn run<T>(&self, main: impl Future<Output = T>) -> T {
-        self.world.executor.run(main)
+        self.world.executor.run(main, self.deadlock_timeout)
     }
 
     /// How much true time has passed.

@@ -221,6 +221,18 @@ fn a_simulation_that_cannot_go_on_says_so() {
 }
 
 #[test]
+fn a_slow_thread_is_no_deadlock_within_the_timeout() {
+    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
+    let (wake, woken) = oneshot::channel();
+    let thread = std::thread::spawn(move || {
+        std::thread::sleep(ms(1000)); // paces: longer than the default timeout
+        wake.send(7).unwrap();
+    });
+    assert_eq!(sim.run(woken), Ok(7));
+    thread.join().unwrap();
+}
+
+#[test]
 fn a_seed_that_fails_is_repeated_with_its_trace_and_says_how() {
     let simulation = |sim: &Sim| {
         turns(sim);

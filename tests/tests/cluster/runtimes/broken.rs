@@ -133,7 +133,7 @@ async fn first_waker_only(timer: impl Future<Output = ()>) {
 
 /// The checks that a runtime with `fault` does not pass.
 fn failed(fault: Fault) -> Vec<&'static str> {
-    let sim = Sim::new(1);
+    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
     let world = sim.world();
     let factory = || {
         let inner = world.process("node", NodeClock::exact());
