@@ -27,6 +27,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
+use crate::common::tunnel::{Shape, Tunnel};
 use crate::common::*;
 
 /// The cluster of all nodes that belong together.
@@ -246,18 +247,21 @@ async fn no_message_is_lost_while_the_authority_changes() {
     let (old, new) = (Authority::new(), Authority::new());
     let files = [1, 2].map(|id| Files::new(old.node(CLUSTER, id), &old.pem()));
     let (one, two) = (start(1, &files[0].hasty_tls()).await, start(2, &files[1].tls(CLUSTER)).await);
+    let tunnel = Tunnel::to(&two.address, Shape::default()).await;
+    let send = |round| one.network.send(2, Some(&tunnel.address), vec![heartbeat(round)]);
     let mut sent = 0;
     let mut stage = async |what: &str| {
-        // Long enough that no connection is left from before.
-        let until = tokio::time::Instant::now() + Duration::from_millis(700);
-        while tokio::time::Instant::now() < until {
+        // The next connection may have read the previous files. The third is dialled after the second has replaced it.
+        let (attempts, deadline) = (tunnel.attempts() + 3, tokio::time::Instant::now() + DEADLINE);
+        while tunnel.attempts() < attempts {
+            assert!(tokio::time::Instant::now() < deadline, "no new connections with {what}");
             sent += 1;
-            one.send(&two, vec![heartbeat(sent)]);
+            send(sent);
             tokio::time::sleep(Duration::from_millis(2)).await; // paces the heartbeats
         }
         two.recorder.until(what, |heard| heard.urgent[&1].last() == Some(&sent)).await;
     };
-    one.send(&two, vec![heartbeat(0)]);
+    send(0);
     two.recorder.until("a first message", |heard| heard.urgent.contains_key(&1)).await;
     stage("the old authority").await;
     files.iter().for_each(|files| files.write("ca.pem", &(old.pem() + &new.pem())));

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use openconsensus_network_grpc::{Dialer, Services};
@@ -15,8 +16,11 @@ use tonic_prost::ProstCodec;
 use super::*;
 use crate::common::tunnel::*;
 
-#[derive(Clone)]
-struct Echo;
+#[derive(Clone, Default)]
+struct Echo {
+    /// Set when the headers of a call arrive.
+    is_called: Arc<AtomicBool>,
+}
 
 impl NamedService for Echo {
     const NAME: &'static str = "Echo";
@@ -32,7 +36,9 @@ impl Service<http::Request<Body>> for Echo {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        Box::pin(async { Ok(Grpc::new(ProstCodec::<Bytes, Bytes>::default()).unary(Self, request).await) })
+        self.is_called.store(true, Ordering::SeqCst);
+        let echo = self.clone();
+        Box::pin(async { Ok(Grpc::new(ProstCodec::<Bytes, Bytes>::default()).unary(echo, request).await) })
     }
 }
 
@@ -58,7 +64,8 @@ async fn echo(shape: Shape) {
         Files::new(ca.sign(CLUSTER, 1, |params| params.subject_alt_names.push(name.clone())), &ca.pem());
     let server = GrpcServer::bind("127.0.0.1:0").await.unwrap().with_tls(files.hasty_tls());
     let config = GrpcConfig { keepalive_interval_ms: 100, keepalive_timeout_ms: 1500, ..config() };
-    let serving = server.serve_clients(&config, Services::default().with(Echo));
+    let echo = Echo::default();
+    let serving = server.serve_clients(&config, Services::default().with(echo.clone()));
     let tunnel = Tunnel::to(&serving.local_addr().to_string(), shape).await;
 
     let dialer = Dialer::default()
@@ -66,10 +73,19 @@ async fn echo(shape: Shape) {
         .with_keepalive(Duration::from_millis(100), Duration::from_millis(1500));
     let endpoint = Endpoint::from_shared(format!("http://{}", tunnel.address)).unwrap();
     // The response fits into the window, and the client sends a window update after the server has written all of it.
-    let channel = dialer.connect(endpoint.initial_stream_window_size(800_000)).await;
-    let mut client = tonic::client::Grpc::new(channel.unwrap());
-    client.ready().await.unwrap();
-    let (data, codec) = (Bytes::from(vec![7; 750_000]), ProstCodec::<Bytes, Bytes>::default());
-    let echoed = client.unary(Request::new(data.clone()), "/Echo/Echo".parse().unwrap(), codec).await;
-    assert!(echoed.unwrap().into_inner() == data);
+    let endpoint = endpoint.initial_stream_window_size(800_000);
+    let data = Bytes::from(vec![7; 750_000]);
+    let call = async || -> Result<Bytes, Box<dyn std::error::Error>> {
+        let mut client = tonic::client::Grpc::new(dialer.connect(endpoint.clone()).await?);
+        client.ready().await?;
+        let (request, codec) = (Request::new(data.clone()), ProstCodec::<Bytes, Bytes>::default());
+        Ok(client.unary(request, "/Echo/Echo".parse()?, codec).await?.into_inner())
+    };
+    // The server also closes a connection that starts no call within the keepalive timeout, as on a busy machine.
+    let deadline = tokio::time::Instant::now() + DEADLINE;
+    let mut echoed = call().await;
+    while !echo.is_called.load(Ordering::SeqCst) && tokio::time::Instant::now() < deadline {
+        echoed = call().await;
+    }
+    assert!(echoed.unwrap() == data);
 }
