@@ -1,11 +1,14 @@
 //! The network over HTTP keeps the contract of networks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http_cluster::{Http, serve};
 use openconsensus::{Receiver, RequestNetwork, RequestNetworkLimits, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
-use openconsensus_tests::conformance::{KvSamples, NetworkFactory, Samples, Started, check_network};
+use openconsensus_tests::conformance::{
+    KvSamples, NetworkFactory, NetworkLimits, Samples, Started, check_network,
+};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -42,8 +45,9 @@ impl NetworkFactory<Kv> for Over {
     ) -> Started<Kv, Self::Network, Self::Endpoint> {
         let listener = TcpListener::bind(place.map_or("127.0.0.1:0", String::as_str)).await.unwrap();
         let node = listener.local_addr().unwrap().to_string();
-        let network =
-            RequestNetwork::new(TokioRuntime, Http::new("test", id), RequestNetworkLimits::default());
+        // On a busy machine, a debug build needs many seconds for the largest messages.
+        let limits = RequestNetworkLimits { request_timeout_ms: 30_000, ..RequestNetworkLimits::default() };
+        let network = RequestNetwork::new(TokioRuntime, Http::new("test", id), limits);
         let reports = receiver.clone();
         network.report_to(move |peer| reports.report_unreachable(peer));
         let endpoint = tokio::spawn(serve(listener, "test".to_owned(), id, receiver));
@@ -53,6 +57,10 @@ impl NetworkFactory<Kv> for Over {
     async fn stop(&self, endpoint: JoinHandle<()>) {
         endpoint.abort();
         let _ended = endpoint.await;
+    }
+
+    fn limits(&self) -> NetworkLimits {
+        NetworkLimits { patience: Duration::from_secs(90), ..NetworkLimits::default() }
     }
 }
 

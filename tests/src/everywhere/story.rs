@@ -6,8 +6,8 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openconsensus::{
-    AsyncRuntime, ChangeMembershipError, Fatal, LogId, MembershipChange, Raft, ReadError, TransferError,
-    WriteError,
+    AsyncRuntime, ChangeMembershipError, Fatal, LogId, MembershipChange, Raft, ReadError, RoleName,
+    TransferError, WriteError,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 
@@ -95,6 +95,22 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
             self.pause().await;
         }
         panic!("{change:?} is refused again and again");
+    }
+
+    /// Waits until a learner has caught up, across leader changes.
+    async fn wait_for_learner(&mut self, id: u64) {
+        for _ in 0..1000 {
+            let leader = self.leader().await;
+            let term = leader.metrics().latest().term;
+            // The learner is a member already, so this only waits.
+            let Err(error) = leader.add_learner(id, Self::address(id), Some(PATIENCE)).await else { return };
+            let metrics = leader.metrics().latest();
+            let is_deposed = (metrics.role, metrics.term) != (RoleName::Leader, term);
+            let is_lagging = matches!(error, ChangeMembershipError::StillCatchingUp { .. });
+            assert!(passes(&error) || is_lagging && is_deposed, "learner {id} catches up: {error}");
+            self.pause().await;
+        }
+        panic!("learner {id} does not catch up");
     }
 }
 
@@ -232,12 +248,7 @@ async fn members_change<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) 
         let learner = BTreeMap::from([(id, Nodes::<R, F>::address(id))]);
         nodes.start(id).await;
         nodes.change(MembershipChange::AddLearners(learner)).await;
-        let leader = nodes.leader().await;
-        // It is one already: nothing is changed, only waited for.
-        match leader.add_learner(id, Nodes::<R, F>::address(id), Some(PATIENCE)).await {
-            Ok(_) => {}
-            Err(error) => assert!(passes(&error), "learner {id} catches up: {error}"),
-        }
+        nodes.wait_for_learner(id).await;
     }
     nodes.check_states().await;
     let leader = nodes.leader().await;

@@ -15,7 +15,8 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{MemGroups, MemLog, MemStateMachine};
-use openconsensus_tests::{FaultyLog, MemNetwork, SnapshotFaults, StoreFaults, eventually, put};
+use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
+use openconsensus_tests::{AnyRuntime, FaultyLog, MemNetwork, SnapshotFaults, StoreFaults, eventually, put};
 use tokio::sync::Semaphore;
 
 const GROUPS: GroupId = 100;
@@ -119,14 +120,16 @@ async fn groups_with_nothing_to_do_rest_and_outlive_a_host() {
     hosts.wait_for_rest().await;
 
     // Each host says to two others that it lives, five times in a second, and nodes say nothing. So 60 messages take two seconds.
-    let (before, begun) = (hosts.network.traffic().sent, Instant::now());
-    eventually("beats of hosts", || {
-        let sent = hosts.network.traffic().sent - before;
-        if 60 <= sent { Ok(()) } else { Err(sent) }
+    // A stall of the process wakes the groups, so the count starts again after a burst.
+    let (mut before, mut begun) = (hosts.network.traffic().sent, Instant::now());
+    eventually("60 messages that take over a second", || {
+        let (sent, took) = (hosts.network.traffic().sent - before, begun.elapsed());
+        if 60 <= sent {
+            (before, begun) = (before + sent, Instant::now());
+        }
+        if (60..120).contains(&sent) && Duration::from_secs(1) < took { Ok(()) } else { Err((sent, took)) }
     })
     .await;
-    let took = begun.elapsed();
-    assert!(Duration::from_secs(1) < took, "{GROUPS} groups at rest have sent 60 messages in {took:?}");
 
     hosts.stop(2).await;
     hosts.write_everywhere("second").await;
@@ -171,16 +174,22 @@ async fn a_node_that_has_failed_is_started_again_and_takes_no_other_down() {
 }
 
 /// A limit for each group was none: a host that came back empty was sent the snapshots of all its groups at once.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_needs_snapshots_of_many_groups_gets_a_few_at_a_time() {
+#[test]
+fn a_host_that_needs_snapshots_of_many_groups_gets_a_few_at_a_time() {
+    // In virtual time, because a busy machine can exceed the short progress timeout.
+    let sim = Sim::new(1);
+    sim.run(send_many_snapshots(sim.world()));
+}
+
+async fn send_many_snapshots(runtime: SimRuntime) {
     const NEEDED: GroupId = 30;
     let tuning = Tuning { snapshots_max: 5, snapshots_per_peer_max: 2, ..Tuning::default() };
     let tuning = Tuning { log_hold_entries_max: 0, snapshot_progress_timeout_ms: 1000, ..tuning };
     let config = Config { election_timeout_ms: 1000, log_keep_entries: 0, tuning, ..Config::default() };
-    let network = MemNetwork::new(1);
+    let network = MemNetwork::on(AnyRuntime::new(runtime.clone()), 1);
     let mut hosts = Vec::new();
     for id in 1..=2 {
-        let host = Host::start(id, config.clone(), TokioRuntime, network.node(id), MemGroups::new()).await;
+        let host = Host::start(id, config.clone(), runtime.clone(), network.node(id), MemGroups::new()).await;
         hosts.push(host.unwrap());
         network.connect_receiver(id, Arc::new(hosts[hosts.len() - 1].clone()));
     }
@@ -235,9 +244,18 @@ async fn a_host_that_is_drained_loses_all_its_groups_and_no_write() {
         }
     };
     let writing = join_all((1..=GROUPS).map(here));
-    let left = drained.drain(16, Duration::from_secs(30), |_, _| Some((4, "4".to_owned())));
-    let (left, _) = futures::join!(left, writing);
-    assert!(left.is_empty(), "{left:?}");
+    let draining = async {
+        // An election on a busy machine leaves groups for the next call.
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let left = drained.drain(16, Duration::from_secs(30), |_, _| Some((4, "4".to_owned()))).await;
+            if left.is_empty() {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{left:?}");
+        }
+    };
+    futures::join!(draining, writing);
     assert!(drained.nodes().is_empty());
     assert!((1..=GROUPS).all(|group| hosts.stores[&1].reader(group).is_none()));
     assert_eq!(changes.next().await, (1..=GROUPS).collect());

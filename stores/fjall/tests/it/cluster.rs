@@ -32,6 +32,8 @@ impl Cluster<'_> {
     async fn start(&mut self, id: u64) {
         let config = Config {
             election_timeout_ms: 500,
+            // Sessions then follow a leader change.
+            forward_writes: true,
             snapshot_after_entries: Some(30),
             log_keep_entries: 5,
             tuning: Tuning { log_hold_entries_max: 5, ..ClusterOptions::config().tuning },
