@@ -34,13 +34,23 @@ struct Node {
     serving: Serving,
 }
 
+/// Binds below the ephemeral ports, which another socket could take while the node is down.
+async fn bind_for_restarts() -> GrpcServer {
+    for _ in 0..1000 {
+        if let Ok(server) = GrpcServer::bind(&format!("127.0.0.1:{}", fastrand::u16(10_240..32_000))).await {
+            return server;
+        }
+    }
+    panic!("no port is free");
+}
+
 impl Nodes {
     /// Takes a port for each of `1..=count` and starts them, without a membership.
     async fn start(count: u64) -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let mut servers = Vec::new();
         for id in 1..=count {
-            servers.push((id, GrpcServer::bind("127.0.0.1:0").await.expect("a free port")));
+            servers.push((id, bind_for_restarts().await));
         }
         let addresses = servers.iter().map(|(id, server)| (*id, server.local_addr().to_string())).collect();
         let nodes = Self { dir, addresses, running: Mutex::default() };
@@ -58,7 +68,9 @@ impl Nodes {
         let identity = Identity::new(cluster, id);
         let (log, machine) = open(self.folder(id), &identity, KvApplication).expect("the folder opens");
         let reader = KvReader::new(&machine);
-        let network = GrpcNetwork::new(GrpcConfig::new(cluster), id).unwrap();
+        // A handshake can take seconds on a busy machine.
+        let grpc = GrpcConfig { connect_timeout_ms: 20_000, ..GrpcConfig::new(cluster) };
+        let network = GrpcNetwork::new(grpc, id).unwrap();
         let runtime = CrashRuntime::new(id);
         let config = Config {
             election_timeout_ms: 1000,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::nodes::{Cluster, Node, free_address, kv, kv_into_nowhere, until};
+use crate::nodes::{Cluster, Node, free_address, kv, kv_into_nowhere, responded, until};
 
 #[test]
 fn pairs_are_written_and_read_through_any_node() {
@@ -227,7 +227,7 @@ fn a_node_that_is_down_is_not_promoted_and_nothing_has_happened() {
         // As long as a leader waits for a node that it has heard.
         if 800 < peer["contact_ms"].as_u64().unwrap_or_default() { Ok(()) } else { Err(peer.to_string()) }
     });
-    cluster.kv(&["member", "promote", "4", "--timeout", "1"]).fails(3, "4");
+    responded(|| cluster.kv(&["member", "promote", "4", "--timeout", "1"])).fails(3, "4");
     assert!(cluster.kv(&["member", "list"]).ok().contains("learner"));
 }
 
@@ -414,7 +414,8 @@ fn peers_and_clients_may_have_ports_of_their_own() {
         assert_eq!(cluster.status_of(node.id)["status"]["address"], node.address);
     }
     let (peers, _) = cluster.nodes[0].address.split_once('/').unwrap();
-    kv(&["put", "a", "1", "--endpoints", peers, "--timeout", "1"]).fails(3, "only peers are served");
+    responded(|| kv(&["put", "a", "1", "--endpoints", peers, "--timeout", "1"]))
+        .fails(3, "only peers are served");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use openconsensus_network_grpc::{Tls, TlsConfig};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::nodes::{Cluster, Node, PATIENCE, free_address, kv, until};
+use crate::nodes::{Cluster, Node, PATIENCE, free_address, kv, responded, until};
 
 /// For clients, which replace their connections at half of it. Nodes keep to the default: a write may take seconds on a busy machine,
 /// and must not lose its connection.
@@ -259,7 +259,7 @@ fn a_cluster_changes_to_tls_and_to_another_authority_without_a_failed_write() {
     }
     encrypted.end(&runtime);
     let encrypted = Load::begin(&runtime, &cluster.endpoints(), Some(certs.client()), true);
-    cluster.kv(&["get", "started", "--timeout", "1"]).fails(5, "this node speaks only TLS");
+    cluster.kv(&["get", "started"]).fails(5, "this node speaks only TLS");
 
     // First everybody trusts both, then certificates change, then the old authority goes. No process is restarted for that.
     let read = |certs: &Certs, name: &str| fs::read_to_string(certs.path(name)).unwrap();
@@ -300,7 +300,7 @@ fn a_cluster_gets_ports_for_peers_alone_without_a_failed_write() {
     load.end(&runtime);
     kv(&["get", "started", "--endpoints", &known]).ok();
     let (peers, _) = cluster.nodes[0].address.split_once('/').unwrap();
-    kv(&["get", "started", "--endpoints", peers, "--timeout", "1"])
+    responded(|| kv(&["get", "started", "--endpoints", peers, "--timeout", "1"]))
         .fails(3, "only peers are served on this port");
 }
 

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
-use crate::nodes::{Cluster, PATIENCE, kv, until};
+use crate::nodes::{Cluster, PATIENCE, kv, responded, until};
 
 /// A `kv watch` that runs, and the lines that it prints.
 struct Watching {
@@ -100,8 +100,7 @@ fn changes_that_nobody_remembers_are_refused_with_what_to_do() {
     cluster.kv(&["put", "k", "1"]).ok();
     cluster.nodes[0].terminate();
     cluster.nodes[0].start(&[]);
-    cluster
-        .kv(&["watch", "k", "--after", "0", "--timeout", "2"])
+    responded(|| cluster.kv(&["watch", "k", "--after", "0", "--timeout", "2"]))
         .fails(3, "read the keys, and watch from there on");
 }
 

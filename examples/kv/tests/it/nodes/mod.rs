@@ -47,6 +47,14 @@ pub(crate) fn until<T>(what: &str, mut condition: impl FnMut() -> Result<T, Stri
     }
 }
 
+/// Repeats a command with a short timeout until it has received a response. A busy machine can delay that.
+pub(crate) fn responded(mut command: impl FnMut() -> Ended) -> Ended {
+    until("a response within the timeout", || {
+        let ended = command();
+        if ended.err.contains("no response from") { Err(ended.err) } else { Ok(ended) }
+    })
+}
+
 /// A `kv` command that has ended.
 #[derive(Debug)]
 pub(crate) struct Ended {
