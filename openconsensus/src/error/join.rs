@@ -40,7 +40,7 @@ pub enum JoinError<C: TypeConfig> {
         reason: String,
     },
     /// The node belongs to a cluster already. It would lose its data.
-    #[error("node {id} belongs to cluster {cluster}{}", advice(*ours))]
+    #[error("node {id} belongs to cluster {cluster}{}", advice(*cluster, *ours))]
     NotEmpty {
         /// The node.
         id: C::NodeId,
@@ -69,11 +69,16 @@ fn because(reason: Option<&str>) -> String {
     reason.map_or_else(String::new, |reason| format!("; {reason}"))
 }
 
-/// What to do with a node that belongs to another cluster than `ours`.
-fn advice(ours: ClusterId) -> String {
+/// What to do with a node of `cluster` that was to join `ours`.
+fn advice(cluster: ClusterId, ours: ClusterId) -> String {
     if ours.is_none() {
         return ", and cannot bootstrap another: if this node was a member there and has lost its data, replace it, under a new id; \
                 otherwise check the address"
+            .to_owned();
+    }
+    if cluster == ours {
+        return ", which is this one, but is not a member: its addition was not committed, or its data is another member's. Check \
+                its address; if that is right, start it with empty stores, under an id that was never used"
             .to_owned();
     }
     format!(

@@ -267,6 +267,27 @@ fn a_node_of_another_cluster_is_not_added() {
 }
 
 #[test]
+fn a_node_whose_addition_was_truncated_is_told_to_take_a_new_id() {
+    let mut cluster = founded();
+    place_store(&mut cluster, 4, 4);
+    cluster.isolate(&[1, 4]);
+    add(&mut cluster, 1, 4);
+    assert!(cluster.membership(4).is_member(4));
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
+    cluster.heal();
+    cluster.run(2 * ELECTION_TIMEOUT_MS);
+    let leader = cluster.leader().unwrap();
+    assert!(!cluster.membership(leader).is_member(4));
+
+    let request = add(&mut cluster, leader, 4);
+    let text = join_error(&cluster, request).to_string();
+    assert!(text.contains("its addition was not committed") && text.contains("never used"), "{text}");
+    place_store(&mut cluster, 5, 5);
+    add(&mut cluster, leader, 5);
+    assert!(cluster.membership(5).is_member(5));
+}
+
+#[test]
 fn a_node_that_is_not_there_is_not_added() {
     let mut cluster = founded();
     let request = add(&mut cluster, 1, 4);
