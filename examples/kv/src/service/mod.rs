@@ -157,7 +157,12 @@ async fn apply_all(
     let commands: Result<Vec<kv::Command>, _> = commands.into_iter().map(kv::Command::try_from).collect();
     let mut commands = commands.map_err(refused)?;
     commands.iter().try_for_each(check_command)?;
-    room::check(reserve, &commands)?;
+    if let Err(failure) = room::check(reserve, &commands) {
+        // A follower redirects the client below: the leader may have space.
+        if raft.metrics().latest().leader.is_none_or(|leader| leader == raft.id()) {
+            return Err(failure);
+        }
+    }
     let written = match (session, no_wait) {
         (Some(session), _) => {
             let commands = proto::in_session(session, &numbers, commands).map_err(refused)?;

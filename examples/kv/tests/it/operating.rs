@@ -336,6 +336,8 @@ fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
         cluster.kv_with_input(&["import", "-"], eight_values().as_bytes()).ok();
         says(&cluster, "the leader may have more room")
     });
+    // Only the leader's disk decides, whichever node a client asks first.
+    cluster.nodes[2].kv(&["put", "through", "the follower"]).ok();
     cluster.kv_with_input(&["import", "-"], eight_values().repeat(30).as_bytes()).ok();
     assert_eq!(cluster.nodes[2].wait().code(), Some(6));
     assert!(cluster.nodes[2].log().contains("No space left on device"));
