@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 
 use super::check::{Checksum, Contents, Promises, one_checksum};
-use super::cluster::{Cluster, healthy_leader};
+use super::cluster::{Cluster, Statuses, healthy_leader};
 use super::report::{NodeFigures, Report};
 use crate::client::{Client, ClientOptions};
-use crate::outcome::{Failure, Result};
+use crate::outcome::Result;
 
 /// How many keys are also read one by one through each node.
 const SAMPLE_KEYS: usize = 300;
@@ -31,15 +31,18 @@ pub(super) async fn verify(
     }
     let keys = sample(promises, seed);
     let client = cluster.client(ClientOptions { timeout, ..ClientOptions::default() });
-    let statuses = cluster.statuses().await;
+    let complete = |statuses: &Statuses| match checksums.iter().find(|sum| !statuses.contains_key(&sum.node))
+    {
+        Some(silent) => Err(format!("node {} does not respond", silent.node)),
+        None => Ok(statuses.clone()),
+    };
+    let statuses = cluster.wait_until("the status of every node", timeout, complete).await?;
     for checksum in checksums {
         let node = checksum.node;
         let address = cluster.address(node)?;
         let contents = read_contents(&client, address).await?;
         let sample = read_sample(&client, address, &keys).await?;
-        let status = statuses
-            .get(&node)
-            .ok_or_else(|| Failure::negative(format!("node {node} did not tell its status")))?;
+        let status = &statuses[&node];
         report.nodes.push(NodeFigures {
             node,
             contents: promises.check_contents(&contents),
