@@ -24,6 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Hosts 1 to 3 on one network, each with its stores.
 struct Hosts {
+    config: Config,
     network: MemNetwork<Kv>,
     stores: BTreeMap<u64, MemGroups>,
     hosts: BTreeMap<u64, Host<Kv>>,
@@ -31,7 +32,13 @@ struct Hosts {
 
 impl Hosts {
     async fn start() -> Self {
-        let mut hosts = Self { network: MemNetwork::new(1), stores: BTreeMap::new(), hosts: BTreeMap::new() };
+        // A busy machine must not elect anybody for nothing, and the tests wait for rest, which takes an election timeout.
+        Self::start_with(Config { election_timeout_ms: 1000, ..Config::default() }).await
+    }
+
+    async fn start_with(config: Config) -> Self {
+        let mut hosts =
+            Self { config, network: MemNetwork::new(1), stores: BTreeMap::new(), hosts: BTreeMap::new() };
         for id in 1..=3 {
             hosts.start_one(id).await;
         }
@@ -39,9 +46,7 @@ impl Hosts {
     }
 
     async fn start_one(&mut self, id: u64) {
-        // A busy machine must not elect anybody for nothing, and the tests wait for rest, which takes an election timeout.
-        let config = Config { election_timeout_ms: 1000, ..Config::default() };
-        let stores = self.stores.entry(id).or_default().clone();
+        let (config, stores) = (self.config.clone(), self.stores.entry(id).or_default().clone());
         let host = Host::start(id, config, TokioRuntime, self.network.node(id), stores).await.unwrap();
         self.network.connect_receiver(id, Arc::new(host.clone()));
         self.hosts.insert(id, host);
@@ -226,7 +231,10 @@ async fn a_host_that_is_shut_down_leaves_no_node_behind() {
 /// What an operator does before a machine is switched off for good.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_is_drained_loses_all_its_groups_and_no_write() {
-    let mut hosts = Hosts::start().await;
+    // An election would interrupt replacements, so a busy machine must not cause one.
+    let tuning = Tuning { heartbeat_interval_ms: Some(200), ..Tuning::default() };
+    let mut hosts =
+        Hosts::start_with(Config { election_timeout_ms: 10_000, tuning, ..Config::default() }).await;
     hosts.begin_groups().await;
     let mut changes = hosts.hosts[&1].changes();
     assert_eq!(changes.next().await, (1..=GROUPS).collect());
@@ -244,18 +252,9 @@ async fn a_host_that_is_drained_loses_all_its_groups_and_no_write() {
         }
     };
     let writing = join_all((1..=GROUPS).map(here));
-    let draining = async {
-        // An election on a busy machine leaves groups for the next call.
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let left = drained.drain(16, Duration::from_secs(30), |_, _| Some((4, "4".to_owned()))).await;
-            if left.is_empty() {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{left:?}");
-        }
-    };
-    futures::join!(draining, writing);
+    let left = drained.drain(16, Duration::from_secs(30), |_, _| Some((4, "4".to_owned())));
+    let (left, _) = futures::join!(left, writing);
+    assert!(left.is_empty(), "{left:?}");
     assert!(drained.nodes().is_empty());
     assert!((1..=GROUPS).all(|group| hosts.stores[&1].reader(group).is_none()));
     assert_eq!(changes.next().await, (1..=GROUPS).collect());

@@ -8,7 +8,7 @@ use openconsensus_network_grpc::cluster::{fence, parse_id};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::nodes::{Cluster, Node, free_address, kv, until};
+use crate::nodes::{Cluster, Node, free_address, kv, responded, until};
 
 fn id_of(node: &Node) -> String {
     node.kv(&["status", "--json"]).json()["cluster_id"].as_str().unwrap().to_owned()
@@ -156,6 +156,7 @@ fn a_watch_is_refused_once_only_another_cluster_responds() {
         let bytes = BufReader::new(old.accept().unwrap().0).split(b'~');
         bytes.take(4).for_each(drop);
     });
-    kv(&["watch", "~~~~", "--endpoints", &endpoints, "--cluster-id", &"7".repeat(32), "--timeout", "2"])
+    let id = "7".repeat(32);
+    responded(|| kv(&["watch", "~~~~", "--endpoints", &endpoints, "--cluster-id", &id, "--timeout", "2"]))
         .fails(5, "wrong cluster");
 }
