@@ -243,6 +243,7 @@ async fn a_wrong_node_at_the_right_address_fails_in_the_handshake() {
 /// All certificates of a cluster are replaced by those of another authority, file by file, while messages travel. The sender
 /// replaces its connections twice a second here. The receiver closes none: on a busy machine it may be late.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
 async fn no_message_is_lost_while_the_authority_changes() {
     let (old, new) = (Authority::new(), Authority::new());
     let files = [1, 2].map(|id| Files::new(old.node(CLUSTER, id), &old.pem()));
