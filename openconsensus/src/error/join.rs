@@ -77,8 +77,8 @@ fn advice(cluster: ClusterId, ours: ClusterId) -> String {
             .to_owned();
     }
     if cluster == ours {
-        return ", which is this one, but is not a member: its addition was not committed, or its data is another member's. Check \
-                its address; if that is right, start it with empty stores, under an id that was never used"
+        return " (this cluster) but is not a member: its addition was not committed, or it has another member's data. If its \
+                address is right, start it with empty stores, under an id that was never used"
             .to_owned();
     }
     format!(
