@@ -34,14 +34,16 @@ struct Node {
     serving: Serving,
 }
 
-/// Binds below the ephemeral ports, which another socket could take while the node is down.
+/// Below the ephemeral ports, which another socket could take while a node is down.
+const PORTS: std::ops::Range<u16> = 10_240..32_000;
+
 async fn bind_for_restarts() -> GrpcServer {
     for _ in 0..1000 {
-        if let Ok(server) = GrpcServer::bind(&format!("127.0.0.1:{}", fastrand::u16(10_240..32_000))).await {
+        if let Ok(server) = GrpcServer::bind(&format!("127.0.0.1:{}", fastrand::u16(PORTS))).await {
             return server;
         }
     }
-    panic!("no port is free");
+    panic!("no port in {PORTS:?} is free");
 }
 
 impl Nodes {
