@@ -13,10 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openconsensus as raft;
+use openconsensus_fjall as fjall_store;
 use openconsensus_memstore as memstore;
+use openconsensus_migrate as migrate;
 use openconsensus_network_grpc as grpc;
 use openconsensus_redb as redb_store;
+use openconsensus_snapshot_store as snapshot_store;
 use openconsensus_store_common as common;
+use openconsensus_store_state as state;
 use openconsensus_tests as harness;
 use openconsensus_wal as wal;
 
@@ -40,3 +44,16 @@ include!("ab677ea/wal.rs");
 
 // Only the lines that differ from those of ab677ea and do not conflict with them.
 include!("e46b31e.rs");
+
+// Only the lines that ab677ea lacks.
+include!("6790a9c/common.rs");
+include!("6790a9c/fjall_store.rs");
+include!("6790a9c/grpc.rs");
+include!("6790a9c/harness.rs");
+include!("6790a9c/memstore.rs");
+include!("6790a9c/migrate.rs");
+include!("6790a9c/raft.rs");
+include!("6790a9c/redb_store.rs");
+include!("6790a9c/snapshot_store.rs");
+include!("6790a9c/state.rs");
+include!("6790a9c/wal.rs");

@@ -1,0 +1,25 @@
+// This file is @generated from the rustdoc JSON of the release, and frozen.
+use common::About as _;
+use common::Identity as _;
+use common::OpenError as _;
+use common::files as _;
+use common::files::create_dir as _;
+use common::files::create_parent as _;
+use common::files::len as _;
+use common::files::private as _;
+use common::files::rename as _;
+use common::invalid_data as _;
+use common::reserve as _;
+use common::reserve::Room as _;
+use common::room as _;
+use common::room::check_room as _;
+use common::room::disk_bytes as _;
+use common::room::free_bytes as _;
+use common::room::hole_bytes as _;
+use common::worker as _;
+use common::worker::Work as _;
+use common::worker::run_aside as _;
+const _: () = { fn f() { let _: &[common::OpenError] = &[common::OpenError::Io { file: any::<std::path::PathBuf>(), error: any::<std::io::Error>() }, common::OpenError::Locked { file: any::<std::path::PathBuf>() }, common::OpenError::WrongIdentity { file: any::<std::path::PathBuf>(), found: any::<common::Identity>(), expected: any::<common::Identity>() }, common::OpenError::Foreign { file: any::<std::path::PathBuf>(), what: any::<String>() }, common::OpenError::UnsupportedFormat { file: any::<std::path::PathBuf>(), found: any::<String>(), supported: any::<String>() }, common::OpenError::Damaged { file: any::<std::path::PathBuf>(), what: any::<String>() }, common::OpenError::NeedsMigration { file: any::<std::path::PathBuf>(), version: any::<u32>() }]; } };
+const _: () = { fn f(a: &common::reserve::Reserve) -> std::io::Result<()> { <common::reserve::Reserve>::activate(a) } };
+const _: () = { fn f(a: &std::path::Path, b: u64) -> std::io::Result<common::reserve::Reserve> { <common::reserve::Reserve>::open_deferred(a, b) } };
+const _: () = { fn f<W: common::worker::Work>(a: &common::worker::Handle<W>, b: std::io::Error) { <common::worker::Handle<W>>::fail(a, b) } };
