@@ -1,8 +1,11 @@
-//! Bytes that ab677ea wrote still decode to the same values, and those values still encode to the same bytes.
+//! Bytes that a release wrote still decode to the same values, and those values still encode to the same bytes.
 
+mod bank;
 mod messages;
+mod msgpack;
 mod protobuf;
 mod stored;
+mod stores;
 mod wire;
 
 use std::fmt::Debug;

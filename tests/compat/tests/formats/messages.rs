@@ -1,4 +1,4 @@
-//! Every kind of message in wire version 6. Frozen: the golden files hold these values in this order.
+//! Every kind of message in wire versions 6 and 7. Frozen: the golden files hold these values in this order.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,11 +2,16 @@
 
 use std::collections::BTreeSet;
 
-const SCHEMAS: [&str; 3] = [
+const SCHEMAS: [&str; 4] = [
     include_str!("../../../../network-grpc/proto/openconsensus/v1/raft.proto"),
     include_str!("../../../../examples/kv/proto/kv.proto"),
+    include_str!("../../../../examples/shards/proto/api.proto"),
     include_str!("../../../../examples/shards/proto/shards.proto"),
 ];
+
+/// What each release added.
+const RELEASED: [&str; 2] =
+    [include_str!("../../golden/ab677ea/protobuf.txt"), include_str!("../../golden/6790a9c/protobuf.txt")];
 
 /// Every declaration without its options, prefixed by its scope: `kv.v1.Counters: uint64 truncations = 3`.
 fn declarations(schema: &str) -> Vec<String> {
@@ -19,7 +24,7 @@ fn declarations(schema: &str) -> Vec<String> {
             scope.push(text.rsplit(' ').next().unwrap());
         } else if statement.ends_with('}') {
             scope.pop();
-        } else {
+        } else if !text.starts_with("syntax ") && !text.starts_with("reserved ") {
             found.push(format!("{}: {text}", scope.join(".")));
         }
     }
@@ -29,7 +34,11 @@ fn declarations(schema: &str) -> Vec<String> {
 #[test]
 fn released_declarations_are_unchanged() {
     let current: BTreeSet<String> = SCHEMAS.into_iter().flat_map(declarations).collect();
-    let released = include_str!("../../golden/ab677ea/protobuf.txt").lines();
-    let missing: Vec<_> = released.filter(|line| !current.contains(*line)).collect();
+    let released: BTreeSet<&str> = RELEASED.into_iter().flat_map(str::lines).collect();
+    if let Some(file) = std::env::var_os("RECORD_PROTOBUF") {
+        let added = current.iter().filter(|line| !released.contains(line.as_str()));
+        std::fs::write(file, added.flat_map(|line| [line, "\n"]).collect::<String>()).unwrap();
+    }
+    let missing: Vec<_> = released.into_iter().filter(|line| !current.contains(*line)).collect();
     assert!(missing.is_empty(), "removed or changed: {missing:#?}");
 }

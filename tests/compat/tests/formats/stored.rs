@@ -7,7 +7,7 @@ use futures::{TryStreamExt, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, ClusterId, Entries, Entry, EntryCodec, HardState, LogId, LogTime, Membership,
     Payload, PostcardCodec, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions, Snapshot,
-    StoreId, snapshot_stream,
+    StoreId, TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_memstore::{KvDisk, MemStateMachine};
@@ -21,7 +21,7 @@ pub(crate) fn put(key: &str, value: &[u8]) -> Command {
 }
 
 /// A joint membership in which every field is set. Only serde can construct one outside the engine.
-fn membership() -> Membership<Kv> {
+pub(crate) fn membership<C: TypeConfig<NodeId = u64, Node = String>>() -> Membership<C> {
     let json = serde_json::json!({
         "incoming": [1, 2], "outgoing": [1, 3], "retiring": [3], "goal": [1, 2, 4],
         "nodes": { "1": "a:1", "2": "b:2", "3": "c:3", "4": "d:4" },

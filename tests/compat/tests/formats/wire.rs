@@ -3,10 +3,11 @@
 use std::fmt::Debug;
 
 use openconsensus::{
-    InstallSnapshot, InstallSnapshotResponse, PostcardCodec, ReceivedSnapshot, SnapshotMeta, SnapshotPart,
+    EntryCodec, InstallSnapshot, InstallSnapshotResponse, MessagePackCodec, PostcardCodec, ReceivedSnapshot,
+    SnapshotMeta, SnapshotPart,
 };
 use openconsensus_memstore::kv::Kv;
-use openconsensus_network_grpc::proto;
+use openconsensus_network_grpc::{WIRE_VERSIONS, proto};
 use prost::Message as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,20 +26,27 @@ fn snapshot_requests() -> [InstallSnapshot<Kv>; 2] {
     })
 }
 
+fn check_grpc<K: EntryCodec<Kv>>(name: &str) {
+    check(
+        &format!("{name}-messages.hex"),
+        &messages(),
+        |message| proto::RaftMessage::new::<Kv, K>(message).unwrap().encode_to_vec(),
+        |bytes| proto::RaftMessage::decode(bytes).unwrap().into_message::<Kv, K>().unwrap(),
+    );
+    check(
+        &format!("{name}-snapshots.hex"),
+        &snapshot_requests(),
+        |request| proto::SnapshotMeta::new::<Kv, K>(request).unwrap().encode_to_vec(),
+        |bytes| proto::SnapshotMeta::decode(bytes).unwrap().into_request::<Kv, K>().unwrap(),
+    );
+}
+
+/// Wire version 7 has the messages of version 6. The rolling upgrade checks its handshake.
 #[test]
 fn grpc_messages_are_unchanged() {
-    check(
-        "ab677ea/wire-6-messages.hex",
-        &messages(),
-        |message| proto::RaftMessage::new::<Kv, PostcardCodec>(message).unwrap().encode_to_vec(),
-        |bytes| proto::RaftMessage::decode(bytes).unwrap().into_message::<Kv, PostcardCodec>().unwrap(),
-    );
-    check(
-        "ab677ea/wire-6-snapshots.hex",
-        &snapshot_requests(),
-        |request| proto::SnapshotMeta::new::<Kv, PostcardCodec>(request).unwrap().encode_to_vec(),
-        |bytes| proto::SnapshotMeta::decode(bytes).unwrap().into_request::<Kv, PostcardCodec>().unwrap(),
-    );
+    check_grpc::<PostcardCodec>("ab677ea/wire-6");
+    check_grpc::<MessagePackCodec>("6790a9c/wire-7-msgpack");
+    assert!(WIRE_VERSIONS.contains(&6) && WIRE_VERSIONS.contains(&7), "{WIRE_VERSIONS:?}");
 }
 
 /// Postcard pins the order of fields and variants; JSON pins their names.
