@@ -1,7 +1,7 @@
 //! Every released command, flag, environment variable, route, JSON key and metric still exists.
 //!
-//! With `RECORD` set to a directory, the tests write what they observe there. So they also run against released binaries,
-//! and skip what a binary's help does not offer; the comparison reports that as missing.
+//! With `RECORD` set to a directory, the tests write the names that no release has there. So they also run against released
+//! binaries, and skip what a binary's help does not offer; the comparison reports that as missing.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -115,13 +115,15 @@ impl Interface {
     }
 
     fn assert_includes(&self, file: &str, releases: &[&str]) {
-        if let Some(directory) = std::env::var_os("RECORD") {
-            let mut file = fs::File::create_new(Path::new(&directory).join(file)).unwrap();
-            self.0.iter().for_each(|line| writeln!(file, "{line}").unwrap());
-            return;
-        }
         let released: String =
             releases.iter().map(|release| fs::read_to_string(golden(release).join(file)).unwrap()).collect();
+        if let Some(directory) = std::env::var_os("RECORD") {
+            let mut file = fs::File::create_new(Path::new(&directory).join(file)).unwrap();
+            let known: BTreeSet<&str> = released.lines().collect();
+            let added = self.0.iter().filter(|line| !known.contains(line.as_str()));
+            added.for_each(|line| writeln!(file, "{line}").unwrap());
+            return;
+        }
         let missing: Vec<_> =
             released.lines().filter(|line| !line.starts_with('#') && !self.0.contains(*line)).collect();
         assert!(missing.is_empty(), "released, and now missing: {missing:#?}");
@@ -208,7 +210,7 @@ async fn kv_keeps_its_interface() {
     seen.command(&kv, "log inspect", "1 --frames").await;
     seen.command(&kv, "log verify", "1").await;
     seen.json("demo", &kv.run("demo --json --lines 3000 --clients 16 --kills 1").await);
-    seen.assert_includes("kv.txt", &["ab677ea", "e46b31e"]);
+    seen.assert_includes("kv.txt", &["6790a9c", "ab677ea", "e46b31e"]);
 }
 
 #[tokio::test]
@@ -216,14 +218,26 @@ async fn shards_keeps_its_interface() {
     let directory = tempfile::tempdir().unwrap();
     let shards = Program::from_env("SHARDS", directory.path());
     let mut seen = Interface::from_help(&shards).await;
-    let [address, dashboard] = addresses();
-    let _host = shards.serve("1", &format!("1 --listen {address} --dashboard {dashboard}")).await;
+    let [address, dashboard, metrics] = addresses();
+    let serve = format!("1 --listen {address} --dashboard {dashboard} --metrics {metrics}");
+    let _host = shards.serve("1", &serve).await;
     let hosts = format!("--hosts {address}");
     shards.run(&format!("put a 1 {hosts}")).await;
     shards.run(&format!("split m {hosts}")).await;
+    fs::write(directory.path().join("pairs.tsv"), "b\t1\nz\t2\n").unwrap();
+    seen.command(&shards, "import", &format!("pairs.tsv {hosts}")).await;
+    seen.json("export", &shards.run(&format!("export --format jsonl {hosts}")).await);
     seen.command(&shards, "status", &hosts).await;
     seen.command(&shards, "regions", &hosts).await;
     seen.route("dashboard", &dashboard, "/");
     seen.route("dashboard", &dashboard, "/store.json");
-    seen.assert_includes("shards.txt", &["ab677ea"]);
+    // It fails until the directory has received the host's first report.
+    until("a healthy host", async || {
+        seen.route("metrics", &metrics, "/health");
+        seen.0.contains("route metrics: /health").then_some(()).ok_or("unhealthy")
+    })
+    .await;
+    seen.route("metrics", &metrics, "/");
+    seen.route("metrics", &metrics, "/metrics");
+    seen.assert_includes("shards.txt", &["6790a9c", "ab677ea"]);
 }
