@@ -1,4 +1,7 @@
 //! Crash-safe file operations.
+//!
+//! A killed process leaves its unsynced changes in the page cache, where they look durable to its successor. Recovery therefore fsyncs
+//! what it finds before it relies on it. The `sync_` functions do nothing outside Unix, where a directory cannot be opened as a file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -25,12 +28,21 @@ pub fn private() -> OpenOptions {
     options
 }
 
-/// Durably creates `dir` and its missing ancestors, on Unix with mode 0700. Existing directories keep their mode.
+/// Creates `dir` and its missing ancestors, on Unix with mode 0700, and makes its [path durable](sync_path) even if it existed.
+/// Existing directories keep their mode.
 pub fn create_dir(dir: &Path) -> Result<(), OpenError> {
     if dir.is_dir() {
-        return Ok(());
+        return sync_path(dir).map_err(|error| About(dir).io(error));
     }
     create_parent(dir)?;
+    create_subdir(dir)
+}
+
+/// As [`create_dir`] with one fsync, for a directory whose parent's path the caller has already made durable.
+pub fn create_subdir(dir: &Path) -> Result<(), OpenError> {
+    if !parent(dir).is_dir() {
+        create_parent(dir)?;
+    }
     #[cfg_attr(not(unix), expect(unused_mut))]
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
@@ -39,29 +51,122 @@ pub fn create_dir(dir: &Path) -> Result<(), OpenError> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
         made => made,
     };
-    made.and_then(|()| sync_parent(dir)).map_err(|error| About(dir).io(error))
+    made.and_then(|()| sync_dir(parent(dir))).map_err(|error| About(dir).io(error))
 }
 
-/// Creates the parent directory of `path`.
+/// Creates the parent directory of `path`, as [`create_dir`] does.
 pub fn create_parent(path: &Path) -> Result<(), OpenError> {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => create_dir(parent),
-        _ => Ok(()),
+        _ => sync_path(Path::new(".")).map_err(|error| About(path).io(error)),
     }
 }
 
-/// Renames a file within its directory, and fsyncs the directory. The caller fsyncs the file first.
+/// Renames a file, and fsyncs its new directory. The caller fsyncs the file first.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    sync_parent(to)
+    sync_dir(parent(to))
 }
 
-/// Syncs the folder that `path` is in, so that the name is there after a crash.
-fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
+/// Fsyncs a directory, which makes the creations, renames and removals in it durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
+}
+
+/// Makes the name of `path` and those of its ancestors durable: it fsyncs each directory above it, up to its mount point.
+///
+/// It skips a directory that this process may not read or that is read-only. The stores cannot have created anything there.
+pub fn sync_path(path: &Path) -> io::Result<()> {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::MetadataExt;
+        let device = path.metadata()?.dev();
+        // A relative path resolves even below a directory that the process may not search.
+        let path = path.canonicalize().unwrap_or_else(|_| path.into());
+        for dir in path.ancestors().skip(1) {
+            let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+            if dir.metadata().is_ok_and(|found| found.dev() != device) {
+                break;
+            }
+            skip_foreign(dir, sync_dir(dir))?;
+        }
+    }
+    #[cfg(not(unix))]
+    let _ = path;
+    Ok(())
+}
+
+/// Fsyncs a file, or a directory and everything below it. It follows no link below `path`, and skips what [`sync_path`] skips and
+/// what is removed meanwhile.
+pub fn sync_tree(path: &Path) -> io::Result<()> {
+    if !cfg!(unix) {
+        return Ok(());
+    }
+    let sync = || {
+        if path.is_dir() {
+            for entry in fs::read_dir(path)? {
+                let entry = entry?;
+                if entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_file()) {
+                    match sync_tree(&entry.path()) {
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                        synced => synced?,
+                    }
+                }
+            }
+        }
+        File::open(path)?.sync_all()
     };
-    // Elsewhere a folder cannot be opened as a file, and the file system keeps names in order by itself.
-    if cfg!(unix) { File::open(parent)?.sync_all() } else { Ok(()) }
+    skip_foreign(path, sync())
+}
+
+/// Ignores the errors that say that `path` is not this process's to fsync, and adds the path to the others.
+fn skip_foreign(path: &Path, synced: io::Result<()>) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    synced.or_else(|error| match error.kind() {
+        // File systems without an fsync, such as squashfs, return EINVAL.
+        PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported => Ok(()),
+        _ if error.get_ref().is_some() => Err(error),
+        kind => Err(io::Error::new(kind, format!("cannot fsync {}: {error}", path.display()))),
+    })
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    #[test]
+    fn a_directory_below_an_unreadable_one_can_be_used() {
+        let root = tempfile::tempdir().unwrap();
+        let (home, dir) = (root.path().join("home"), root.path().join("home/user/data"));
+        create_dir(&home.join("user")).unwrap();
+        fs::set_permissions(&home, fs::Permissions::from_mode(0o100)).unwrap();
+        let results = [create_dir(&dir), create_dir(&dir)];
+        let synced = sync_tree(root.path());
+        fs::set_permissions(&home, fs::Permissions::from_mode(0o700)).unwrap();
+        assert!(
+            results.iter().all(Result::is_ok) && synced.is_ok() && dir.is_dir(),
+            "{results:?} {synced:?}"
+        );
+    }
+
+    #[test]
+    fn syncing_a_tree_follows_no_link_and_reports_a_missing_root() {
+        let root = tempfile::tempdir().unwrap();
+        symlink(root.path(), root.path().join("loop")).unwrap();
+        symlink("nowhere", root.path().join("dangling")).unwrap();
+        sync_tree(root.path()).unwrap();
+        assert_eq!(sync_tree(&root.path().join("missing")).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_failed_fsync_is_an_error_that_names_the_directory() {
+        let failed = Err(rustix::io::Errno::IO.into());
+        assert!(skip_foreign(Path::new("/data"), failed).unwrap_err().to_string().contains("/data"));
+    }
 }
