@@ -74,6 +74,7 @@ pub(crate) fn open<D: Disk>(
     check(owner, options).map_err(|error| About(&folder).io(error))?;
     let found = scan(&*disk, Some(owner))?;
     accept(found.as_ref())?;
+    found.as_ref().map_or(Ok(()), |scan| sync_found(&*disk, scan))?;
     remove_leftovers(&*disk)?;
     let is_new = found.is_none();
     let scan = match found {
@@ -130,6 +131,15 @@ fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Re
     let made = Maker::new(disk.clone(), header, 1).fresh(&begin, &|| true);
     made.map_err(|error| About(&path).io(error))?;
     scan(&**disk, Some(owner))?.ok_or_else(|| About(&path).damaged("it was made just now, and is gone"))
+}
+
+/// Fsyncs the directory, and all segments but the last, which [`rewrite_end`] covers. A killed process may have left a rename or a
+/// removal unsynced, and a copy of the log may be unsynced altogether.
+fn sync_found<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
+    for segment in scan.segments.iter().rev().skip(1).chain(&scan.spares) {
+        segment.file.sync_data().map_err(|error| About(&disk.path(&segment.name())).io(error))?;
+    }
+    Disk::sync_folder(disk).map_err(|error| About(&disk.path("")).io(error))
 }
 
 /// Removes segments that were being made when the log was left.

@@ -20,6 +20,8 @@ pub(crate) struct Effort {
     pub(crate) again_one_in: usize,
     /// How many calls are made on it.
     pub(crate) calls_again: usize,
+    /// Whether the process is also killed, restarts on the unsynced changes, and loses power later.
+    pub(crate) is_killed: bool,
 }
 
 /// What was looked at.
@@ -28,6 +30,7 @@ pub(crate) struct Seen {
     pub(crate) crashes: usize,
     pub(crate) recoveries: usize,
     pub(crate) later_crashes: usize,
+    pub(crate) kills: usize,
     /// Segments that got their name.
     pub(crate) segments: usize,
 }
@@ -37,6 +40,7 @@ impl std::ops::AddAssign for Seen {
         self.crashes += other.crashes;
         self.recoveries += other.recoveries;
         self.later_crashes += other.later_crashes;
+        self.kills += other.kills;
         self.segments += other.segments;
     }
 }
@@ -138,11 +142,18 @@ fn crash_at(
     random: &mut Rng,
 ) -> Result<Seen, String> {
     let mut seen = Seen::default();
+    // Few points have unsynced names, and there a kill differs most from a power loss.
+    if effort.is_killed && (point.has_unsynced_segment_name() || random.usize(0..effort.again_one_in) == 0) {
+        seen.kills += 1;
+        seen += crash_again(point, point.killed(), history, workload, effort, random)
+            .map_err(|error| format!("the process was killed, and restarted:\n{error}"))?;
+    }
     for survival in Survival::some(point, effort.survivals, random) {
         let about = |error: String| format!("of what was not synced there is left: {survival:?}\n{error}");
         seen.crashes += 1;
         if random.usize(0..effort.again_one_in) == 0 {
-            seen += crash_again(point, survival, history, workload, effort, random).map_err(about)?;
+            seen += crash_again(point, point.survive(survival), history, workload, effort, random)
+                .map_err(about)?;
         } else {
             let disk = point.survive(survival);
             look(&disk, point, history, workload).map_err(about)?;
@@ -161,14 +172,13 @@ fn look(disk: &SimDisk, point: &CrashPoint, history: &History, workload: &Worklo
 /// The same, with crashes while it is opened; and it is used, and crashes at any of its operations.
 fn crash_again(
     point: &CrashPoint,
-    survival: Survival,
+    disk: SimDisk,
     history: &History,
     workload: &Workload,
     effort: Effort,
     random: &mut Rng,
 ) -> Result<Seen, String> {
     let mut seen = Seen::default();
-    let disk = point.survive(survival);
     disk.record();
     let found = look(&disk, point, history, workload)?;
     for (number, during) in disk.take_points().iter().enumerate() {

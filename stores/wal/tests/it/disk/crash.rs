@@ -164,6 +164,11 @@ impl CrashPoint {
         SimDisk::of(self.state.crashed(&mut choice))
     }
 
+    /// Whether a segment has got or lost its name since the last fsync of the directory.
+    pub(crate) fn has_unsynced_segment_name(&self) -> bool {
+        self.state.has_unsynced_segment_name()
+    }
+
     /// A killed process: the machine goes on, so that everything written is there, and nothing more is durable than was.
     pub(crate) fn killed(&self) -> SimDisk {
         SimDisk::of(self.state.clone())

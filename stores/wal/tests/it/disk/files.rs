@@ -136,6 +136,11 @@ impl State {
         self.changes.len() + self.files.values().map(|content| content.choices()).sum::<usize>()
     }
 
+    pub(super) fn has_unsynced_segment_name(&self) -> bool {
+        let is_segment = |name: &&String| name.ends_with(".segment");
+        !self.names.keys().filter(is_segment).eq(self.durable_names.keys().filter(is_segment))
+    }
+
     pub(super) fn crashed(&self, choice: &mut Choice) -> Self {
         let mut names = self.durable_names.clone();
         for (time, change) in &self.changes {
