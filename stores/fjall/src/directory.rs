@@ -4,6 +4,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+pub(crate) use openconsensus_store_common::files::sync_dir as sync_directory;
 use openconsensus_store_common::{About, Identity, OpenError, files};
 use openconsensus_store_state::record::{encode, seal, take, unseal};
 use openconsensus_store_state::snapshot::Current;
@@ -42,7 +43,8 @@ impl Directory {
         }
     }
 
-    /// Creates the directory if it is missing, and locks it.
+    /// Creates the directory if it is missing, locks it, and makes all that is in it durable. A killed process may have left the header
+    /// or a manifest unsynced, and opening deletes the files that their predecessors name.
     pub(crate) fn lock(path: &Path) -> Result<Self, OpenError> {
         files::create_dir(path)?;
         let file = path.join("lock");
@@ -52,10 +54,13 @@ impl Directory {
             .open(&file)
             .map_err(|error| About(&file).io(error))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path: path.into(), lock }),
-            Err(TryLockError::WouldBlock) => Err(OpenError::Locked { file: path.into() }),
-            Err(TryLockError::Error(error)) => Err(About(&file).io(error)),
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(OpenError::Locked { file: path.into() }),
+            Err(TryLockError::Error(error)) => return Err(About(&file).io(error)),
         }
+        let directory = Self { path: path.into(), lock };
+        files::sync_tree(path).map_err(|error| About(path).io(error))?;
+        Ok(directory)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -117,9 +122,8 @@ impl Directory {
         files::rename(&new, &self.path.join(HEADER))
     }
 
-    /// Makes the header durable, which a killed process may not have done, and removes all databases but `generation`.
+    /// Removes all databases but `generation`.
     pub(crate) fn clean(&self, generation: u64) -> io::Result<()> {
-        sync_directory(&self.path)?;
         let mut others = generations(&self.path)?.into_iter().filter(|other| *other != generation);
         others.try_for_each(|other| fs::remove_dir_all(self.database(other)))
     }
@@ -138,9 +142,4 @@ fn generations(path: &Path) -> io::Result<Vec<u64>> {
         found.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
     }
     Ok(found)
-}
-
-/// Makes the names in a directory durable.
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }

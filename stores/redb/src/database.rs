@@ -68,7 +68,12 @@ impl Opening<'_> {
         let opened = match place {
             Place::File(_) => match files::len(&path)? {
                 None => VerifiedDatabase::create(&path, self.cache_bytes, initialise)?,
-                Some(_) => verify(VerifiedDatabase::open_file(&path, self.cache_bytes)?)?,
+                Some(_) => {
+                    let opened = verify(VerifiedDatabase::open_file(&path, self.cache_bytes)?)?;
+                    // The caller may create the log before it accepts the database, and a log without its state never opens.
+                    files::sync_path(&path).map_err(|error| about.io(error))?;
+                    opened
+                }
             },
             Place::Backend(_, backend) => {
                 let opened = verify(VerifiedDatabase::open_backend(&path, backend, self.cache_bytes)?)?;

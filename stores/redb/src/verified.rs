@@ -37,6 +37,8 @@ pub struct VerifiedDatabase {
     storage: Arc<Deferred>,
     integrity: Integrity,
     path: PathBuf,
+    /// Whether `path` is a file that another process may have named without an fsync.
+    is_inherited: bool,
 }
 
 impl VerifiedDatabase {
@@ -77,13 +79,15 @@ impl VerifiedDatabase {
         self.integrity.clone()
     }
 
-    /// Executes the deferred writes and returns the database for normal use. Its reads stay verified.
+    /// Makes the file and its path durable, executes the deferred writes, and returns the database for normal use. Its reads stay
+    /// verified.
     ///
     /// # Errors
     ///
     /// The file cannot be written.
     pub fn accept(self) -> Result<Database, OpenError> {
-        self.storage.release().map_err(|error| About(&self.path).io(error))?;
+        let named = if self.is_inherited { files::sync_path(&self.path) } else { Ok(()) };
+        named.and_then(|()| self.storage.release()).map_err(|error| About(&self.path).io(error))?;
         Ok(self.database)
     }
 
@@ -103,7 +107,7 @@ impl VerifiedDatabase {
         let file = FileBackend::new(file.map_err(|error| about.io(error))?);
         let mut storage = Deferred::new(Box::new(file.map_err(|error| about.redb(error))?));
         storage.is_read_only = is_read_only;
-        Self::open_deferred(path, storage, cache_bytes)
+        Ok(Self { is_inherited: true, ..Self::open_deferred(path, storage, cache_bytes)? })
     }
 
     /// Opens a backend without the integrity check. redb initialises an empty one.
@@ -123,7 +127,7 @@ impl VerifiedDatabase {
             .set_repair_callback(move |session| report_rollback(session, &name))
             .create_with_backend(Backend::new(storage.clone(), integrity.clone()))
             .map_err(|error| About(path).redb(error))?;
-        Ok(Self { database, storage, integrity, path: path.into() })
+        Ok(Self { database, storage, integrity, path: path.into(), is_inherited: false })
     }
 
     /// Verifies every page in use against redb's checksums. The backend records its own checksums from the same reads.

@@ -1,7 +1,6 @@
 //! Opens the log and the state machine of a node in one directory.
 
 use std::any::TypeId;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -79,10 +78,9 @@ where
     })?;
     let (format, recovered) = checked.expect("the log was checked before it opened");
     let format = format.map_or_else(|| FormatFile::create(&format_path), Ok)?;
-    if 0 < recovered.number && cfg!(unix) {
-        // A process may have died between renaming the snapshot and this fsync, and the node is about to rely on the file.
-        File::open(&snapshots).and_then(|dir| dir.sync_all()).map_err(|error| About(&snapshots).io(error))?;
-    }
+    // The node's first write makes the format file mandatory.
+    let synced = files::sync_tree(&format_path).and_then(|()| files::sync_path(&format_path));
+    synced.map_err(|error| About(&format_path).io(error))?;
     folder.prepare(Some(recovered.number), 1)?;
     let store = Store::new(recovered, folder, identity.cluster.clone(), codec, format);
     Ok((log, SnapshotStateMachine::start(dir, store).map_err(|error| About(dir).io(error))?))

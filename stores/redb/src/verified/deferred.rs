@@ -80,6 +80,10 @@ impl Deferred {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         let mut journal = self.journal();
+        if journal.is_some() {
+            // Recovery may have read a commit that a killed process left unsynced. The new header must not overtake its pages.
+            self.file.sync_data()?;
+        }
         for change in journal.iter().flat_map(|journal| &journal.changes) {
             match change {
                 Change::Write(offset, data) => self.file.write(*offset, data)?,

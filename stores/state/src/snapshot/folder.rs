@@ -28,10 +28,18 @@ impl Folder {
         Self { dir: dir.into(), free_bytes_min }
     }
 
-    /// Creates the directory if it is missing, and removes unfinished files and [old snapshots](Self::remove_old).
+    /// Creates the directory if it is missing, makes its path and its snapshots durable, and then [cleans](Self::clean) it.
     pub fn prepare(&self, current: Option<u64>, kept: usize) -> Result<(), OpenError> {
         files::create_dir(&self.dir)?;
-        self.clean(current, kept).map_err(|error| About(&self.dir).io(error))
+        self.sync().and_then(|()| self.clean(current, kept)).map_err(|error| About(&self.dir).io(error))
+    }
+
+    /// A killed process may have renamed a snapshot without an fsync, and the node is about to purge its log up to it.
+    fn sync(&self) -> io::Result<()> {
+        for (_, path) in self.finished()?.iter().filter(|(_, path)| path.is_file()) {
+            files::sync_tree(path)?;
+        }
+        files::sync_dir(&self.dir)
     }
 
     /// An error of the kind `StorageFull` unless there is room for `bytes` more.
@@ -97,8 +105,9 @@ impl Folder {
     }
 
     /// Removes all snapshots but the `kept` latest up to `current`, the number of the current one, and what was left
-    /// unfinished. Other files are not ours, and stay. To be called when nothing is being built or received.
-    fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
+    /// unfinished. Other files are not ours, and stay. To be called when nothing is being built or received, and the current
+    /// snapshot is durable.
+    pub fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
             if path.extension().is_some_and(|kind| kind == UNFINISHED) {
