@@ -182,9 +182,11 @@ fn clean_snapshots<C: SendConfig>(
     files::create_dir(snapshots)?;
     for (group, dir) in snapshot_dirs(snapshots)? {
         match groups.get(&group).and_then(|opened| opened.current.as_ref()) {
-            Some(current) => Folder::new(&dir, 0).prepare(Some(current.number), kept)?,
-            None => fs::remove_dir_all(&dir).map_err(|error| About(&dir).io(error))?,
+            // A record is committed only after its file is durable, so no group costs an fsync.
+            Some(current) => Folder::new(&dir, 0).clean(Some(current.number), kept),
+            None => fs::remove_dir_all(&dir),
         }
+        .map_err(|error| About(&dir).io(error))?;
     }
     Ok(())
 }

@@ -171,7 +171,7 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
 
     fn unfinished(&self) -> io::Result<Unfinished> {
         let _locked = self.lock()?;
-        files::create_dir(&self.states.snapshot_dir(self.replica.group))?;
+        files::create_subdir(&self.states.snapshot_dir(self.replica.group))?;
         self.folder.unfinished()
     }
 
