@@ -79,7 +79,7 @@ impl NewDirectory {
     ///
     /// Those of the file system.
     pub fn finish(mut self) -> Result<()> {
-        sync_directory(&self.staging)?;
+        files::sync_dir(&self.staging)?;
         files::rename(&self.staging, &self.target.join(COMPLETE))?;
         self.has_created_target = false;
         Ok(move_up(&self.target)?)
@@ -117,6 +117,8 @@ pub fn check_complete(data_dir: &Path) -> Result<()> {
 }
 
 fn move_up(target: &Path) -> io::Result<()> {
+    // A killed process may have left the commit, or the last move, unsynced.
+    files::sync_dir(target)?;
     let complete = target.join(COMPLETE);
     for entry in fs::read_dir(&complete)?.collect::<io::Result<Vec<_>>>()? {
         let to = target.join(entry.file_name());
@@ -126,7 +128,7 @@ fn move_up(target: &Path) -> io::Result<()> {
         files::rename(&entry.path(), &to)?;
     }
     fs::remove_dir(complete)?;
-    sync_directory(target)
+    files::sync_dir(target)
 }
 
 /// `None` where directories cannot be locked.
@@ -148,7 +150,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
                 copy(&from.join(&name), &to.join(&name))?;
             }
         }
-        sync_directory(to)
+        files::sync_dir(to)
     } else if from.try_exists()? {
         // `fs::copy` would keep the mode of the source.
         let mut copy = files::private().create_new(true).open(to)?;
@@ -157,10 +159,6 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     } else {
         Ok(())
     }
-}
-
-fn sync_directory(directory: &Path) -> io::Result<()> {
-    if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -112,6 +112,7 @@ pub fn is_interrupted(dir: impl AsRef<Path>) -> bool {
 
 /// Completes an interrupted swap, and locks the state.
 fn resume(dir: &Path) -> Result<Database, OpenError> {
+    swap::sync_stores(dir).at(dir)?;
     for swap in [Swap::forward(dir), Swap::backward(dir)] {
         if swap.is_interrupted() {
             swap.finish()?;

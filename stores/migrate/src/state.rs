@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::error::{At, from_redb};
 use crate::snapshot;
-use crate::swap::{SNAPSHOTS, STATE, sync_dir};
+use crate::swap::{SNAPSHOTS, STATE};
 use crate::v1::database::{CACHE_BYTES, Database, META, format_record};
 use crate::v1::{AppliedStateV1, checksum};
 
@@ -54,7 +54,7 @@ impl<C: StoredConfig> OldState<C> {
     ) -> Result<Vec<PathBuf>, OpenError> {
         let skipped = convert_snapshots::<C>(snapshots, &to.join(SNAPSHOTS), cluster)?;
         self.write_state(to, cluster).at(&to.join(STATE))?;
-        sync_dir(to).at(to)?;
+        files::sync_dir(to).at(to)?;
         Ok(skipped)
     }
 
@@ -112,6 +112,6 @@ fn convert_snapshots<C: StoredConfig>(
             converted => converted?,
         }
     }
-    sync_dir(to).at(to)?;
+    files::sync_dir(to).at(to)?;
     Ok(skipped)
 }

@@ -7,6 +7,7 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use openconsensus_store_common::files::sync_dir;
 use openconsensus_store_common::{OpenError, files};
 
 use crate::error::{At, MigrateError};
@@ -93,9 +94,15 @@ pub(crate) fn remove_all(dir: &Path) -> Result<(), OpenError> {
     if dir.try_exists().at(dir)? { fs::remove_dir_all(dir).at(dir) } else { Ok(()) }
 }
 
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    // Only Unix opens a directory as a file.
-    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
+/// Makes the stores in `dir` durable, wherever they are. The next step relies on the previous one, which a killed process may have left
+/// unsynced.
+pub(crate) fn sync_stores(dir: &Path) -> io::Result<()> {
+    for path in [STATE, SNAPSHOTS, WAL, REDB_LOG, STAGING, BACKUP, UNDONE].map(|name| dir.join(name)) {
+        if path.try_exists()? {
+            files::sync_tree(&path)?;
+        }
+    }
+    sync_dir(dir).and_then(|()| files::sync_path(dir))
 }
 
 /// Excludes other migrations of `dir`.
