@@ -1,0 +1,200 @@
+//! Crash after crash, on real files: a process is killed, restarts on what the page cache holds, writes, and then loses power.
+//!
+//! A [`Scenario`] runs in a child process that stops before each fsync. [`disk`] tracks what is durable at each of these crash points,
+//! and rebuilds the directory as a kill or a power loss leaves it.
+//!
+//! `POWER_LOSS_SEED` changes the sample of crash points. `POWER_LOSS_EFFORT=points` kills the first process at every point, and
+//! `POWER_LOSS_EFFORT=pairs` also cuts the power of the second one at every point.
+
+mod content;
+mod directories;
+mod disk;
+mod itself;
+mod node;
+mod process;
+mod stores;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use fastrand::Rng;
+
+use disk::{Disk, Loss};
+use process::{Acknowledged, Point, acknowledge};
+
+/// A program that works on files. A test runs only one, because the child process runs the same test.
+trait Scenario {
+    /// Writes the files that are durable from the start.
+    fn prepare(_root: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Recovers what is in `root`, changes it, and calls [`acknowledge`]. The parent of `root` is scratch space that all runs share.
+    fn run(root: &Path) -> io::Result<()>;
+
+    /// Recovers what a power loss has left in `root`, and fails if something is missing.
+    fn check(root: &Path, acknowledged: &Acknowledged) -> io::Result<()>;
+
+    /// Whether `run` must also make an unsynced copy of its files durable.
+    const IS_COPIED: bool = true;
+}
+
+/// Where the first process crashes.
+#[derive(Clone, Copy, PartialEq)]
+enum Effort {
+    /// At one random point.
+    Sample,
+    /// Once at each place in the code at which a name is not durable yet, and at a few other points.
+    EachPlace,
+    /// At every point.
+    Points,
+    /// At every point, and so does the second process.
+    Pairs,
+}
+
+/// Declares the tests of a scenario.
+macro_rules! scenario_tests {
+    ($name:ident, $scenario:ty) => {
+        mod $name {
+            use super::*;
+            use crate::power_loss::{Effort, assert_survives};
+
+            #[test]
+            fn a_power_loss_after_a_kill_loses_nothing() {
+                assert_survives::<$scenario>(Effort::Sample);
+            }
+
+            #[test]
+            #[ignore = "needs a long run"]
+            fn a_power_loss_after_a_kill_at_any_place_loses_nothing() {
+                assert_survives::<$scenario>(Effort::EachPlace);
+            }
+        }
+    };
+}
+use scenario_tests;
+
+fn assert_survives<S: Scenario>(effort: Effort) {
+    let seed = std::env::var("POWER_LOSS_SEED").map_or(0, |seed| seed.parse().expect("a seed is a number"));
+    let asked = std::env::var("POWER_LOSS_EFFORT").unwrap_or_default();
+    let effort = match asked.as_str() {
+        "" => effort,
+        "points" => Effort::Points,
+        "pairs" => Effort::Pairs,
+        other => panic!("POWER_LOSS_EFFORT is `points` or `pairs`, not {other:?}"),
+    };
+    if let Err(error) = explore::<S>(effort, seed) {
+        panic!(
+            "{error}\n\nRepeat it with:\n  POWER_LOSS_EFFORT={asked} POWER_LOSS_SEED={seed} cargo test -p openconsensus-tests \
+             --test conformance -- --include-ignored {}\n",
+            process::test_name()
+        );
+    }
+}
+
+fn explore<S: Scenario>(effort: Effort, seed: u64) -> io::Result<()> {
+    if let Some(root) = process::child_root() {
+        S::run(&root).unwrap();
+        std::process::exit(0);
+    }
+    let (scratch, initial, mut random) = (temporary()?, temporary()?, Rng::with_seed(seed));
+    S::prepare(initial.path())?;
+    let points = process::record(Disk::of(initial.path())?, Acknowledged::default(), scratch.path())?;
+    let (exit, fsyncs) = points.split_last().expect("the exit is a point");
+    ensure(!fsyncs.is_empty(), "no fsync was recorded")?;
+    lose_power::<S>(exit, Loss::All)?;
+    let mut checks = 1;
+    let crashes = choose(fsyncs, effort, &mut random);
+    for point in &crashes {
+        if matches!(effort, Effort::Points | Effort::Pairs) {
+            lose_power::<S>(point, Loss::All)?;
+            checks += 1;
+        }
+        lose_power::<S>(point, Loss::Random(random.u64(..)))?;
+        let restarted = process::record(point.disk.clone(), point.acknowledged.clone(), scratch.path());
+        checks += 1 + restarted
+            .and_then(|later| lose_power_later::<S>(&later, &point.acknowledged, effort, &mut random))
+            .map_err(|error| {
+                io::Error::other(format!("killed {}, and restarted:\n{error}", describe(point)))
+            })?;
+    }
+    if S::IS_COPIED && effort != Effort::Sample {
+        let nothing = Acknowledged::default();
+        let mut later = process::record(exit.disk.copied(), nothing.clone(), scratch.path())?;
+        later.retain(|point| point.acknowledged != nothing);
+        checks += lose_power_later::<S>(&later, &nothing, effort, &mut random)
+            .map_err(|error| io::Error::other(format!("started on an unsynced copy:\n{error}")))?;
+    }
+    println!("{} fsyncs, {} kills, {checks} power losses", fsyncs.len(), crashes.len());
+    Ok(())
+}
+
+fn choose<'a>(points: &'a [Point], effort: Effort, random: &mut Rng) -> Vec<&'a Point> {
+    match effort {
+        Effort::Sample => random.choose_multiple(points, 1),
+        Effort::Points | Effort::Pairs => points.iter().collect(),
+        Effort::EachPlace => {
+            let mut seen = BTreeSet::new();
+            let is_new_place = |point: &&Point| {
+                let (names, next) = (point.disk.unsynced_names(), point.next_fsync.as_deref());
+                let mut names: Vec<_> = names.iter().filter(|name| name.parent() == next).collect();
+                names.sort();
+                !names.is_empty() && seen.insert(format!("{names:?}").replace(char::is_numeric, ""))
+            };
+            points.iter().filter(is_new_place).chain(random.choose_multiple(points, 2)).collect()
+        }
+    }
+}
+
+/// Cuts the power of a restarted process. Returns how often.
+fn lose_power_later<S: Scenario>(
+    points: &[Point],
+    before: &Acknowledged,
+    effort: Effort,
+    random: &mut Rng,
+) -> io::Result<usize> {
+    let losses: Vec<_> = if effort == Effort::Pairs {
+        let mut losses =
+            |point| [Loss::All, Loss::Inherited, Loss::Random(random.u64(..))].map(|loss| (point, loss));
+        points.iter().flat_map(&mut losses).collect()
+    } else {
+        // A later fsync may happen to cover what recovery has missed, so the last point before it matters most.
+        let exit = points.len() - 1;
+        let first = points.iter().position(|point| point.acknowledged != *before).unwrap_or(exit);
+        let exposed = points.iter().rposition(|point| point.disk.has_unsynced_inherited_name()).unwrap_or(0);
+        vec![
+            (&points[first.max(exposed)], Loss::All),
+            (&points[exposed], Loss::Inherited),
+            (&points[random.usize(..=exit)], Loss::Random(random.u64(..))),
+        ]
+    };
+    losses.iter().try_for_each(|(point, loss)| lose_power::<S>(point, *loss))?;
+    Ok(losses.len())
+}
+
+fn lose_power<S: Scenario>(point: &Point, loss: Loss) -> io::Result<()> {
+    let root = temporary()?;
+    point.disk.lose_power(loss, root.path())?;
+    S::check(root.path(), &point.acknowledged)
+        .map_err(|error| io::Error::other(format!("power loss ({loss:?}) {}:\n{error}", describe(point))))
+}
+
+/// A directory in memory if there is room, so that the checks wait for no real fsync.
+fn temporary() -> io::Result<tempfile::TempDir> {
+    let has_room =
+        rustix::fs::statvfs("/dev/shm").is_ok_and(|found| 1 << 30 < found.f_bavail * found.f_frsize);
+    has_room.then(|| tempfile::tempdir_in("/dev/shm").ok()).flatten().map_or_else(tempfile::tempdir, Ok)
+}
+
+fn describe(point: &Point) -> String {
+    let when = point
+        .next_fsync
+        .as_ref()
+        .map_or("after the exit".into(), |path| format!("before an fsync of {path:?}"));
+    format!("{when}, with the unsynced names {:?}", point.disk.unsynced_names())
+}
+
+fn ensure(is_so: bool, otherwise: impl Into<String>) -> io::Result<()> {
+    if is_so { Ok(()) } else { Err(io::Error::other(otherwise.into())) }
+}
