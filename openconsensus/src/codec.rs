@@ -2,6 +2,8 @@
 
 #[cfg(any(feature = "msgpack", feature = "postcard"))]
 mod depth;
+#[cfg(any(feature = "msgpack", feature = "postcard"))]
+mod encode_depth;
 #[cfg(feature = "serde")]
 mod equivalence;
 #[cfg(feature = "msgpack")]
@@ -9,11 +11,22 @@ mod fields;
 mod guard;
 #[cfg(feature = "msgpack")]
 mod msgpack;
+#[cfg(any(feature = "msgpack", feature = "postcard"))]
+mod notes;
+#[cfg(feature = "msgpack")]
+mod options;
 #[cfg(feature = "postcard")]
 mod postcard;
+#[cfg(feature = "msgpack")]
+mod raw;
+#[cfg(feature = "msgpack")]
+mod removed;
 #[cfg(test)]
 #[cfg(all(feature = "msgpack", feature = "postcard"))]
 mod tests;
+#[cfg(test)]
+#[cfg(feature = "msgpack")]
+mod type_changes;
 
 use std::fmt::Display;
 use std::io;
@@ -29,6 +42,10 @@ pub use self::postcard::PostcardCodec;
 pub use guard::CommandGuard;
 #[cfg(feature = "msgpack")]
 pub use msgpack::MessagePackCodec;
+#[cfg(feature = "msgpack")]
+pub use options::{MessagePackOptions, UnknownFields};
+#[cfg(feature = "msgpack")]
+pub use removed::RemovedField;
 
 /// Encodes and decodes an application's types, for log stores, state machines and networks alike.
 ///
@@ -87,6 +104,7 @@ pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 
 /// A value could not be encoded, or bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[error("{0}")]
 pub struct CodecError(pub String);
 

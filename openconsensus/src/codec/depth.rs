@@ -11,37 +11,46 @@ use serde::de::{
     Visitor,
 };
 
+use super::notes::{Nil, Notes};
+
+pub(super) const TOO_DEEP: &str = "values are nested too deep";
+
 /// The nesting limit of the supplied codecs.
 pub(super) const LEVELS_MAX: u32 = 128;
 
 /// Decodes a value whose parts are nested at most `levels` deep.
-pub(super) fn deserialize<'de, T, D>(deserializer: D, levels: u32) -> Result<T, D::Error>
+pub(super) fn deserialize<'de, T, D>(
+    deserializer: D,
+    levels: u32,
+    notes: Option<&Notes>,
+) -> Result<T, D::Error>
 where
     T: Deserialize<'de>,
     D: Deserializer<'de>,
 {
-    T::deserialize(Limited { inner: deserializer, levels })
+    T::deserialize(Limited { inner: deserializer, levels, notes })
 }
 
 /// Something of serde's, and how many levels it may still descend.
-struct Limited<T> {
+struct Limited<'a, T> {
     inner: T,
     levels: u32,
+    notes: Option<&'a Notes>,
 }
 
-impl<T> Limited<T> {
+impl<'a, T> Limited<'a, T> {
     /// `inner`, in the same level.
     #[inline]
-    fn beside<U>(&self, inner: U) -> Limited<U> {
-        Limited { inner, levels: self.levels }
+    fn beside<U>(&self, inner: U) -> Limited<'a, U> {
+        Limited { inner, levels: self.levels, notes: self.notes }
     }
 
     /// `inner`, one level down.
     #[inline]
-    fn below<U, E: Error>(&self, inner: U) -> Result<Limited<U>, E> {
+    fn below<U, E: Error>(&self, inner: U) -> Result<Limited<'a, U>, E> {
         match self.levels.checked_sub(1) {
-            Some(levels) => Ok(Limited { inner, levels }),
-            None => Err(E::custom("values are nested too deep")),
+            Some(levels) => Ok(Limited { inner, levels, notes: self.notes }),
+            None => Err(E::custom(TOO_DEEP)),
         }
     }
 }
@@ -56,23 +65,45 @@ macro_rules! forward_deserialize {
     )*};
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     type Error = D::Error;
 
     forward_deserialize! {
-        deserialize_any() deserialize_bool()
+        deserialize_bool()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_f32() deserialize_f64() deserialize_char() deserialize_str() deserialize_string()
         deserialize_bytes() deserialize_byte_buf() deserialize_option() deserialize_unit()
-        deserialize_unit_struct(name: &'static str)
         deserialize_newtype_struct(name: &'static str)
         deserialize_seq() deserialize_tuple(len: usize)
         deserialize_tuple_struct(name: &'static str, len: usize)
         deserialize_map()
         deserialize_struct(name: &'static str, fields: &'static [&'static str])
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
-        deserialize_identifier() deserialize_ignored_any()
+        deserialize_identifier()
+    }
+
+    #[inline]
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.notes.inspect(|notes| notes.buffer_value());
+        let visitor = self.beside(visitor);
+        self.inner.deserialize_any(visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.notes.inspect(|notes| notes.ignore_value());
+        let visitor = self.beside(visitor);
+        self.inner.deserialize_ignored_any(visitor)
+    }
+
+    #[inline]
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        // MessagePack has an empty array here, which must not count as a nil.
+        self.inner.deserialize_unit_struct(name, Limited { inner: visitor, levels: self.levels, notes: None })
     }
 
     fn is_human_readable(&self) -> bool {
@@ -89,7 +120,7 @@ macro_rules! forward_visit {
     )*};
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,18 +132,24 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
         visit_i8(i8) visit_i16(i16) visit_i32(i32) visit_i64(i64) visit_i128(i128)
         visit_u8(u8) visit_u16(u16) visit_u32(u32) visit_u64(u64) visit_u128(u128)
         visit_f32(f32) visit_f64(f64) visit_char(char)
-        visit_str(&str) visit_borrowed_str(&'de str) visit_string(String)
+        visit_str(&str) visit_string(String)
         visit_bytes(&[u8]) visit_borrowed_bytes(&'de [u8]) visit_byte_buf(Vec<u8>)
     }
 
     #[inline]
+    fn visit_borrowed_str<E: Error>(self, value: &'de str) -> Result<V::Value, E> {
+        self.notes.inspect(|notes| notes.read_text(value));
+        self.inner.visit_borrowed_str(value)
+    }
+
+    #[inline]
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
-        self.inner.visit_none()
+        Nil::inside(self.notes.map_or(0, Notes::read_nil)).deserialize_option(self.inner)
     }
 
     #[inline]
     fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
-        self.inner.visit_unit()
+        Nil::inside(self.notes.map_or(0, Notes::read_nil)).deserialize_any(self.inner)
     }
 
     #[inline]
@@ -146,7 +183,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<'_, S> {
     type Value = S::Value;
 
     #[inline]
@@ -156,7 +193,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<S> {
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
     type Error = A::Error;
 
     #[inline]
@@ -171,7 +208,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
     type Error = A::Error;
 
     #[inline]
@@ -192,18 +229,18 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
     }
 }
 
-impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<A> {
+impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<'a, A> {
     type Error = A::Error;
-    type Variant = Limited<A::Variant>;
+    type Variant = Limited<'a, A::Variant>;
 
     #[inline]
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
         let (value, variant) = self.inner.variant_seed(seed)?;
-        Ok((value, Limited { inner: variant, levels: self.levels }))
+        Ok((value, Limited { inner: variant, levels: self.levels, notes: self.notes }))
     }
 }
 
-impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
     type Error = A::Error;
 
     #[inline]
@@ -252,7 +289,7 @@ mod tests {
     }
 
     fn decoded(bytes: &[u8], levels: u32) -> postcard::Result<Tree> {
-        deserialize(&mut postcard::Deserializer::from_bytes(bytes), levels)
+        deserialize(&mut postcard::Deserializer::from_bytes(bytes), levels, None)
     }
 
     #[test]

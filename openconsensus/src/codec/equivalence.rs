@@ -19,11 +19,14 @@ pub(super) fn check<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<(
     // Untagged variants of the same shape serialize alike. `Debug` tells them apart, and equates the variants of a `Cow`.
     let is_same_variant =
         discriminant(original) == discriminant(decoded) || shown(original) == shown(decoded);
-    if is_same_variant && (traces_match(original, decoded, false)? || traces_match(original, decoded, true)?)
-    {
+    if is_same_variant && serialize_alike(original, decoded)? {
         return Ok(());
     }
     Err(CodecError(format!("`{}` is read back as `{}`", shown(original), shown(decoded))))
+}
+
+pub(super) fn serialize_alike<T: Serialize>(left: &T, right: &T) -> Result<bool, CodecError> {
+    Ok(traces_match(left, right, false)? || traces_match(left, right, true)?)
 }
 
 fn traces_match<T: Serialize>(original: &T, decoded: &T, sorts: bool) -> Result<bool, CodecError> {

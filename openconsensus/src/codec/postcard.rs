@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{CodecError, EntryCodec, depth, equivalence};
+use super::{CodecError, EntryCodec, depth, encode_depth, equivalence};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 
@@ -26,7 +26,8 @@ impl PostcardCodec {
     /// When it cannot be encoded, such as a sequence that does not know its length. `out` is then as it was.
     pub fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
-        postcard::serialize_with_flavor(value, Appended(out)).map_err(|error| {
+        let value = encode_depth::limited(value, encode_depth::LEVELS_MAX, None);
+        postcard::serialize_with_flavor(&value, Appended(out)).map_err(|error| {
             // What was written before the error must not become part of the next value.
             out.truncate(start);
             explain(error)
@@ -40,7 +41,7 @@ impl PostcardCodec {
     /// When the bytes are not the encoding of such a value, or it is nested too deep.
     pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-        let value = depth::deserialize(&mut deserializer, depth::LEVELS_MAX).map_err(explain)?;
+        let value = depth::deserialize(&mut deserializer, depth::LEVELS_MAX, None).map_err(explain)?;
         let rest = deserializer.finalize().map_err(CodecError::new)?;
         if !rest.is_empty() {
             return Err(CodecError(format!("{} bytes are left over after the value", rest.len())));
@@ -58,7 +59,9 @@ fn explain(error: postcard::Error) -> CodecError {
         postcard::Error::SerializeSeqLengthUnknown => {
             "a map or sequence has no known length, as with `flatten`; MessagePackCodec supports that"
         }
-        postcard::Error::SerdeSerCustom => "the value's `Serialize` failed, as it does for a skipped variant",
+        postcard::Error::SerdeSerCustom => {
+            "the value's `Serialize` failed, as it does for a skipped variant, or it is nested too deep"
+        }
         postcard::Error::SerdeDeCustom => "a variant is unknown, or a value is invalid or nested too deep",
         error => return CodecError::new(error),
     })

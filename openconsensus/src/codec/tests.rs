@@ -205,7 +205,7 @@ fn a_node_value_that_would_change_is_rejected() {
     assert_eq!(CommandGuard::<Shapes>::of::<MessagePackCodec>().check_node(1, &Shifted::Deposit(1)), Ok(()));
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct OldPut {
     key: u8,
 }
@@ -239,7 +239,8 @@ where
 fn an_old_program_never_ignores_a_field_that_matters() {
     let (old, new) = (OldPut { key: 1 }, |ttl| NewPut { ttl, key: 1 });
     assert_eq!(sent::<Old, Declared>(old.clone()), Ok(new(None)));
-    assert_eq!(sent::<Declared, Old>(new(Some(0))), Ok(old.clone()));
+    assert_eq!(sent::<Declared, Old>(new(None)), Ok(old.clone()));
+    assert!(sent::<Declared, Old>(new(Some(0))).unwrap_err().0.contains("`skip_serializing_if`"));
     assert!(sent::<Declared, Old>(new(Some(9))).unwrap_err().0.contains("schema version 2 is required"));
     assert_eq!(sent::<Undeclared, Old>(new(None)), Ok(old));
     assert!(sent::<Undeclared, Old>(new(Some(9))).unwrap_err().0.contains("needs a new schema version"));
@@ -260,12 +261,107 @@ fn a_new_field_is_noticed_inside_buffered_content_and_without_a_command_version(
     config!(Before, Wrapped<OldPut>, ());
     config!(Renamed, Wrapped<RenamedPut>, ());
     config!(Forgetful, Wrapped<NewPut>, (), const SCHEMA: Schema = Schema::new("puts", 1..=2););
-    config!(Removed, Wrapped<OldPut>, (), const SCHEMA: Schema = Schema::new("puts", 2..=3););
+    config!(Newer, Wrapped<OldPut>, (), const SCHEMA: Schema = Schema::new("puts", 2..=3););
     let (old, new) = (Wrapped::Put(OldPut { key: 1 }), |ttl| Wrapped::Put(NewPut { ttl, key: 1 }));
-    assert!(sent::<Forgetful, Before>(new(Some(9))).unwrap_err().0.contains("the field `ttl`"));
+    assert!(sent::<Forgetful, Before>(new(Some(9))).unwrap_err().0.contains("`ttl`"));
     assert_eq!(sent::<Forgetful, Before>(new(None)), Ok(old.clone()));
-    assert_eq!(sent::<Forgetful, Removed>(new(Some(9))), Ok(old.clone()));
+    assert!(sent::<Forgetful, Newer>(new(Some(9))).unwrap_err().0.contains("`RemovedField`"));
     assert_eq!(sent::<Before, Renamed>(old), Ok(Wrapped::Put(RenamedPut { id: 1 })));
+}
+
+#[test]
+fn an_old_program_drops_a_field_of_a_node_only_while_it_is_unset() {
+    let read = |zone: Value| {
+        let mut membership = json!(Membership::<Old>::of_voters([(1, String::new())].into()));
+        membership["nodes"] = json!({ "a": { "key": 1, "zone": zone } });
+        membership["incoming"] = json!(["a"]);
+        let mut bytes = Vec::new();
+        MessagePackCodec::encode(&membership, &mut bytes).unwrap();
+        <MessagePackCodec as EntryCodec<Zoneless>>::decode_membership(bytes.into())
+    };
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    struct Zoneless;
+    impl TypeConfig for Zoneless {
+        type Command = ();
+        type Response = ();
+        type NodeId = char;
+        type Node = OldPut;
+
+        fn command_bytes((): &()) -> u64 {
+            0
+        }
+    }
+    assert_eq!(read(json!("")).unwrap().nodes()[&'a'], OldPut { key: 1 });
+    assert!(read(json!("west")).unwrap_err().0.contains("`zone`"));
+}
+
+#[test]
+fn a_command_that_is_nested_too_deep_is_rejected_before_it_overflows_the_stack() {
+    fn check<K: EntryCodec<Shapes>>() {
+        let deep = (0..100_000).fold(Shape::Unit, |inner, _| Shape::List(vec![inner]));
+        assert!(encoded::<Shapes, K>(&deep).unwrap_err().0.contains("nested too deep"));
+        assert!(K::encode_response(&deep, &mut Vec::new()).is_err());
+        std::mem::forget(deep);
+    }
+    check::<PostcardCodec>();
+    check::<MessagePackCodec>();
+}
+
+#[test]
+fn the_deepest_accepted_command_decodes_inside_a_message() {
+    config!(Documents, Value, ());
+    let nested = |depth| (0..depth).fold(json!(1), |inner, _| Value::Array(vec![inner]));
+    let command = guarded::<Documents, MessagePackCodec>(nested(128)).unwrap();
+    assert!(guarded::<Documents, MessagePackCodec>(nested(129)).is_err());
+    let entry = crate::Entry::<Documents>::new(crate::LogId::new(1, 1), crate::Payload::Command(command));
+    let mut bytes = Vec::new();
+    MessagePackCodec::encode(&[[[&entry]]], &mut bytes).unwrap();
+    MessagePackCodec::decode::<[[[crate::Entry<Documents>; 1]; 1]; 1]>(&bytes).unwrap();
+}
+
+#[test]
+fn a_supplement_keeps_some_none_apart_from_none() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Marker;
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Wrapper(Option<u8>);
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Buffered {
+        Only { marker: (), value: Option<Value>, nested: Option<Option<Wrapper>> },
+    }
+    let (options, mut supplements) = (MessagePackOptions::default(), 0);
+    for seed in 0..300 {
+        let rng = &mut Rng::with_seed(seed);
+        let nested = |rng: &mut Rng| rng.bool().then(|| rng.bool().then(|| Wrapper(rng.bool().then_some(1))));
+        let buffered =
+            Buffered::Only { marker: (), value: rng.bool().then_some(Value::Null), nested: nested(rng) };
+        let value = (Marker, shape(rng, MSGPACK_SHAPES, 2), buffered, nested(rng), rng.bool().then_some(()));
+        let (mut bytes, mut plain) = (Vec::new(), Vec::new());
+        let supplement = options.encode_exact(&value, &mut bytes).unwrap();
+        options.encode(&value, &mut plain).unwrap();
+        assert_eq!(bytes, plain, "seed {seed}");
+        assert_eq!(supplement.is_empty(), options.decode(&bytes).as_ref() == Ok(&value), "seed {seed}");
+        assert_eq!(options.decode_exact(&bytes, &supplement), Ok(value), "seed {seed}");
+        supplements += usize::from(!supplement.is_empty());
+    }
+    assert!((100..300).contains(&supplements), "{supplements}");
+    assert!(
+        options.decode_exact::<Option<()>>(b"\xc0", b"\x92\x02\x90").is_err(),
+        "the supplement of another value"
+    );
+}
+
+#[test]
+fn a_buffered_128_bit_integer_is_rejected_with_the_cause() {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Wide {
+        Only { number: u128 },
+    }
+    config!(Wides, Wide, ());
+    let error = guarded::<Wides, MessagePackCodec>(Wide::Only { number: 1 }).unwrap_err();
+    assert!(error.0.contains("u128 is not supported under `tag`, `untagged` or `flatten`"), "{error}");
 }
 
 /// Field names are part of the format, also the private ones of `Membership`.
