@@ -65,11 +65,11 @@ mod testing;
 mod type_config;
 
 pub use anyerror::AnyError;
-#[cfg(feature = "msgpack")]
-pub use codec::MessagePackCodec;
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
 pub use codec::{CodecError, CommandGuard, EntryCodec};
+#[cfg(feature = "msgpack")]
+pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use config::{Config, Tuning, ValidConfig};
 pub use driver::repair::{LatestLog, latest_log, recover_cluster, restore_cluster};
 pub use entries::{EncodedEntries, Entries};
