@@ -16,6 +16,7 @@ pub use join::JoinError;
 
 /// The node has stopped and must be restarted. Every later call returns the same value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Fatal {
     /// The node was shut down, or its last handle was dropped.
@@ -64,6 +65,7 @@ fn entry_or(log_id: &LogId, what: &str) -> String {
 
 /// An error from [`Raft::start`](crate::Raft::start).
 #[derive(Clone, Debug, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub enum StartError {
     /// A setting is invalid.
@@ -86,6 +88,8 @@ pub enum StartError {
 
 /// An error from [`Host::open`](crate::Host::open). Other groups are unaffected.
 #[derive(Clone, Debug, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(bound(serialize = "C::NodeId: serde::Serialize")))]
 #[non_exhaustive]
 pub enum OpenError<C: TypeConfig> {
     /// [`Groups::open`](crate::Groups::open) failed. Fix the cause and retry.
@@ -117,6 +121,7 @@ pub enum OpenError<C: TypeConfig> {
 
 /// An error from [`recover_cluster`](crate::recover_cluster) or [`restore_cluster`](crate::restore_cluster).
 #[derive(Clone, Debug, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub enum RepairError {
     /// The stores are empty. Use another survivor's, or [`initialize`](crate::Raft::initialize) a new cluster.
@@ -135,6 +140,7 @@ pub enum RepairError {
 
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[error("{name} is {value}: {reason}; allowed: {allowed}")]
 pub struct ConfigError {
     /// The field of [`Config`](crate::Config).
@@ -149,6 +155,14 @@ pub struct ConfigError {
 
 /// A failed write. Only with `Unknown` can this attempt have been applied, now or later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
+    ))
+)]
 #[non_exhaustive]
 pub enum WriteError<C: TypeConfig> {
     /// Never appended: no leader is known, forwarding is off, or leadership is being transferred. Retry on `leader`, or
@@ -234,6 +248,14 @@ pub enum WriteError<C: TypeConfig> {
 
 /// A failed read. Always safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
+    ))
+)]
 #[non_exhaustive]
 pub enum ReadError<C: TypeConfig> {
     /// No leader has confirmed the read within `read_timeout_ms`: there is none, or it cannot reach a quorum, or this
@@ -259,6 +281,14 @@ pub enum ReadError<C: TypeConfig> {
 
 /// A failed bootstrap. Nothing was written, except with `Incomplete` and possibly `Fatal`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>"
+    ))
+)]
 #[non_exhaustive]
 pub enum InitializeError<C: TypeConfig> {
     /// The node already has a log, or follows a leader: it belongs to a cluster.
@@ -304,6 +334,7 @@ fn membership_seen_by(last: LogId) -> String {
 
 /// An error from [`Raft::forget_leader`](crate::Raft::forget_leader).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum ForgetLeaderError {
     /// This node is the leader. Use [`transfer_leadership`](crate::Raft::transfer_leadership).
@@ -319,6 +350,7 @@ pub enum ForgetLeaderError {
 
 /// An error from [`Raft::snapshot`](crate::Raft::snapshot).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// Nothing has been applied yet.
@@ -338,6 +370,7 @@ pub enum SnapshotError {
 
 /// An error from [`Raft::purge_log`](crate::Raft::purge_log). Nothing was purged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum PurgeError {
     /// The latest snapshot does not cover `upto`. Purge less, or build a [`snapshot`](crate::Raft::snapshot) first.
@@ -367,6 +400,7 @@ pub enum PurgeError {
 
 /// An error from [`Wait`](crate::Wait).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum WaitError {
     /// The condition did not hold before the timeout.

@@ -1,5 +1,8 @@
 //! Cluster, store and deployment ids.
 
+#[cfg(feature = "serde")]
+mod bits;
+
 use std::fmt;
 
 use crate::entry::LogId;
@@ -8,35 +11,20 @@ use crate::type_config::GroupId;
 /// A random 128-bit cluster id, generated at bootstrap and stored in every membership. It keeps clusters with the same
 /// name and node ids apart.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(from = "u128", into = "u128")
-)]
 pub struct ClusterId([u64; 2]);
 
 /// A random 128-bit store id, generated when a node starts with an empty log and kept in its
 /// [`HardState`](crate::HardState). It changes when the node is wiped or learns that it has lost acknowledged data.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(from = "u128", into = "u128")
-)]
 pub struct StoreId([u64; 2]);
 
 /// A random 128-bit id that all [hosts](crate::Host) of one deployment share.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(from = "u128", into = "u128")
-)]
 pub struct DeploymentId([u64; 2]);
 
 /// What a [`Host`](crate::Host) says about itself in its heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct HostIdentity {
     /// Its deployment, or [`DeploymentId::NONE`].
@@ -74,6 +62,21 @@ macro_rules! random_bits {
         impl fmt::Display for $id {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "{:08x}", self.0[0] >> 32)
+            }
+        }
+
+        /// A `u128`. In a `serde_json::Value`, whose numbers are smaller, a string of the same digits.
+        #[cfg(feature = "serde")]
+        impl serde::Serialize for $id {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                bits::serialize(self.bits(), serializer)
+            }
+        }
+
+        #[cfg(feature = "serde")]
+        impl<'de> serde::Deserialize<'de> for $id {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                bits::deserialize(deserializer).map(Self::new)
             }
         }
 

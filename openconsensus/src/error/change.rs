@@ -158,7 +158,6 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     },
     /// The node has stopped. The outcome of a change in flight is unknown.
     #[error(transparent)]
-    #[cfg_attr(feature = "serde", serde(skip))]
     Fatal(#[from] Fatal),
 }
 
@@ -179,6 +178,14 @@ pub(crate) fn check_member<C: TypeConfig>(
 
 /// A failed leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
+    ))
+)]
 #[non_exhaustive]
 pub enum TransferError<C: TypeConfig> {
     /// Rejected: this node found no leader. Retry later, or on another node.

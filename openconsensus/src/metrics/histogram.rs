@@ -128,8 +128,7 @@ impl Histogram {
 
     /// The `q` quantile, for `q` from 0 to 1, or 0 if empty. It overestimates by at most a sixteenth.
     pub fn quantile(&self, q: f64) -> u64 {
-        // The cast cuts off what lies outside, and NaN becomes 0.
-        let rank = ((q * self.count as f64).ceil() as u64).clamp(1, self.count.max(1));
+        let rank = Self::rank(q, self.count);
         let mut seen = 0;
         for (bucket, count) in self.buckets() {
             seen += count;
@@ -138,6 +137,17 @@ impl Histogram {
             }
         }
         self.max
+    }
+
+    /// The position, from 1, of the `q` quantile among `count` values.
+    pub(super) fn rank(q: f64, count: u64) -> u64 {
+        // The cast cuts off what lies outside, and NaN becomes 0.
+        ((q * count as f64).ceil() as u64).clamp(1, count.max(1))
+    }
+
+    #[cfg(feature = "serde")]
+    pub(super) fn with_totals(self, sum: u64, max: u64) -> Self {
+        Self { sum, max, ..self }
     }
 
     /// The median.
@@ -190,23 +200,6 @@ impl fmt::Debug for Histogram {
             .field("p99", &self.p99())
             .field("max", &self.max)
             .finish_non_exhaustive()
-    }
-}
-
-/// Serialized as what people ask for: `count`, `sum`, `p50`, `p90`, `p99`, `p999` and `max`.
-#[cfg(feature = "serde")]
-impl serde::Serialize for Histogram {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        use serde::ser::SerializeStruct;
-        let mut fields = serializer.serialize_struct("Histogram", 7)?;
-        fields.serialize_field("count", &self.count)?;
-        fields.serialize_field("sum", &self.sum)?;
-        fields.serialize_field("p50", &self.p50())?;
-        fields.serialize_field("p90", &self.quantile(0.9))?;
-        fields.serialize_field("p99", &self.p99())?;
-        fields.serialize_field("p999", &self.quantile(0.999))?;
-        fields.serialize_field("max", &self.max)?;
-        fields.end()
     }
 }
 

@@ -12,7 +12,7 @@ use super::histogram::Histogram;
 /// A batch is timed once and weighted by its number of commands. Published at most every twenty
 /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Histograms {
     /// Writes submitted to this node as leader.
     pub writes: WriteTimes,
@@ -28,7 +28,7 @@ pub struct Histograms {
 ///
 /// A batch is timed from its first command's arrival to its last command's completion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct WriteTimes {
     /// From the call to the leader's append, including backpressure.
     pub queued: Arc<Histogram>,
@@ -44,7 +44,7 @@ pub struct WriteTimes {
 
 /// The latency of successful reads, from the call until the read index is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReadTimes {
     /// Calls of [`Raft::read`](crate::Raft::read).
     pub by_round: Arc<Histogram>,
@@ -55,7 +55,7 @@ pub struct ReadTimes {
 
 /// The latency of log storage calls, including the fsync.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct DiskTimes {
     /// Saving the hard state.
     pub save_hard_state: Arc<Histogram>,
@@ -73,7 +73,7 @@ pub struct DiskTimes {
 
 /// Calls of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ApplyTimes {
     /// The duration of a call, including responding to the writers.
     pub call: Arc<Histogram>,

@@ -5,6 +5,8 @@ mod histogram;
 mod histograms;
 mod queues;
 mod recorder;
+#[cfg(feature = "serde")]
+mod summary;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -132,8 +134,14 @@ pub struct PeerMetrics {
 
 /// A sender whose messages were rejected as misdirected or invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
-#[cfg_attr(feature = "serde", serde(bound(serialize = "C::NodeId: serde::Serialize")))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>"
+    ))
+)]
 #[doc(alias = "RejectedSender")]
 pub struct Stranger<C: TypeConfig> {
     /// The id that it claims.
@@ -147,10 +155,13 @@ pub struct Stranger<C: TypeConfig> {
 
 /// A point-in-time view of a node, from [`Raft::metrics`](crate::Raft::metrics).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
     feature = "serde",
-    serde(bound(serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize"))
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
+    ))
 )]
 pub struct RaftMetrics<C: TypeConfig> {
     /// This node.
@@ -227,7 +238,7 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub counters: Counters,
     /// Latencies since the start. [`Raft`](crate::Raft) measures them, so they are empty for a bare engine.
     pub histograms: Arc<Histograms>,
-    /// Why the node has stopped, if it has.
+    /// Why the node has stopped, if it has. It is not serialized.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub fatal: Option<Fatal>,
 }
