@@ -78,6 +78,7 @@ pub(crate) fn no_schema_exchange() -> NetworkError {
 
 /// A failure to reach a peer or deliver a snapshot. The leader retries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum NetworkError {
     /// The peer could not be reached at all.

@@ -12,6 +12,7 @@ use super::{Host, PeerHost};
 
 /// An error from [`Host::set_deployment`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[error("this host belongs to deployment {local}, not {other}")]
 #[non_exhaustive]
 pub struct DeploymentMismatch {

@@ -16,7 +16,7 @@ const RENOTIFY_TIMEOUTS: u32 = 4;
 
 /// A host's view of another host, from [`Host::peers`](crate::Host::peers).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct PeerHost {
     /// The identity in its latest accepted heartbeat.
