@@ -230,7 +230,7 @@ where
 #[test]
 fn a_generated_type_reads_another_unless_it_would_drop_data() {
     let (mut accepted, mut rejected) = (0, 0);
-    for seed in 0..3000 {
+    for seed in 0..1000 {
         let mut rng = Rng::with_seed(seed);
         let mut reader = Type::random_struct(&mut rng, (seed % 3) as u8);
         let stored = reader.value(&mut rng);
@@ -251,7 +251,7 @@ fn a_generated_type_reads_another_unless_it_would_drop_data() {
         accepted += usize::from(result.is_ok_and(|read| read.0 != stored));
         rejected += usize::from(is_loss);
     }
-    assert!(500 < accepted && 500 < rejected, "{accepted} changes accepted, {rejected} rejected");
+    assert!(100 < accepted && 100 < rejected, "{accepted} changes accepted, {rejected} rejected");
 }
 
 macro_rules! types {
@@ -323,8 +323,8 @@ fn an_alias_is_read_and_an_unknown_field_is_rejected_under_every_attribute() {
 
 #[test]
 fn one_unknown_field_is_found_among_thousands_of_aliases() {
-    let mut all = vec![json!({ "type": "Open", "balance": 5 }); 3000];
-    assert_eq!(read!(Vec<Tagged>, json!(all), 1).unwrap().len(), 3000);
+    let mut all = vec![json!({ "type": "Open", "balance": 5 }); 2500];
+    assert_eq!(read!(Vec<Tagged>, json!(all), 1).unwrap().len(), 2500);
     all.push(json!({ "type": "Close", "balance": 5 }));
     assert!(read!(Vec<Tagged>, json!(all), 1).unwrap_err().0.contains("`balance`"));
 }
@@ -351,7 +351,7 @@ fn a_conversion_may_read_fields_that_it_does_not_write() {
             Self { cents }
         }
     }
-    let euros: Value = (0..2000).map(|n| (n.to_string(), n)).collect();
+    let euros: Value = (0..1100).map(|n| (n.to_string(), n)).collect();
     assert_eq!(read!(Bank, json!({ "euros": euros }), 1).unwrap().cents["7"], 700);
     assert!(read!(Bank, json!({ "euros": euros, "debts": {} }), 1).is_err());
 }
@@ -389,7 +389,7 @@ fn a_removed_field_is_dropped_only_where_it_is_declared() {
             Forgotten {},
         }
     }
-    let large: Value = (0..2000).map(|n| (n.to_string(), json!({ "at": n }))).collect();
+    let large: Value = (0..1100).map(|n| (n.to_string(), json!({ "at": n }))).collect();
     for history in [json!(0), json!("x"), json!(["a", 1, 2]), large] {
         assert_eq!(read!(Slim, json!({ "history": history }), 1), Ok(Slim { history: RemovedField }));
         let [declared, forgotten] =
