@@ -8,21 +8,29 @@ use openconsensus::Sessions;
 use openconsensus_store_state::snapshot::content::{BYTES, SESSION_KEY, SESSIONS, TableReader, TableWriter};
 use openconsensus_store_state::{Codec, SendConfig, unsupported};
 
-use crate::encoding::{decode, encode};
+use crate::deep::Deep;
+use crate::encoding::Encoded;
 use crate::state::State;
 
 /// The table that holds the encoded state, in numbered parts.
 const STATE: &str = "openconsensus.state";
+/// The same for its supplement. Only a state that needs one has this table.
+const SUPPLEMENT: &str = "openconsensus.state.supplement";
 const STATE_KEY: &str = "[u8;8]";
 const STATE_VALUE: &str = "msgpack/1";
 const PART_BYTES: usize = 64 << 10;
 
 pub(crate) type SessionRows = BTreeMap<[u8; 24], Bytes>;
 
-#[derive(Default)]
 pub(crate) struct Contents<S> {
-    pub(crate) state: S,
+    pub(crate) state: Deep<S>,
     pub(crate) sessions: SessionRows,
+}
+
+impl<S: State> Default for Contents<S> {
+    fn default() -> Self {
+        Self { state: Deep::default(), sessions: SessionRows::new() }
+    }
 }
 
 impl<S: State> Contents<S> {
@@ -32,23 +40,26 @@ impl<S: State> Contents<S> {
         output: impl Write,
         is_wanted: &dyn Fn() -> bool,
     ) -> io::Result<()> {
-        let encoded = encode::<S, C>(&self.state)?;
-        drop(self.state);
+        let encoded = Encoded::verified::<S, C>(self.state)?;
         let mut tables = TableWriter::new(output, is_wanted);
         tables.table(SESSIONS, SESSION_KEY, BYTES)?;
         for (key, value) in &self.sessions {
             tables.pair(key, value)?;
         }
-        tables.table(STATE, STATE_KEY, STATE_VALUE)?;
-        for (number, part) in (0_u64..).zip(encoded.chunks(PART_BYTES)) {
-            tables.pair(&number.to_be_bytes(), part)?;
+        for (table, bytes) in [(STATE, encoded.bytes), (SUPPLEMENT, encoded.supplement)] {
+            if !bytes.is_empty() {
+                tables.table(table, STATE_KEY, STATE_VALUE)?;
+            }
+            for (number, part) in (0_u64..).zip(bytes.chunks(PART_BYTES)) {
+                tables.pair(&number.to_be_bytes(), part)?;
+            }
         }
         tables.finish()
     }
 
     /// Fails with `InvalidData` for a corrupt file, and with `Unsupported` for one of a newer or different program.
     pub(crate) fn read<C: SendConfig>(input: impl Read, codec: &Codec<C>) -> io::Result<Self> {
-        let (mut sessions, mut encoded) = (SessionRows::new(), Vec::new());
+        let (mut sessions, mut encoded) = (SessionRows::new(), Encoded::default());
         let mut tables = TableReader::new(input)?;
         while let Some(table) = tables.next_table()? {
             match &*table.name {
@@ -60,21 +71,22 @@ impl<S: State> Contents<S> {
                         sessions.insert(key, value.into());
                     }
                 }
-                STATE => {
+                name @ (STATE | SUPPLEMENT) => {
+                    let bytes = if name == STATE { &mut encoded.bytes } else { &mut encoded.supplement };
                     table.check_types(STATE_KEY, STATE_VALUE)?;
                     while let Some((_, part)) = tables.next_pair()? {
-                        encoded.extend_from_slice(&part);
+                        bytes.extend_from_slice(&part);
                     }
                 }
                 _ => return Err(table.undeclared()),
             }
         }
-        if encoded.is_empty() {
+        if encoded.bytes.is_empty() {
             return Err(unsupported("the snapshot was written by another kind of state machine"));
         }
         // One row has the schema version in use, which this program may lack.
         load_sessions(&sessions, codec)?;
-        Ok(Self { state: decode(encoded.into())?, sessions })
+        Ok(Self { state: encoded.decode::<S, C>()?, sessions })
     }
 }
 

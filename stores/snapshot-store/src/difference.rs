@@ -12,6 +12,37 @@ pub(crate) fn differing_field(left: &dyn Debug, right: &dyn Debug) -> Option<Str
     Some(if path.is_empty() { "an unnamed field".into() } else { format!("the field `{}`", path.join(".")) })
 }
 
+/// Whether both values print the same words, in any order.
+pub(crate) fn print_alike(left: &dyn Debug, right: &dyn Debug) -> bool {
+    let digest = |value: &dyn Debug| {
+        let mut words = Words::default();
+        write!(words, "{value:?},").map(|()| words.digest)
+    };
+    matches!((digest(left), digest(right)), (Ok(left), Ok(right)) if left == right)
+}
+
+/// Sums the hashes of the text between commas and brackets.
+#[derive(Default)]
+struct Words {
+    word: String,
+    digest: u64,
+}
+
+impl Write for Words {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        for (number, part) in text.split([',', '(', ')', '[', ']', '{', '}']).enumerate() {
+            if 0 < number {
+                let mut hasher = DefaultHasher::new();
+                self.word.trim().hash(&mut hasher);
+                self.digest = self.digest.wrapping_add(hasher.finish());
+                self.word.clear();
+            }
+            self.word.push_str(part);
+        }
+        Ok(())
+    }
+}
+
 /// For each path of field names, the sum of the hashes of its lines.
 fn digests(value: &dyn Debug) -> BTreeMap<Vec<String>, u64> {
     let mut lines = Lines::default();

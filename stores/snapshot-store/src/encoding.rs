@@ -4,53 +4,127 @@ use std::any::type_name;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::Bytes;
-use openconsensus::{CodecError, EntryCodec, MessagePackCodec, Schema, TypeConfig};
+use openconsensus::{CodecError, MessagePackOptions, TypeConfig, UnknownFields};
 use openconsensus_store_state::{misuse, unsupported};
 
-use crate::difference::differing_field;
-use crate::state::{State, Types, marker_type};
+use crate::deep::{Deep, on_large_stack};
+use crate::difference::{differing_field, print_alike};
+use crate::state::{State, Types};
 
-/// Checks that a snapshot of `state` would decode to an equal state. Call it in your tests, on states with every field in use.
+/// The first value of an encoded state.
+const VERSION: u32 = 1;
+/// The depth that [`check_round_trip`] allows: that of a command.
+const PLAIN_LEVELS_MAX: u32 = 128;
+
+/// Checks that `state` encodes to plain MessagePack that decodes to an equal state. Call it in your tests, on states with every field in
+/// use. The store runs this check on the initial state when it opens.
 ///
-/// The store runs this check on the initial state when it opens, and on every snapshot before it counts. A snapshot that fails is
-/// discarded and the log is not purged, so nothing is lost, but the log grows until a corrected program runs.
+/// The store also verifies every snapshot before it counts. A snapshot that fails is discarded and the log is not purged, so nothing is
+/// lost, but the log grows until a corrected program runs. Clients can put values into a state that its tests never had, so a snapshot
+/// accepts more than this check:
 ///
-/// | state | remedy |
-/// | --- | --- |
-/// | a `#[serde(skip)]` field that `apply` changes | Serialize it. If it is a cache that no response depends on, ignore it in `PartialEq` |
-/// | `Some(None)` or `Some(())`, which decode as `None` | Use an enum |
-/// | a NaN, which is not equal to itself | Compare the floats with `total_cmp` in `PartialEq` |
-/// | more than 128 levels of nesting | Flatten it |
+/// | state | its snapshot | to pass this check |
+/// | --- | --- | --- |
+/// | a `#[serde(skip)]` field that `apply` changes | fails | Serialize it. If it is a cache that no response depends on, ignore it in `PartialEq` |
+/// | `untagged` variants that decode as each other | fails | Tag the enum |
+/// | a NaN, which is not equal to itself | is verified with `Serialize` and `Debug`, so `Debug` must omit a skipped cache too | Compare the floats with `total_cmp` in `PartialEq` |
+/// | `Some(None)`, `Some(())` or `Some(Value::Null)` | gets a supplement, and takes longer to load | Use an enum |
+/// | more than 128 levels of nesting | works up to 16,384 levels | Flatten it |
 ///
 /// # Errors
 ///
 /// [`InvalidInput`](io::ErrorKind::InvalidInput), with the field that differs or the error of serde.
 pub fn check_round_trip<S: State>(state: &S) -> io::Result<()> {
-    encode::<S, Types<S>>(state).map(drop)
-}
-
-/// Returns bytes that [`decode`] turns into a state equal to `state`.
-pub(crate) fn encode<S: State, C: TypeConfig>(state: &S) -> io::Result<Bytes> {
-    let verified = catch_panic(|| {
-        let mut bytes = Vec::new();
-        <MessagePackCodec as EntryCodec<AsCommand<(S, Writer<C>)>>>::encode_command(state, &mut bytes)
-            .map_err(|error| format!("it cannot be encoded: {error}"))?;
-        let bytes = Bytes::from(bytes);
-        let decoded = decode_unguarded::<S>(bytes.clone())
-            .map_err(|error| format!("its encoding cannot be decoded: {error}"))?;
-        if decoded == *state { Ok(bytes) } else { Err(describe_difference(state, &decoded)) }
+    let mut options = MessagePackOptions::default();
+    options.levels_max = PLAIN_LEVELS_MAX;
+    let checked = catch_panic(|| {
+        let plain = Encoded { supplement: Vec::new(), ..Encoded::write::<S, Types<S>>(state, options)? };
+        let decoded = plain.read_back::<S, Types<S>>(options)?;
+        if decoded == *state {
+            return Ok(());
+        }
+        Err(describe_difference(state, &decoded, "`#[serde(skip)]`, `Some(None)` or `Some(())`"))
     });
-    verified.flatten().map_err(|cause| {
-        misuse(format!("the state `{}` does not survive a snapshot: {cause}", type_name::<S>()))
-    })
+    checked.flatten().map_err(|cause| does_not_survive::<S>(&cause))
 }
 
-/// Decodes bytes whose checksum is valid, so a failure is not corruption.
-pub(crate) fn decode<S: State>(bytes: Bytes) -> io::Result<S> {
-    catch_panic(|| decode_unguarded::<S>(bytes))
+/// An encoded state, as `FORMAT.md` specifies it.
+#[derive(Default)]
+pub(crate) struct Encoded {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) supplement: Vec<u8>,
+}
+
+impl Encoded {
+    /// Fails unless [`decode`](Self::decode) would return the same state.
+    pub(crate) fn verified<S: State, C: TypeConfig>(state: Deep<S>) -> io::Result<Self> {
+        let verified = on_large_stack(|options| {
+            let verified = catch_panic(|| {
+                let encoded = Self::write::<S, C>(&state, options)?;
+                encoded.verify::<S, C>(&state, options).map(|()| encoded)
+            });
+            state.drop_here();
+            verified
+        });
+        verified.flatten().map_err(|cause| does_not_survive::<S>(&cause))
+    }
+
+    /// Decodes bytes whose checksum is valid, so a failure is not corruption. The caller has checked that this program supports the
+    /// schema version in use.
+    pub(crate) fn decode<S: State, C: TypeConfig>(&self) -> io::Result<Deep<S>> {
+        on_large_stack(|options| {
+            catch_panic(|| self.read::<S, C>(options).map(Deep::new).map_err(|error| error.0))
+        })
         .flatten()
         .map_err(|cause| unsupported(format!("cannot decode the state as `{}`: {cause}", type_name::<S>())))
+    }
+
+    fn write<S: State, C: TypeConfig>(state: &S, options: MessagePackOptions) -> Result<Self, String> {
+        let mut bytes = Vec::new();
+        let supplement = (options.encode(&VERSION, &mut bytes))
+            .and_then(|()| options.encode(&C::SCHEMA.newest(), &mut bytes))
+            .and_then(|()| options.encode_exact(state, &mut bytes))
+            .map_err(|error| format!("it cannot be encoded: {error}"))?;
+        Ok(Self { bytes, supplement })
+    }
+
+    fn read<S: State, C: TypeConfig>(&self, mut options: MessagePackOptions) -> Result<S, CodecError> {
+        let mut bytes = &self.bytes[..];
+        let mut number = || rmp_serde::from_read::<_, u32>(&mut bytes).map_err(CodecError::new);
+        let (version, writer) = (number()?, number()?);
+        if version != VERSION {
+            return Err(CodecError(format!(
+                "its encoding has version {version}, and this program reads {VERSION}"
+            )));
+        }
+        options.unknown_fields = if writer < S::FIELDS_REMOVED_IN {
+            UnknownFields::Ignore
+        } else if C::SCHEMA.newest() < writer {
+            // A rollback. No command of the writer's version has been applied, so the fields that it added have their defaults.
+            UnknownFields::RejectUnlessEmpty
+        } else {
+            UnknownFields::Reject
+        };
+        options.decode_exact(bytes, &self.supplement)
+    }
+
+    fn read_back<S: State, C: TypeConfig>(&self, options: MessagePackOptions) -> Result<S, String> {
+        self.read::<S, C>(options).map_err(|error| format!("its encoding cannot be decoded: {error}"))
+    }
+
+    fn verify<S: State, C: TypeConfig>(&self, state: &S, options: MessagePackOptions) -> Result<(), String> {
+        let decoded = self.read_back::<S, C>(options)?;
+        if decoded == *state {
+            return Ok(());
+        }
+        // With a NaN, `==` says nothing. A persistent collection may equal itself by its address, but not a second copy.
+        let has_nan = PartialEq::ne(&decoded, &decoded) || decoded != self.read_back::<S, C>(options)?;
+        // Only `Debug` shows a field that serde skips.
+        if has_nan && print_alike(state, &decoded) && MessagePackOptions::serialize_alike(state, &decoded) {
+            return Ok(());
+        }
+        Err(describe_difference(state, &decoded, "`#[serde(skip)]` or `untagged`"))
+    }
 }
 
 /// Turns a panic in the application's code into a message.
@@ -62,64 +136,20 @@ pub(crate) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
-fn decode_unguarded<S: State>(bytes: Bytes) -> Result<S, String> {
-    let decoded = <MessagePackCodec as EntryCodec<AsCommand<(S, Reader<S>)>>>::decode_command(bytes);
-    // The codec's advice is about commands.
-    decoded.map_err(|CodecError(text)| {
-        let field = text.split_once("ignore the field `").and_then(|(_, rest)| rest.rsplit_once("` of a command"));
-        match field {
-            Some((field, _)) => format!(
-                "this program would drop the field or key `{field}`; a renamed field needs `serde(rename)`, and a removed one \
-                 `State::FIELDS_REMOVED_IN`"
-            ),
-            None => text,
-        }
-    })
+pub(crate) fn does_not_survive<S>(cause: &str) -> io::Error {
+    misuse(format!("the state `{}` does not survive a snapshot: {cause}", type_name::<S>()))
 }
 
-fn describe_difference<S: State>(original: &S, decoded: &S) -> String {
+fn describe_difference<S: State>(original: &S, decoded: &S, suspects: &str) -> String {
+    // The time to print a value with indentation grows with the cube of its depth.
+    if MessagePackOptions::default().encoded_bytes(original).is_err() {
+        return format!("it differs after decoding; look for {suspects}");
+    }
     if let Some(field) = differing_field(original, decoded) {
-        return format!(
-            "{field} differs after decoding; look for `#[serde(skip)]`, `Some(None)` or `Some(())`"
-        );
+        return format!("{field} differs after decoding; look for {suspects}");
     }
     if PartialEq::ne(original, original) {
         return "it is not equal to itself; look for a NaN, and compare floats with `total_cmp`".into();
     }
     "it differs after decoding, in a part that `Debug` does not show".into()
-}
-
-marker_type! {
-    /// Has the codec treat a state as a command. The codec records the writer's schema version, and rejects a value with a field that
-    /// the reader would drop, unless the reader's version is higher.
-    struct AsCommand<T>;
-}
-
-/// The schema under which the codec writes or reads.
-trait Side: 'static {
-    const SCHEMA: Schema;
-}
-
-struct Writer<C>(C);
-struct Reader<S>(S);
-
-impl<C: TypeConfig> Side for Writer<C> {
-    const SCHEMA: Schema = C::SCHEMA;
-}
-
-impl<S: State> Side for Reader<S> {
-    const SCHEMA: Schema = Schema::new("state", 1..=S::FIELDS_REMOVED_IN);
-}
-
-impl<S: State, V: Side> TypeConfig for AsCommand<(S, V)> {
-    type Command = S;
-    type Response = ();
-    type NodeId = u64;
-    type Node = ();
-
-    const SCHEMA: Schema = V::SCHEMA;
-
-    fn command_bytes(_: &S) -> u64 {
-        size_of::<S>() as u64
-    }
 }

@@ -1,9 +1,10 @@
 //! `State`, which an application implements, and the `TypeConfig` that follows from it.
 
-use std::fmt::Debug;
-use std::io;
+use std::cmp::Ordering;
+use std::fmt::{self, Debug};
+use std::marker::PhantomData;
 
-use openconsensus::{Schema, Stamp, TypeConfig};
+use openconsensus::{MessagePackOptions, Schema, Stamp, TypeConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,9 +28,11 @@ pub trait State:
     /// See [`TypeConfig::SCHEMA`].
     const SCHEMA: Schema = Schema::UNDECLARED;
 
-    /// The latest schema version that removed a field from the state. Snapshots of earlier versions load without their unknown fields.
+    /// The latest schema version that removed a field from the state. Snapshots of earlier versions load without **any** of their unknown
+    /// fields, even one that was renamed by mistake. Prefer [`RemovedField`](openconsensus::RemovedField), which names the field.
     ///
-    /// By default the store rejects any snapshot with an unknown field in use, so that a rollback or a rename loses no data.
+    /// By default the store rejects a snapshot with an unknown field, so that a rollback or a rename loses no data. It drops only a null,
+    /// and in a rollback the zero, false or empty value of a field whose schema version is not in use yet.
     const FIELDS_REMOVED_IN: u32 = 1;
 
     /// Applies a committed command. `stamp` has its log id and its replicated timestamp.
@@ -48,10 +51,8 @@ pub trait State:
 
     /// See [`TypeConfig::command_bytes`]. The default serializes the command to measure it, so an estimate from its lengths is faster.
     fn command_bytes(command: &Self::Command) -> u64 {
-        let mut counter = ByteCounter(size_of::<Self::Command>() as u64);
         // The node rejects a command that cannot be encoded, with the cause.
-        let _ = rmp_serde::encode::write_named(&mut counter, command);
-        counter.0
+        size_of::<Self::Command>() as u64 + MessagePackOptions::default().encoded_bytes(command).unwrap_or(0)
     }
 
     /// See [`TypeConfig::election_priority`].
@@ -61,66 +62,50 @@ pub trait State:
     }
 }
 
-struct ByteCounter(u64);
+/// The [`TypeConfig`] of the state `S`, as in `Raft<Types<S>>`. Node ids are `u64`, and nodes are addresses.
+///
+/// For other node types, pass a `TypeConfig` of your own to [`open_with`](crate::open_with).
+pub struct Types<S>(PhantomData<fn() -> S>);
 
-impl io::Write for ByteCounter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len() as u64;
-        Ok(bytes.len())
-    }
+// Deriving the supertraits of `TypeConfig` would require them of `S` too.
+impl<S> Copy for Types<S> {}
 
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+impl<S> Clone for Types<S> {
+    fn clone(&self) -> Self {
+        *self
     }
 }
 
-/// Declares a generic unit type with the supertraits of `TypeConfig`. Deriving them would require them of the parameter too.
-macro_rules! marker_type {
-    ($(#[$doc:meta])* $visibility:vis struct $name:ident<$parameter:ident>;) => {
-        $(#[$doc])*
-        $visibility struct $name<$parameter>(std::marker::PhantomData<fn() -> $parameter>);
-
-        impl<T> Copy for $name<T> {}
-        impl<T> Clone for $name<T> {
-            fn clone(&self) -> Self {
-                *self
-            }
-        }
-        impl<T> Default for $name<T> {
-            fn default() -> Self {
-                Self(std::marker::PhantomData)
-            }
-        }
-        impl<T> std::fmt::Debug for $name<T> {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str(stringify!($name))
-            }
-        }
-        impl<T> Eq for $name<T> {}
-        impl<T> PartialEq for $name<T> {
-            fn eq(&self, _: &Self) -> bool {
-                true
-            }
-        }
-        impl<T> Ord for $name<T> {
-            fn cmp(&self, _: &Self) -> std::cmp::Ordering {
-                std::cmp::Ordering::Equal
-            }
-        }
-        impl<T> PartialOrd for $name<T> {
-            fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-                Some(self.cmp(other))
-            }
-        }
-    };
+impl<S> Default for Types<S> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
 }
-pub(crate) use marker_type;
 
-marker_type! {
-    /// The [`TypeConfig`] of the state `S`, as in `Raft<Types<S>>`. Node ids are `u64`, and nodes are addresses.
-    ///
-    /// For other node types, pass a `TypeConfig` of your own to [`open_with`](crate::open_with).
-    pub struct Types<S>;
+impl<S> Debug for Types<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Types")
+    }
+}
+
+impl<S> Eq for Types<S> {}
+
+impl<S> PartialEq for Types<S> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<S> Ord for Types<S> {
+    fn cmp(&self, _: &Self) -> Ordering {
+        Ordering::Equal
+    }
+}
+
+impl<S> PartialOrd for Types<S> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl<S: State> TypeConfig for Types<S> {

@@ -5,12 +5,17 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openconsensus::{MessagePackCodec, PurgeError, Schema, Stamp, TypeConfig};
-use openconsensus_snapshot_store::{Identity, State, Types, check_round_trip, open_with};
+use futures::executor::block_on;
+use openconsensus::{
+    AppliedState, ApplyBatch, Entry, LogId, MessagePackCodec, Payload, PurgeError, RaftMetrics,
+    RaftStateMachine, Schema, Stamp, TypeConfig,
+};
+use openconsensus_snapshot_store::{Backup, Identity, State, Types, check_round_trip, open_with};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use crate::helpers::{Map, Node, assert_mentions, open, put, rejected, small};
+use crate::helpers::{Map, Node, assert_mentions, open, put, rejected, small, snapshot_file};
 
 /// Makes a state of any value.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -60,7 +65,7 @@ fn hash_maps_and_the_attributes_of_serde_survive() {
         Host {
             address: IpAddr,
             #[serde(flatten)]
-            labels: HashMap<String, serde_json::Value>,
+            labels: HashMap<String, Value>,
             #[serde(default, skip_serializing_if = "Vec::is_empty")]
             ports: Vec<u16>,
         },
@@ -114,6 +119,93 @@ async fn a_skipped_field_fails_the_snapshot_and_the_log_keeps_it() {
         Node::<Visits>::alone(dir.path()).await.state().await,
         Visits { total: 2, recent: vec![7, 8] }
     );
+}
+
+/// Applies the commands and builds a snapshot. Returns `read` of the state, which must be the same after a restart and after a restore.
+fn back_up<S: State, T: Debug + PartialEq>(
+    commands: impl IntoIterator<Item = S::Command>,
+    read: impl Fn(&S) -> T,
+) -> std::io::Result<T> {
+    let [dir, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (log, mut state) = open::<S>(dir.path(), 1).unwrap();
+    let entries = (1..)
+        .zip(commands)
+        .map(|(index, command)| Entry::new(LogId::new(1, index), Payload::Command(command)));
+    block_on(state.apply(ApplyBatch::new(&AppliedState::default(), entries.collect::<Vec<_>>().into())))
+        .unwrap();
+    block_on(state.build_snapshot())?;
+    let expected = state.reader().read(&read)?;
+    drop((log, state));
+    assert_eq!(open::<S>(dir.path(), 1).unwrap().1.reader().read(&read)?, expected);
+    let backup = Backup::open_with_codec(snapshot_file(dir.path()), MessagePackCodec).unwrap();
+    let (_log, mut state) = open::<S>(restored.path(), 2).unwrap();
+    block_on(state.install_snapshot(backup.snapshot().unwrap())).unwrap();
+    assert_eq!(state.reader().read(&read)?, expected);
+    Ok(expected)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Sensors {
+    latest: HashMap<u8, (f64, Option<Value>)>,
+    #[serde(skip)]
+    has_seen_zero: bool,
+}
+
+impl State for Sensors {
+    type Command = (u8, f64, Value);
+    type Response = ();
+
+    fn apply(&mut self, (sensor, value, labels): &Self::Command, _: Stamp) {
+        self.latest.insert(*sensor, (*value, Some(labels.clone())));
+        self.has_seen_zero |= *sensor == 0;
+    }
+}
+
+#[test]
+fn any_value_that_a_command_can_carry_is_backed_up_and_restored() {
+    let read = |state: &Sensors| {
+        BTreeMap::from_iter(
+            state.latest.iter().map(|(sensor, (value, labels))| (*sensor, (value.to_bits(), labels.clone()))),
+        )
+    };
+    let deep = (0..127).fold(json!(1), |inner, _| Value::Array(vec![inner]));
+    let odd = [(1, f64::NAN, json!(1)), (2, -0.0, deep), (3, 1.5, Value::Null)];
+    for chosen in [&odd[..1], &odd[1..2], &odd[2..], &odd] {
+        let commands = (10..50).map(|sensor| (sensor, 0.5, json!({ "a, b": [null] }))).chain(chosen.to_vec());
+        assert_eq!(back_up(commands, read).unwrap().len(), 40 + chosen.len());
+    }
+}
+
+#[test]
+fn a_nan_does_not_hide_a_skipped_field() {
+    let error = back_up::<Sensors, _>([(0, f64::NAN, json!(1))], |_| ()).unwrap_err();
+    assert_mentions(error, "the field `has_seen_zero` differs");
+}
+
+/// Each revision owns the one before, which takes two levels.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Revision {
+    previous: Option<Box<Self>>,
+}
+
+impl State for Revision {
+    type Command = u32;
+    type Response = ();
+
+    fn apply(&mut self, count: &u32, _: Stamp) {
+        (0..*count).for_each(|_| *self = Self { previous: Some(std::mem::take(self).into()) });
+    }
+}
+
+#[test]
+fn a_deeply_nested_state_is_backed_up_or_fails_its_snapshot_but_never_overflows_a_stack() {
+    let depth = |state: &Revision| {
+        std::iter::successors(state.previous.as_ref(), |next| next.previous.as_ref()).count()
+    };
+    assert_eq!(back_up([8191], depth).unwrap(), 8191);
+    assert_mentions(back_up([8192], depth).unwrap_err(), "nested too deep");
+    assert_mentions(back_up([100_000], depth).unwrap_err(), "nested too deep");
+    assert_mentions(back_up(vec![8; 270_000], depth).unwrap_err(), "nested too deep");
 }
 
 #[test]
@@ -174,4 +266,32 @@ fn only_the_default_type_config_takes_schema_and_priority_from_the_state() {
 fn the_default_size_of_a_command_counts_its_contents() {
     let bytes = Types::<Map>::command_bytes(&put("key", &"x".repeat(5000)));
     assert!((5003..5100).contains(&bytes), "{bytes}");
+    let deep = (1, 0.5, (0..100_000).fold(json!(1), |inner, _| Value::Array(vec![inner])));
+    assert!(Types::<Sensors>::command_bytes(&deep) < 100, "the node rejects it when it encodes it");
+    std::mem::forget(deep);
+}
+
+#[tokio::test]
+async fn metrics_and_errors_survive_json() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Visits>::alone(dir.path()).await;
+    node.raft.write(7).await.unwrap();
+    let metrics = node.raft.metrics().latest();
+    let (text, value) = (serde_json::to_string(&*metrics).unwrap(), json!({ "raft": *metrics }));
+    let from_text: RaftMetrics<Types<Visits>> = serde_json::from_str(&text).unwrap();
+    for read in [from_text, serde_json::from_value(value["raft"].clone()).unwrap()] {
+        assert_eq!((read.store, &read.membership), (metrics.store, &metrics.membership));
+        assert_eq!(serde_json::to_string(&read).unwrap(), text);
+    }
+
+    fn assert_survives<E: Debug + PartialEq + Serialize + DeserializeOwned>(error: E) {
+        assert_eq!(serde_json::from_value::<E>(json!(error)).unwrap(), error);
+    }
+    assert_survives(node.raft.snapshot().await.unwrap_err());
+    assert_survives(node.raft.purge_log(1).await.unwrap_err());
+    assert_survives(node.raft.initialize([(1, String::new())].into()).await.unwrap_err());
+    node.raft.shutdown().await;
+    assert_survives(node.raft.write(8).await.unwrap_err());
+    assert_survives(node.raft.read().await.unwrap_err());
+    assert_survives(node.raft.add_learner(2, String::new(), None).await.unwrap_err());
 }

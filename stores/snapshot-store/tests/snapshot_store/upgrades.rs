@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use openconsensus::{MessagePackCodec, RaftStateMachine, Schema, Stamp};
+use futures::executor::block_on;
+use openconsensus::{
+    AppliedState, ApplyBatch, Entry, LogId, MessagePackCodec, Payload, RaftStateMachine, RemovedField,
+    Schema, Stamp,
+};
 use openconsensus_snapshot_store::{Backup, OpenError, State};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::helpers::{Map, Node, assert_mentions, image, open, rejected, snapshot_file};
 
@@ -136,6 +141,77 @@ async fn a_new_version_drops_a_field_only_if_it_says_so() {
     assert_too_new::<Renamed<1>>(dir.path(), "would drop the field or key `sum`");
     assert_mentions(open::<Renamed<3>>(dir.path(), 1).err().unwrap(), "above the versions of the schema");
     assert_eq!(run::<Renamed<2>>(dir.path(), OldCommand::Add(4)).await.total, 4);
+}
+
+/// The state of a program with the given schema version, in any shape.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Writer<const VERSION: u32>(Value);
+
+impl<const VERSION: u32> State for Writer<VERSION> {
+    type Command = Value;
+    type Response = ();
+
+    const SCHEMA: Schema = Schema::new("orders", 1..=VERSION);
+
+    fn apply(&mut self, state: &Value, _: Stamp) {
+        self.0 = state.clone();
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Orders {
+    #[serde(alias = "counter")]
+    next_id: u64,
+    #[serde(skip_serializing)]
+    legacy: RemovedField,
+}
+
+impl Default for Orders {
+    fn default() -> Self {
+        Self { next_id: 1, legacy: RemovedField }
+    }
+}
+
+impl State for Orders {
+    type Command = Value;
+    type Response = ();
+
+    const SCHEMA: Schema = Schema::new("orders", 1..=2);
+
+    fn apply(&mut self, _: &Value, _: Stamp) {}
+}
+
+/// Opens a snapshot of `stored` as `Orders`, and returns its `next_id`.
+fn next_id<const WRITER: u32>(stored: &Value) -> Option<u64> {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, mut state) = open::<Writer<WRITER>>(dir.path(), 1).unwrap();
+    let entries = vec![Entry::new(LogId::new(1, 1), Payload::Command(stored.clone()))];
+    block_on(state.apply(ApplyBatch::new(&AppliedState::default(), entries.into()))).unwrap();
+    block_on(state.build_snapshot()).unwrap();
+    drop((log, state));
+    match open::<Orders>(dir.path(), 1) {
+        Ok((_log, state)) => Some(state.reader().read(|orders| orders.next_id).unwrap()),
+        Err(error) => {
+            assert_mentions(error, "would drop the field or key `other`");
+            None
+        }
+    }
+}
+
+#[test]
+fn only_a_rollback_drops_a_zero_and_no_default_masks_a_rename() {
+    for (stored, upgrade, rollback) in [
+        (json!({ "counter": 4711, "legacy": [7] }), Some(4711), Some(4711)),
+        (json!({ "next_id": 7, "other": null }), Some(7), Some(7)),
+        (json!({ "next_id": 7, "other": 0 }), None, Some(7)),
+        (json!({ "next_id": 7, "other": { "mallory": false } }), None, None),
+        (json!({ "other": 4711 }), None, None),
+        (json!({ "other": 0 }), None, None),
+    ] {
+        let opened = [next_id::<1>(&stored), next_id::<2>(&stored), next_id::<3>(&stored)];
+        assert_eq!(opened, [upgrade, upgrade, rollback], "{stored}");
+    }
 }
 
 #[tokio::test]
