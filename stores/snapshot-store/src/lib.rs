@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod contents;
+mod deep;
 mod difference;
 mod encoding;
 mod format_file;

@@ -5,6 +5,8 @@ use std::{fmt, io};
 
 use openconsensus::LogId;
 
+use crate::deep::Deep;
+
 /// Reads the state of a [`SnapshotStateMachine`](crate::SnapshotStateMachine). Cheap to clone, and usable on any thread.
 ///
 /// A read takes a shared lock and copies nothing. It sees the state between two batches of commands. For a linearizable read, call
@@ -13,7 +15,7 @@ pub struct StateReader<S>(Arc<RwLock<Applied<S>>>);
 
 /// A state and the last entry that it contains.
 pub(crate) struct Applied<S> {
-    pub(crate) state: S,
+    pub(crate) state: Deep<S>,
     pub(crate) last: LogId,
 }
 
@@ -38,7 +40,7 @@ impl<S> StateReader<S> {
         Ok(read(&applied.state, applied.last))
     }
 
-    pub(crate) fn new(state: S, last: LogId) -> Self {
+    pub(crate) fn new(state: Deep<S>, last: LogId) -> Self {
         Self(Arc::new(RwLock::new(Applied { state, last })))
     }
 

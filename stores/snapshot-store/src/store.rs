@@ -9,7 +9,8 @@ use openconsensus_store_state::snapshot::{Built, Current, Folder, Header, Receiv
 use openconsensus_store_state::{Codec, SendConfig, misuse};
 
 use crate::contents::{Contents, SessionRows, load_sessions};
-use crate::encoding::catch_panic;
+use crate::deep::Deep;
+use crate::encoding::{catch_panic, does_not_survive};
 use crate::format_file::FormatFile;
 use crate::reader::{Applied, StateReader};
 use crate::state::State;
@@ -90,8 +91,10 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
         &self,
     ) -> io::Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<Built<C>> + Send + use<S, C>> {
         let (file, codec) = (self.folder.unfinished()?, self.codec);
-        let state = catch_panic(|| self.reader.read(S::clone))
-            .map_err(|panic| io::Error::other(format!("cannot clone the state: {panic}")))??;
+        let entries = self.applied.last_applied.index.saturating_sub(self.covered);
+        let state = catch_panic(|| self.reader.read(|state| Deep::clone_of(state, entries)))
+            .map_err(|panic| io::Error::other(format!("cannot clone the state: {panic}")))??
+            .map_err(|cause| does_not_survive::<S>(&cause))?;
         let contents = Contents { state, sessions: self.sessions.clone() };
         let header = Header { cluster: self.cluster.clone(), applied: self.applied.clone() };
         Ok(move |is_wanted: &dyn Fn() -> bool| {

@@ -6,8 +6,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use openconsensus::{RaftStateMachine, SessionId, SessionWrite, Stamp};
-use openconsensus_snapshot_store::State;
+use openconsensus::{
+    AppliedState, ApplyBatch, Entry, LogId, MessagePackCodec, Payload, RaftStateMachine, SessionId,
+    SessionWrite, Stamp,
+};
+use openconsensus_snapshot_store::{Backup, State};
 use serde::{Deserialize, Serialize};
 
 use crate::helpers::{Node, image, open, restore, snapshot_file, write_image};
@@ -62,4 +65,35 @@ async fn version_1_opens_whole_and_is_still_written() {
     let retried = node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await;
     assert!(matches!(retried, Ok(3) | Err(openconsensus::WriteError::SessionOver)), "{retried:?}");
     assert_eq!(node.state().await.items, items);
+}
+
+#[tokio::test]
+async fn a_snapshot_with_a_supplement_opens_whole_and_is_still_written() {
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Nested(Vec<Option<Option<()>>>);
+    const VALUES: [Option<Option<()>>; 3] = [Some(None), None, Some(Some(()))];
+    impl State for Nested {
+        type Command = ();
+        type Response = ();
+
+        fn apply(&mut self, (): &(), _: Stamp) {
+            self.0 = VALUES.into();
+        }
+    }
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/supplement.snapshot");
+    let [dir, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (_log, mut state) = open::<Nested>(dir.path(), 1).unwrap();
+    let entries = vec![Entry::new(LogId::new(1, 1), Payload::Command(()))];
+    state.apply(ApplyBatch::new(&AppliedState::default(), entries.into())).await.unwrap();
+    state.build_snapshot().await.unwrap();
+    let written = fs::read(snapshot_file(dir.path())).unwrap();
+    if std::env::var_os("RECORD").is_some() && !golden.exists() {
+        fs::write(&golden, &written).unwrap();
+    }
+    assert_eq!(written, fs::read(&golden).unwrap());
+
+    let (_log, mut state) = open::<Nested>(restored.path(), 1).unwrap();
+    let backup = Backup::open_with_codec(&golden, MessagePackCodec).unwrap();
+    state.install_snapshot(backup.snapshot().unwrap()).await.unwrap();
+    assert_eq!(state.reader().read(Nested::clone).unwrap().0, VALUES);
 }
