@@ -10,7 +10,7 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt, TryStreamExt, select_biased};
 use openconsensus::{
     AnyError, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, MessagePackCodec,
-    NetworkError, Receiver, RequestTransport, SnapshotStream, snapshot_stream,
+    MessagePackOptions, NetworkError, Receiver, RequestTransport, SnapshotStream, snapshot_stream,
 };
 // Stands for your own `TypeConfig`.
 use openconsensus_memstore::kv::Kv;
@@ -149,8 +149,8 @@ async fn send(socket: &mut TcpStream, value: &impl Serialize) -> io::Result<()> 
     write_frame(socket, &frame).await
 }
 
-async fn receive<T: DeserializeOwned>(socket: &mut TcpStream) -> io::Result<T> {
-    MessagePackCodec::decode(&read_frame(socket).await?).map_err(io::Error::other)
+async fn receive<T: Serialize + DeserializeOwned>(socket: &mut TcpStream) -> io::Result<T> {
+    MessagePackOptions::default().decode(&read_frame(socket).await?).map_err(io::Error::other)
 }
 
 async fn write_frame(socket: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
