@@ -1,5 +1,7 @@
 //! `Schema`: the versions of an application's commands that a program supports.
 
+pub(crate) mod rules;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -1,4 +1,7 @@
-//! Rolling upgrades: which schema version the members support, and the gates that rest on it.
+//! Rolling upgrades: which schema version the members support, and the early checks of a request.
+//!
+//! The leader has the last word. An early check keeps a request that will fail from delaying others, and is the only check under a leader
+//! of a release that trusts its followers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +10,10 @@ use futures::channel::oneshot;
 
 use crate::clock::reached;
 use crate::driver::{Item, SchemaQuery, Schemas};
-use crate::error::{ChangeMembershipError, Fatal, JoinError, WriteError};
+use crate::error::{ChangeMembershipError, Fatal, WriteError};
 use crate::membership::MembershipChange;
 use crate::network::NetworkError;
-use crate::schema::Schema;
+use crate::schema::{Schema, rules};
 use crate::type_config::TypeConfig;
 
 use super::Raft;
@@ -61,7 +64,7 @@ impl<C: TypeConfig> Raft<C> {
         schemas
     }
 
-    /// Whether the members must be asked before a command of this version is written.
+    /// Whether this handle asks the members before a command of this version is written.
     pub(super) fn is_gated(&self, version: u32) -> bool {
         1 < version && self.shared().admission.version_floor() < version
     }
@@ -84,16 +87,8 @@ impl<C: TypeConfig> Raft<C> {
             // This node has no membership yet.
             return Err(WriteError::NotLeader { leader: None });
         }
-        let obstacle = |(id, schema): (_, Result<Schema, NetworkError>)| match schema {
-            Ok(schema) => (schema.newest() < version).then(|| format!("node {id} has schema {schema}")),
-            Err(error) => Some(format!("the schema of node {id} is unknown ({error})")),
-        };
-        let obstacles: Vec<_> = schemas.into_iter().filter_map(obstacle).collect();
-        if obstacles.is_empty() {
-            return Ok(());
-        }
-        let reason = format!("{}: upgrade, start or remove each such node", obstacles.join(", and "));
-        Err(WriteError::SchemaUnsupported { version, reason })
+        rules::check_members(version, &schemas)
+            .map_err(|reason| WriteError::SchemaUnsupported { version, reason })
     }
 
     /// Rejects nodes that cannot be encoded, and new members that lack the schema version in use.
@@ -101,35 +96,15 @@ impl<C: TypeConfig> Raft<C> {
         &self,
         change: &MembershipChange<C>,
     ) -> Result<(), ChangeMembershipError<C>> {
-        let nodes = match change {
-            MembershipChange::AddLearners(nodes)
-            | MembershipChange::UpdateNodes(nodes)
-            | MembershipChange::Set { nodes, .. } => nodes,
-            MembershipChange::Promote(_)
-            | MembershipChange::Demote(_)
-            | MembershipChange::Remove(_)
-            | MembershipChange::SetVoters(_) => return Ok(()),
-        };
+        let Some(nodes) = change.nodes() else { return Ok(()) };
         self.shared().admission.admit_nodes(nodes).map_err(ChangeMembershipError::Join)?;
         let in_use = self.schema_version_in_use();
         // The network rejects a peer below the oldest version.
         if in_use <= C::SCHEMA.oldest() {
             return Ok(());
         }
-        for (id, schema) in self.candidate_schemas(nodes).await? {
-            let error = match schema {
-                Ok(schema) if in_use <= schema.newest() => continue,
-                Ok(schema) => {
-                    let reason =
-                        format!("it has schema {schema}, and the cluster uses version {in_use}: upgrade it");
-                    JoinError::Refused { id, reason }
-                }
-                Err(NetworkError::Refused(reason)) => JoinError::Refused { id, reason: reason.to_string() },
-                Err(error) => JoinError::Silent { nodes: [id].into(), reason: Some(error.to_string()) },
-            };
-            return Err(ChangeMembershipError::Join(error));
-        }
-        Ok(())
+        rules::check_newcomers(in_use, &self.candidate_schemas(nodes).await?)
+            .map_err(ChangeMembershipError::Join)
     }
 
     /// Retries for a while, because a candidate may still be starting.
