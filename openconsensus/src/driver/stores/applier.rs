@@ -24,6 +24,7 @@ use crate::entry::{Index, LogId};
 use crate::error::{Fatal, WriteError};
 use crate::message::InstallSnapshot;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
+use crate::schema::rules;
 use crate::session::Sessions;
 use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot};
 use crate::sync::{TaskGuard, lock};
@@ -211,6 +212,7 @@ where
             )))
         })?;
         let (commands, version) = (batch.commands_len(), batch.schema_version());
+        rules::check_apply(batch.entries(), version)?;
         // An error stops the node, so this need not wait for the call.
         batch.advance(&mut self.applied);
         let kept = (batch.has_sessions() || !waiting.is_empty()).then(|| batch.clone());
@@ -290,9 +292,7 @@ where
                 tracing::info!(name: "raft.snapshot.installed", %node, %last, "installed a snapshot");
                 self.applied = applied;
                 self.sessions = self.state_machine.sessions().await.map_err(|error| {
-                    Fatal::StateMachine(
-                        AnyError::new(&error).add_context(|| "reading the sessions of a snapshot"),
-                    )
+                    rules::snapshot_failure(last, &error, "reading the sessions of a snapshot")
                 })?;
                 self.shared.admission.applied(self.sessions.as_ref().map_or(1, Sessions::schema_version));
                 Ok(true)
@@ -302,9 +302,7 @@ where
                 tracing::warn!(name: "raft.snapshot.failed", %node, %last, %error, "snapshot not installed");
                 Ok(false)
             }
-            Err(error) => {
-                Err(Fatal::StateMachine(AnyError::new(&error).add_context(|| "installing a snapshot")))
-            }
+            Err(error) => Err(rules::snapshot_failure(last, &error, "installing a snapshot")),
         }
     }
 
