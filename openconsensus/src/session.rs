@@ -85,11 +85,13 @@ pub struct Commands<C: TypeConfig> {
     /// Those that belong to sessions, by their places.
     sessions: Vec<(usize, SessionWrite)>,
     condition: Option<Condition>,
+    /// The leader may reject their schema version.
+    has_new_version: bool,
 }
 
 impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
     fn from(commands: Vec<C::Command>) -> Self {
-        Self { commands, sessions: Vec::new(), condition: None }
+        Self { commands, sessions: Vec::new(), condition: None, has_new_version: false }
     }
 }
 
@@ -126,6 +128,22 @@ impl<C: TypeConfig> Commands<C> {
         self.condition
     }
 
+    /// The highest schema version among them.
+    #[inline]
+    pub(crate) fn version(&self) -> u32 {
+        self.commands.iter().map(C::command_version).fold(1, u32::max)
+    }
+
+    /// Notes whether they exceed the schema version `in_use`.
+    pub(crate) fn compare_version(&mut self, in_use: u32) {
+        self.has_new_version = in_use < self.version();
+    }
+
+    /// Whether the leader may reject them for a reason of their own, so that they must share no batch with other callers' commands.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.condition.is_some() || self.has_new_version
+    }
+
     /// Iterates over the commands alone.
     pub fn iter(&self) -> std::slice::Iter<'_, C::Command> {
         self.commands.iter()
@@ -160,6 +178,7 @@ impl<C: TypeConfig> Commands<C> {
             commands: self.commands.split_off(at),
             sessions: sessions.collect(),
             condition: self.condition,
+            has_new_version: self.has_new_version,
         }
     }
 

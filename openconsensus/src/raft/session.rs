@@ -73,8 +73,7 @@ impl<C: TypeConfig> Raft<C> {
         self.check_sessions(true)?;
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let queued = self.shared().writes.push(command, Some(write), bytes);
-        let mut answer = queued.map_err(|why| self.refusal(&why))?;
+        let mut answer = self.enqueue(command, Some(write), bytes)?;
         poll_fn(|cx| answer.poll(cx)).await
     }
 }

@@ -5,7 +5,7 @@ use std::iter::Peekable;
 
 use futures::channel::oneshot;
 
-use crate::driver::{Asked, Item, ManyResponses, Recall, Refused, write_bytes};
+use crate::driver::{Answer, Asked, Item, ManyResponses, Recall, Refused, write_bytes};
 use crate::entry::{Index, LogId};
 use crate::error::WriteError;
 use crate::message::Condition;
@@ -31,7 +31,7 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut answer = self.shared().writes.push(command, None, bytes).map_err(|why| self.refusal(&why))?;
+        let mut answer = self.enqueue(command, None, bytes)?;
         poll_fn(|cx| answer.poll(cx)).await
     }
 
@@ -44,8 +44,7 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let queued = self.shared().writes.push_many(vec![command].into(), bytes, Asked::AtOnce);
-        let mut answer = queued.map_err(|why| self.refusal(&why))?;
+        let mut answer = self.enqueue_many(vec![command].into(), bytes, Asked::AtOnce)?;
         poll_fn(|cx| answer.poll(cx)).await
     }
 
@@ -158,8 +157,7 @@ impl<C: TypeConfig> Raft<C> {
         self.check_sessions(commands.has_sessions())?;
         let may_repeat = commands.has_sessions() && commands.condition().is_some();
         let writes = may_repeat.then(|| commands.session_writes().collect());
-        let queued = self.shared().writes.push_many(commands, bytes, asked);
-        let mut answer = queued.map_err(|why| self.refusal(&why))?;
+        let mut answer = self.enqueue_many(commands, bytes, asked)?;
         match (poll_fn(|cx| answer.poll_all(cx)).await, writes) {
             (Err(WriteError::Outdated { term, last }), Some(writes)) => {
                 let responses =
@@ -168,6 +166,33 @@ impl<C: TypeConfig> Raft<C> {
             }
             (outcome, _) => outcome,
         }
+    }
+
+    /// Queues one admitted command.
+    #[inline]
+    pub(super) fn enqueue(
+        &self,
+        command: C::Command,
+        write: Option<SessionWrite>,
+        bytes: u64,
+    ) -> Result<Answer<C>, WriteError<C>> {
+        let version = C::command_version(&command);
+        if 1 < version && self.schema_version_in_use() < version {
+            let mut commands = Commands::default();
+            commands.push(command, write);
+            return self.enqueue_many(commands, bytes, Asked::Together);
+        }
+        self.shared().writes.push(command, write, bytes).map_err(|why| self.refusal(&why))
+    }
+
+    fn enqueue_many(
+        &self,
+        mut commands: Commands<C>,
+        bytes: u64,
+        asked: Asked,
+    ) -> Result<Answer<C>, WriteError<C>> {
+        commands.compare_version(self.schema_version_in_use());
+        self.shared().writes.push_many(commands, bytes, asked).map_err(|why| self.refusal(&why))
     }
 
     /// A retry may fail its condition because of its own first attempt. Returns that attempt's responses, or `None` if the log up to
@@ -233,7 +258,7 @@ impl<C: TypeConfig> Raft<C> {
         Ok(bytes)
     }
 
-    pub(super) fn refusal(&self, why: &Refused) -> WriteError<C> {
+    fn refusal(&self, why: &Refused) -> WriteError<C> {
         match why {
             Refused::Busy { bytes } => {
                 WriteError::Busy { bytes: *bytes, limit: self.shared().config().uncommitted_bytes_max }

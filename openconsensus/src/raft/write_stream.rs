@@ -85,8 +85,7 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
             let (queued, bytes) = match admitted {
                 Ok(command) => {
                     let bytes = write_bytes::<C>(&command);
-                    let queued = self.raft.shared().writes.push(command, None, bytes);
-                    (queued.map_err(|why| self.raft.refusal(&why)), bytes)
+                    (self.raft.enqueue(command, None, bytes), bytes)
                 }
                 Err(rejection) => (Err(rejection), WRITE_OVERHEAD_BYTES),
             };

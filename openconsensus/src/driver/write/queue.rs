@@ -223,7 +223,7 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     /// Takes groups of commands from the front, as long as there is room and neither `count_max` commands nor `bytes_max` bytes
     /// are reached. The last group may go beyond `count_max`, and the first command beyond `bytes_max`. Commands with a condition
-    /// are taken alone.
+    /// or a new schema version are taken alone.
     pub(crate) fn take(&self, count_max: usize, bytes_max: u64) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
         if state.groups.len() != 1 || bytes_max.min(self.room()) < state.bytes {
@@ -262,7 +262,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         {
             let fitting = match self.takeable(first) {
                 all if groups.is_empty() => first.count_within(bytes_left).clamp(all.min(first.least()), all),
-                _ if first.commands.condition().is_some() => 0,
+                _ if first.commands.is_alone() => 0,
                 all => first.count_within(bytes_left).min(all),
             };
             if fitting == 0 {
@@ -275,7 +275,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             bytes_left = bytes_left.saturating_sub(group.bytes);
             self.charge(&mut group);
             count += fitting;
-            let is_alone = group.commands.condition().is_some();
+            let is_alone = group.commands.is_alone();
             groups.push(group);
             if is_alone {
                 break;
