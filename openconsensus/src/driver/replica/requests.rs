@@ -146,6 +146,9 @@ impl<C: TypeConfig> Requests<C> {
             (Asker::Write(writers, _), Reply::Outdated { term, last }) => {
                 fail_writers(writers, &WriteError::Outdated { term, last });
             }
+            (Asker::Write(writers, _), Reply::SchemaUnsupported { version, reason }) => {
+                fail_writers(writers, &WriteError::SchemaUnsupported { version, reason });
+            }
             // Dropping them tells them that the outcome is unknown.
             (Asker::Write(writers, _), Reply::WriteUnanswered) => drop(writers),
             (Asker::Read(readers), Reply::ReadReady { index }) if index <= self.applied => {

@@ -1,7 +1,8 @@
-//! Asks the network for the schemas of other nodes.
+//! Asks the network for the schemas of other nodes, and decides the requests that the leader holds for them.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyerror::AnyError;
 use futures::future::join_all;
@@ -9,9 +10,13 @@ use futures::{FutureExt, select_biased};
 
 use crate::clock::reached;
 use crate::driver::round::Round;
-use crate::driver::state::item::SchemaQuery;
+use crate::driver::state::item::{Item, SchemaQuery, SchemaReport, Schemas};
 use crate::driver::state::task::supervised;
+use crate::engine::Verdict;
+use crate::error::{ChangeMembershipError, JoinError};
 use crate::network::NetworkError;
+use crate::runtime::BoxFuture;
+use crate::schema::{Schema, rules};
 use crate::type_config::TypeConfig;
 
 use super::Replica;
@@ -24,10 +29,125 @@ impl<C: TypeConfig> Replica<C> {
             Some(nodes) => nodes.into_iter().filter(|(id, _)| !membership.is_member(*id)).collect(),
             None => membership.nodes().clone(),
         };
+        let schemas = self.schemas_of(round, &nodes);
+        round.environment.spawn(Box::pin(supervised(self.shared.clone(), async move {
+            // The caller may have given up.
+            let _ = reply.send(schemas.await);
+            Ok(())
+        })));
+    }
+
+    /// Starts the checks that the engine has come to need.
+    #[inline]
+    pub(super) fn start_schema_checks(&mut self, round: &Round<C>) {
+        if C::SCHEMA.newest() == 1 {
+            return;
+        }
+        self.engine.on_version_applied(round.now, self.shared.admission.version_in_use());
+        if let Some((check, nodes)) = self.engine.take_newcomer_check() {
+            self.check_newcomers(round, check, &nodes);
+        }
+        if let Some(check) = self.engine.take_member_check() {
+            let members = self.schemas_of(round, self.engine.membership().nodes());
+            self.report(
+                round,
+                Box::pin(members.map(move |members| SchemaReport::Members { check, members })),
+            );
+        }
+    }
+
+    fn check_newcomers(&mut self, round: &Round<C>, check: u64, nodes: &BTreeMap<C::NodeId, C::Node>) {
+        // The network rejects a peer below the oldest version.
+        if self.version_in_use() <= C::SCHEMA.oldest() && self.engine.is_ready() && self.records_version() {
+            return self.engine.on_newcomers_checked(round.now, check, Ok(()));
+        }
+        let newcomers = self.schemas_of(round, nodes);
+        let members =
+            (!self.records_version()).then(|| self.schemas_of(round, self.engine.membership().nodes()));
+        let report = async move {
+            let newcomers = newcomers.await;
+            // The replacement of a dead member need not wait for it.
+            let members = match members {
+                Some(members) if rules::first_without(C::SCHEMA.newest(), &newcomers).is_some() => {
+                    members.await
+                }
+                Some(_) | None => BTreeMap::new(),
+            };
+            SchemaReport::Newcomers { check, newcomers, members }
+        };
+        self.report(round, Box::pin(report));
+    }
+
+    pub(super) fn on_schema_report(&mut self, now: Instant, report: SchemaReport<C>) {
+        match report {
+            SchemaReport::Members { check, members } => {
+                let is_ready = self.engine.is_ready();
+                self.engine.on_version_applied(now, self.shared.admission.version_in_use());
+                self.engine
+                    .on_members_checked(now, check, &|version| judge_write::<C>(version, &members, is_ready));
+            }
+            SchemaReport::Newcomers { check, newcomers, members } => {
+                let verdict = self.judge_join(newcomers, &members);
+                self.engine.on_newcomers_checked(now, check, verdict);
+            }
+        }
+    }
+
+    fn judge_join(
+        &self,
+        mut newcomers: Schemas<C>,
+        members: &Schemas<C>,
+    ) -> Result<(), ChangeMembershipError<C>> {
+        let in_use = self.version_in_use();
+        if in_use <= C::SCHEMA.oldest() {
+            newcomers.retain(|_, schema| !schema.as_ref().is_err_and(rules::is_not_exchanged));
+        }
+        rules::check_newcomers(in_use, &newcomers).map_err(ChangeMembershipError::Join)?;
+        // An entry of an earlier term may have any version.
+        if !self.engine.is_ready() && rules::first_without(C::SCHEMA.newest(), &newcomers).is_some() {
+            return Err(ChangeMembershipError::NotReady);
+        }
+        // No version is in use that a member lacks.
+        let possible = members.values().flatten().map(Schema::newest).fold(C::SCHEMA.newest(), u32::min);
+        match rules::first_without(possible, &newcomers).filter(|_| !self.records_version()) {
+            Some((id, schema)) => {
+                let reason =
+                    format!("it has schema {schema}, and the cluster may use version {possible}: upgrade it");
+                Err(ChangeMembershipError::Join(JoinError::Refused { id, reason }))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The highest version that this node has applied, or has appended as the current leader.
+    fn version_in_use(&self) -> u32 {
+        self.engine.schema_version().max(self.shared.admission.version_in_use())
+    }
+
+    /// Whether the state is certain to name its version. That of a split-off group may hold its parent's data without the parent's row.
+    fn records_version(&self) -> bool {
+        self.shared.keeps_sessions && !self.engine.membership().is_split_off()
+    }
+
+    fn report(&self, round: &Round<C>, report: BoxFuture<'static, SchemaReport<C>>) {
+        let shared = self.shared.clone();
+        round.environment.spawn(Box::pin(supervised(shared.clone(), async move {
+            // A closed inbox means that the node is stopping.
+            let _ = shared.inbox.push(Item::SchemaReport(Box::new(report.await)));
+            Ok(())
+        })));
+    }
+
+    /// Resolves within twice the maximum election timeout.
+    fn schemas_of(
+        &self,
+        round: &Round<C>,
+        nodes: &BTreeMap<C::NodeId, C::Node>,
+    ) -> BoxFuture<'static, Schemas<C>> {
         let timeout_ms = 2 * self.shared.config().election_timeout_ms_max();
         let deadline = round.now + Duration::from_millis(timeout_ms);
-        let queries = join_all(nodes.into_iter().map(|(id, node)| {
-            let query = (id != self.shared.id).then(|| round.environment.peer_schema(C::host(id), &node));
+        let queries = join_all(nodes.iter().map(|(&id, node)| {
+            let query = (id != self.shared.id).then(|| round.environment.peer_schema(C::host(id), node));
             let clock = self.shared.clock.clone();
             async move {
                 let Some(query) = query else { return (id, Ok(C::SCHEMA)) };
@@ -40,10 +160,23 @@ impl<C: TypeConfig> Replica<C> {
                 }
             }
         }));
-        round.environment.spawn(Box::pin(supervised(self.shared.clone(), async move {
-            // The caller may have given up.
-            let _ = reply.send(queries.await.into_iter().collect());
-            Ok(())
-        })));
+        Box::pin(queries.map(BTreeMap::from_iter))
+    }
+}
+
+fn judge_write<C: TypeConfig>(version: u32, members: &Schemas<C>, is_ready: bool) -> Verdict {
+    // A build declares that all members have its oldest version. Only a rejected handshake contradicts that.
+    let counts = |error: &NetworkError| {
+        C::SCHEMA.oldest() < version
+            || matches!(error, NetworkError::Refused(_)) && !rules::is_not_exchanged(error)
+    };
+    let counted = members.iter().filter(|(_, schema)| schema.as_ref().err().is_none_or(counts));
+    match rules::check_members(version, counted) {
+        Ok(()) => Verdict::Supported,
+        Err(reason) if is_ready || rules::first_without(version, members).is_some() => {
+            Verdict::Unsupported(reason)
+        }
+        // An unreachable member does not hold back a version that turns out to be in use.
+        Err(_) => Verdict::TooEarly,
     }
 }

@@ -4,13 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::engine::replication::follower::Heard;
+use crate::engine::replication::leader::Asker;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
 use crate::entries::Entries;
 use crate::entry::Term;
+use crate::error::{ChangeMembershipError, JoinError};
 use crate::message::{Body, Condition, WriteAnswer};
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
+
+/// Marks the number of a `ChangeResponse` that carries the reason for a rejected write. No request number has this bit.
+const REASON: u64 = 1 << 63;
 
 /// What the leader of `term` was asked for.
 #[derive(Clone, Debug)]
@@ -23,6 +28,8 @@ pub(in crate::engine) struct Forwarded<C: TypeConfig> {
     deadline: Instant,
     /// The reply in that case.
     pub(in crate::engine) unanswered: Reply<C>,
+    /// The schema version of a write, if its callers are to learn why the leader rejects it.
+    version: Option<u32>,
 }
 
 /// The number of the latest request that each process of a peer has passed on.
@@ -33,7 +40,7 @@ pub(in crate::engine) struct Received {
 
 fingerprint!(Received { value: latest });
 // A request has one kind of reply.
-fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: unanswered });
+fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: unanswered, version });
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader that is to do what clients of this node want, if this node does not do it itself. One that was removed will not
@@ -55,7 +62,14 @@ impl<C: TypeConfig> Engine<C> {
         let (number, deadline) = (self.number(), now + millis(self.config.tuning.read_timeout_ms));
         self.timers.set_earlier(Timer::Write, deadline);
         self.dirty = Dirty::All;
-        self.forwarded.push(Forwarded { request, number, term: self.term, deadline, unanswered });
+        self.forwarded.push(Forwarded {
+            request,
+            number,
+            term: self.term,
+            deadline,
+            unanswered,
+            version: None,
+        });
         number
     }
 
@@ -86,6 +100,11 @@ impl<C: TypeConfig> Engine<C> {
         leader: C::NodeId,
     ) {
         let number = self.forward(now, request, Reply::WriteUnanswered);
+        if let Some(version) = self.schemas.version_to_report(&commands)
+            && let Some(forwarded) = self.forwarded.last_mut()
+        {
+            forwarded.version = Some(version);
+        }
         let (process, condition) = (self.process, commands.condition().map(Box::new));
         self.send(leader, Body::WriteRequest { process, number, condition, commands: commands.into() });
     }
@@ -101,15 +120,50 @@ impl<C: TypeConfig> Engine<C> {
         // If there is another copy of the message on its way here, that one will do.
         let Some(commands) = commands.into_commands() else { return };
         if self.is_new_request(from, process, number) {
-            let answer = if self.write_hold() == Some(WriteHold::Founding) {
-                WriteAnswer::NotLeader
-            } else {
-                self.append_commands(commands.only_if(condition.map(|condition| *condition)))
-            };
-            if let Some((leader, cx)) = self.leading() {
-                leader.expedite_commit(from, cx.log.last().index);
-            }
-            self.send(from, Body::WriteResponse { number, answer });
+            let commands = commands.only_if(condition.map(|condition| *condition));
+            self.submit_write(Asker::Peer { peer: from, id: number }, commands);
+        }
+    }
+
+    /// Appends commands that have passed the schema gate, if this node leads and may, and responds.
+    #[inline]
+    pub(in crate::engine) fn append_write(&mut self, asker: Asker<C>, commands: Commands<C>) {
+        let answer = match asker {
+            Asker::Peer { .. } if self.write_hold() == Some(WriteHold::Founding) => WriteAnswer::NotLeader,
+            Asker::Peer { .. } | Asker::Here(_) => self.append_commands(commands),
+        };
+        if let Asker::Peer { peer, .. } = asker
+            && let Some((leader, cx)) = self.leading()
+        {
+            leader.expedite_commit(peer, cx.log.last().index);
+        }
+        self.respond_to_write(asker, answer);
+    }
+
+    #[inline]
+    pub(in crate::engine) fn respond_to_write(&mut self, asker: Asker<C>, answer: WriteAnswer) {
+        match asker {
+            Asker::Here(request) => self.answer_write(request, answer),
+            Asker::Peer { peer, id: number } => self.send(peer, Body::WriteResponse { number, answer }),
+        }
+    }
+
+    /// Rejects a write for its schema version. `WriteAnswer` is exhaustive, so the reason travels ahead in a message of its own. A peer
+    /// that misses or ignores it refers its callers to this leader.
+    pub(in crate::engine) fn reject_forwarded_write(&mut self, peer: C::NodeId, number: u64, reason: String) {
+        let error = ChangeMembershipError::Join(JoinError::Refused { id: self.id, reason });
+        self.send(peer, Body::ChangeResponse { number: number | REASON, answer: Err(error.into()) });
+        self.send(peer, Body::WriteResponse { number, answer: WriteAnswer::NotLeader });
+    }
+
+    /// Handles a `ChangeResponse` that matches no membership change.
+    pub(in crate::engine) fn on_rejection_reason(&mut self, number: u64, error: ChangeMembershipError<C>) {
+        if let ChangeMembershipError::Join(JoinError::Refused { reason, .. }) = error
+            && let Some(forwarded) = self.forwarded.iter().find(|asked| asked.number | REASON == number)
+            && let Some(version) = forwarded.version
+            && let Some(request) = self.take_forwarded(forwarded.number)
+        {
+            self.reply(request, Reply::SchemaUnsupported { version, reason });
         }
     }
 
