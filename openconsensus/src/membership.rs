@@ -148,6 +148,11 @@ impl<C: TypeConfig> Membership<C> {
         Some(parts.into())
     }
 
+    /// Whether the group was split off. The store of its first leader stays listed after that node has left.
+    pub(crate) fn is_split_off(&self) -> bool {
+        self.parts.stores.values().any(|store| store.bits() == self.parts.cluster.bits())
+    }
+
     /// Who leads first in a group that was split off. `None` in any other group.
     pub(crate) fn first_leader(&self) -> Option<C::NodeId> {
         let parts = &*self.parts;

@@ -235,6 +235,14 @@ pub enum Reply<C: TypeConfig> {
     PurgeFailed(PurgeError),
     /// The response for the leader that sent a snapshot.
     InstallFinished(InstallSnapshotResponse),
+    /// The commands of a `Write` were not appended and never will be: a member may lack their schema version. Only the engine of a
+    /// [`Raft`](crate::Raft) checks that.
+    SchemaUnsupported {
+        /// The highest version among the commands.
+        version: u32,
+        /// The nodes that hold it back.
+        reason: String,
+    },
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ mod quiesce;
 mod read;
 mod reconfigure;
 mod replication;
+mod schemas;
 mod snapshot;
 mod status;
 mod timer;
@@ -63,6 +64,8 @@ use replication::follower::Heard;
 use replication::forward::Forwarded;
 use replication::leader::Leader;
 use replication::tick::GivenWay;
+use schemas::SchemaGate;
+pub(crate) use schemas::Verdict;
 use snapshot::Snapshots;
 pub(crate) use timer::Rng;
 use timer::{Timer, Timers};
@@ -101,6 +104,7 @@ pub struct Engine<C: TypeConfig> {
     removal: Removal,
     /// Nodes that are asked who they are before they become members.
     joining: Option<Box<Joining<C>>>,
+    schemas: SchemaGate<C>,
     /// The last one whose messages were refused because they are not for this store, and when.
     stranger: Option<Box<(Stranger<C>, Instant)>>,
     /// The last one of them that an event has named, and when.
@@ -136,8 +140,9 @@ fingerprint! { Engine<C> {
     part: role, log, writes, snapshots, timers, activity;
     parts: reads, promise, forwarded, changes, open_transfers, priorities, joining, held_replies;
     // The chance decides when elections are due, and nothing else after the start. Only people look at strangers, and only state
-    // machines at the time of day. Numbers are counted from that of the process.
-    nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, stranger, named_stranger, process
+    // machines at the time of day. Numbers are counted from that of the process. Only the driver enforces schemas.
+    nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, stranger, named_stranger, process,
+        schemas
 } }
 
 /// Why the driver should queue writes for now.
@@ -202,6 +207,7 @@ impl<C: TypeConfig> Engine<C> {
             priorities: None,
             removal: Removal::default(),
             joining: None,
+            schemas: SchemaGate::default(),
             stranger: None,
             named_stranger: None,
             held_replies: Vec::new(),

@@ -99,6 +99,8 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         if let Some(request) = self.take_forwarded(number) {
             self.answer_change(Asker::Here(request), answer.map_err(|error| *error));
+        } else if let Err(error) = answer {
+            self.on_rejection_reason(number, *error);
         }
     }
 

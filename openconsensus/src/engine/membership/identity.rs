@@ -1,6 +1,8 @@
 //! Who speaks, and for whom it is. A node is asked who it is before a membership names it, also when a cluster begins. Later each
 //! message names the store that it is for, and any other one refuses it.
 
+mod newcomers;
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -186,8 +188,7 @@ impl<C: TypeConfig> Engine<C> {
         } else {
             joining.stores.insert(from, who.store);
             if let Some(joining) = self.joining.take_if(|joining| joining.silent.is_empty()) {
-                self.timers.stop(Timer::Join);
-                self.join(now, *joining);
+                self.on_identified(now, joining);
             }
         }
     }

@@ -276,6 +276,7 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
         self.give_up_joining();
+        self.reset_schema_gate();
         self.reject_changes(leader.deferred_changes);
         if let Some(transfer) = leader.transfer {
             self.await_transfer(&transfer);
@@ -292,8 +293,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Some(leader) = self.requests_go_to() {
             return self.forward_write(now, request, commands, leader);
         }
-        let answer = self.append_commands(commands);
-        self.answer_write(request, answer);
+        self.submit_write(Asker::Here(request), commands);
     }
 
     /// Appends commands of clients, if this node leads and may.
