@@ -159,7 +159,7 @@ pub enum Body<C: TypeConfig> {
     },
     /// The response to a `ChangeRequest`. The requester learns the outcome from its log.
     ChangeResponse {
-        /// As in the request.
+        /// As in the request. With the top bit set, it names a `WriteRequest`, and `answer` says why its schema version is rejected.
         number: u64,
         /// The first entry of the change, or why it was rejected.
         answer: Result<LogId, Box<ChangeMembershipError<C>>>,

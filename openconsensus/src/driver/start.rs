@@ -141,6 +141,7 @@ async fn start<C: TypeConfig>(
     let now = runtime.now();
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(damaged)?;
     engine.restore_log_sizes(&sizes);
+    engine.enforce_schemas();
     engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
 
     let admission = Admission::new(&log, network);

@@ -133,6 +133,7 @@ impl<C: TypeConfig> Replica<C> {
                     self.engine.step(now, input);
                 }
                 Item::Schemas(query) => self.query_schemas(round, *query),
+                Item::SchemaReport(report) => self.on_schema_report(now, *report),
                 Item::Superseded { entry } => self.pending.superseded(entry),
                 Item::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
                 Item::Recall(recall) => self.machine.push(Work::Recall(recall)),

@@ -155,6 +155,7 @@ impl<C: TypeConfig> Replica<C> {
         let is_due =
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
         self.take_inputs(round, reasons, is_due, messages)?;
+        self.start_schema_checks(round);
         self.execute_effects(round);
         let mut passes = 0;
         while self.log.can_start() || self.machine.can_start() {

@@ -41,6 +41,8 @@ pub(crate) enum Item<C: TypeConfig> {
     OpenSnapshot(SnapshotReader<C>),
     /// The handle wants the schemas of other nodes.
     Schemas(Box<SchemaQuery<C>>),
+    /// The schemas that the leader has asked for.
+    SchemaReport(Box<SchemaReport<C>>),
     /// The handle wants the responses of earlier session writes.
     Recall(Recall<C>),
     /// Something for the engine.
@@ -78,6 +80,20 @@ pub(crate) struct SchemaQuery<C: TypeConfig> {
     /// Nodes that may be about to join, or `None` for the members.
     pub(crate) candidates: Option<BTreeMap<C::NodeId, C::Node>>,
     pub(crate) reply: oneshot::Sender<Schemas<C>>,
+}
+
+/// The result of one of the leader's checks.
+pub(crate) enum SchemaReport<C: TypeConfig> {
+    Members {
+        check: u64,
+        members: Schemas<C>,
+    },
+    /// `members` is empty unless the verdict depends on them.
+    Newcomers {
+        check: u64,
+        newcomers: Schemas<C>,
+        members: Schemas<C>,
+    },
 }
 
 /// The first response of a session write, or `None` if it was never applied.
