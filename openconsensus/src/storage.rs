@@ -182,6 +182,8 @@ pub struct ApplyBatch<C: TypeConfig> {
     commands: usize,
     /// The highest schema version among the commands.
     schema_version: u32,
+    /// The version in use before the batch.
+    pub(crate) schema_version_before: u32,
     applied_state: AppliedState<C>,
     /// What becomes of commands in sessions, if there are any.
     judged: Option<Arc<Judged<C>>>,
@@ -242,6 +244,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
                 }
             }
         }
+        let schema_version_before = sessions.as_deref().map_or(1, Sessions::schema_version);
         let judged = match (in_session, sessions) {
             (None, None) => None,
             (None, Some(sessions)) if schema_version <= sessions.schema_version() => None,
@@ -249,7 +252,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
             (Some(id), None) => return Err(id),
         };
         commands -= judged.as_ref().map_or(0, |judged| judged.skipped.len());
-        Ok(Self { entries, commands, schema_version, applied_state, judged })
+        Ok(Self { entries, commands, schema_version, schema_version_before, applied_state, judged })
     }
 
     /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session
