@@ -10,7 +10,8 @@ use std::io;
 
 use crate::entry::{HardState, LogId, Stamp};
 use crate::membership::{Membership, MembershipAt};
-use crate::storage::{AppliedState, LogState, RaftLogStorage};
+use crate::session::SessionRow;
+use crate::storage::{AppliedState, ApplyBatch, LogState, RaftLogStorage};
 use crate::type_config::TypeConfig;
 
 impl<C: TypeConfig> AppliedState<C> {
@@ -22,7 +23,8 @@ impl<C: TypeConfig> AppliedState<C> {
     /// without an election. Put the proposing node's id in the command for this.
     ///
     /// Before a new node is [opened](crate::Groups::open), its state machine must hold this state and
-    /// [`begin_split_off`] must have initialized its log.
+    /// [`begin_split_off`] must have initialized its log. One that stores sessions also needs
+    /// [`ApplyBatch::split_off_rows`].
     ///
     /// Returns `None`, and you must reject the command, if `nodes` does not list exactly the members, `leader` is not a
     /// voter, or the membership is changing.
@@ -43,6 +45,20 @@ impl<C: TypeConfig> AppliedState<C> {
         let (leader, store) = (membership.first_leader()?, membership.store(id)?);
         let is_first = log.is_only_begun() && log.purged == *at && log_id == at;
         is_first.then_some(HardState { term: at.term + 1, voted_for: Some(leader), commit: at.index, store })
+    }
+}
+
+impl<C: TypeConfig> ApplyBatch<C> {
+    /// The initial [session rows](Self::session_rows) of a group that [splits off](AppliedState::split_off) while the command `at`
+    /// of this batch is applied. Store them atomically with its applied state, and copy no row of the parent group.
+    ///
+    /// The new group inherits the schema version in use. Sessions from before the split have expired in it, so a write that the parent
+    /// group may have applied gets [`SessionOver`](crate::WriteError::SessionOver) instead of being applied twice.
+    pub fn split_off_rows(&self, at: Stamp) -> Vec<SessionRow> {
+        // Batch boundaries differ between nodes.
+        let entries = self.entries().iter().take_while(|entry| entry.log_id.index <= at.log_id.index);
+        let versions = entries.filter_map(|entry| entry.payload.command()).map(C::command_version);
+        SessionRow::first_rows(at.log_id.index, versions.fold(self.schema_version_before, u32::max))
     }
 }
 

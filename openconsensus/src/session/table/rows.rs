@@ -13,7 +13,7 @@ use std::sync::Once;
 use bytes::{Buf, Bytes};
 
 use crate::codec::{CodecError, EntryCodec};
-use crate::entry::LogTime;
+use crate::entry::{Index, LogTime};
 use crate::session::SessionId;
 use crate::type_config::TypeConfig;
 
@@ -84,10 +84,6 @@ impl<C: TypeConfig> Sessions<C> {
 impl<C: TypeConfig> Judged<C> {
     /// The rows that the batch changes.
     pub(crate) fn rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> Vec<SessionRow> {
-        let single = |key, format: u8, number: u64| SessionRow {
-            key,
-            value: Some([&[format], &number.to_le_bytes()[..]].concat()),
-        };
         let mut rows: Vec<_> =
             self.removed.iter().map(|id| SessionRow { key: key(*id), value: None }).collect();
         rows.extend(self.begun_from.map(|index| single(BEGUN_FROM, FORMAT_1, index)));
@@ -97,6 +93,18 @@ impl<C: TypeConfig> Judged<C> {
         }
         rows
     }
+}
+
+impl SessionRow {
+    /// A table with this schema version, in which every session that began before the entry `begun_from` has expired.
+    pub(crate) fn first_rows(begun_from: Index, schema_version: u32) -> Vec<Self> {
+        let version = (1 < schema_version).then(|| single(SCHEMA_VERSION, FORMAT_2, schema_version.into()));
+        [single(BEGUN_FROM, FORMAT_1, begun_from)].into_iter().chain(version).collect()
+    }
+}
+
+fn single(key: [u8; 24], format: u8, number: u64) -> SessionRow {
+    SessionRow { key, value: Some([&[format], &number.to_le_bytes()[..]].concat()) }
 }
 
 /// Cannot fail: the commands are committed, so an error here would stop every node at every start.
