@@ -1,0 +1,130 @@
+//! No route adds an old node to a cluster that has a new command.
+
+use std::collections::BTreeMap;
+
+use futures::join;
+use openconsensus::{AppliedState, AsyncRuntime, MembershipChange, Stamp, begin_split_off};
+
+use super::builds::Build::{New, NewOnly, Old};
+use super::builds::assert_fails;
+use super::cluster::{ms, simulate};
+use super::stores::State;
+
+const IN_USE: &str = "it has schema app/1-1, and the cluster uses version 2";
+
+#[test]
+fn an_old_node_cannot_join_through_any_follower() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[New, NewOnly, New]).await;
+        cluster.disk(3).apply_faults.stall();
+        cluster.write(1, 2).await.unwrap();
+        cluster.start(4, Old).await.unwrap();
+        let on_leader = cluster.add_learner(1, 4).await;
+        assert_fails(&on_leader, IN_USE);
+        for via in [2, 3] {
+            assert_eq!(cluster.add_learner(via, 4).await, on_leader);
+            let nodes = (1..=4).map(|id| (id, ())).collect();
+            let change = MembershipChange::Set { voters: [1, 2, 4].into(), nodes };
+            assert_eq!(cluster.node(via).change(change).await, on_leader);
+        }
+        cluster.start(4, New).await.unwrap();
+        cluster.add_learner(3, 4).await.unwrap();
+    });
+}
+
+#[test]
+fn an_old_node_cannot_join_while_the_first_new_command_is_not_applied() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[New, New, New]).await;
+        cluster.disk(1).apply_faults.stall();
+        cluster.disk(2).apply_faults.stall();
+        cluster.write(3, 2).await.unwrap();
+        cluster.start(4, Old).await.unwrap();
+        assert_fails(&cluster.add_learner(1, 4).await, IN_USE);
+
+        // The next leader has not seen the command pass its own check.
+        cluster.node(1).transfer(2).await.unwrap();
+        cluster.world.let_pass(ms(20)).await;
+        cluster.write(3, 1).await.unwrap();
+        assert_fails(&cluster.add_learner(2, 4).await, "retry in a moment");
+        cluster.start(5, New).await.unwrap();
+        cluster.add_learner(2, 5).await.unwrap();
+        cluster.disk(1).apply_faults.release();
+        cluster.disk(2).apply_faults.release();
+        cluster.converge().await;
+        assert_fails(&cluster.add_learner(2, 4).await, IN_USE);
+    });
+}
+
+#[test]
+fn of_an_old_node_and_the_first_new_command_exactly_one_gets_in() {
+    for offset_ms in 0..8 {
+        simulate(2, async |cluster| {
+            cluster.bootstrap(&[New, New, New]).await;
+            cluster.start(4, Old).await.unwrap();
+            let write = async {
+                cluster.world.let_pass(ms(offset_ms)).await;
+                cluster.write(1, 2).await
+            };
+            let add = async {
+                cluster.world.let_pass(ms(4)).await;
+                cluster.add_learner(1, 4).await
+            };
+            let outcomes = join!(write, add);
+            assert_ne!(outcomes.0.is_ok(), outcomes.1.is_ok(), "{offset_ms} ms: {outcomes:?}");
+        });
+    }
+}
+
+#[test]
+fn without_sessions_a_new_member_needs_what_all_members_support() {
+    simulate(2, async |cluster| {
+        cluster.keeps_sessions.set(false);
+        cluster.bootstrap(&[New, Old]).await;
+        cluster.start(3, Old).await.unwrap();
+        cluster.add_learner(1, 3).await.unwrap();
+        for id in [2, 3] {
+            cluster.start(id, New).await.unwrap();
+        }
+        cluster.write(1, 2).await.unwrap();
+        for id in 1..=3 {
+            cluster.converge().await;
+            cluster.start(id, New).await.unwrap();
+        }
+        cluster.converge().await;
+        cluster.start(4, Old).await.unwrap();
+        assert_fails(&cluster.add_learner(1, 4).await, "the cluster may use version 2");
+    });
+}
+
+/// The application copies the state, and no session row.
+#[test]
+fn an_old_node_cannot_join_a_group_that_split_off_from_a_new_state() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[New]).await;
+        cluster.write(1, 2).await.unwrap();
+        let State { applied, commands, .. } = cluster.disk(1).state();
+        cluster.kill(1);
+        let at = Stamp { log_id: applied.last_applied, time: cluster.world.wall_clock().into() };
+        let applied =
+            AppliedState::split_off(&applied.membership.membership, at, &[(1, 2)].into(), 1).unwrap();
+        let mut disk = cluster.disk(2);
+        begin_split_off(&applied, &mut disk.log).await.unwrap();
+        *disk.state.lock().unwrap() = State { applied, commands, rows: BTreeMap::new() };
+        *disk.snapshot.lock().unwrap() = Some(disk.state());
+        cluster.start(2, New).await.unwrap();
+        cluster.converge().await;
+
+        cluster.start(3, Old).await.unwrap();
+        assert_fails(&cluster.add_learner(2, 3).await, "the cluster may use version 2");
+        cluster.start(3, New).await.unwrap();
+        cluster.add_learner(2, 3).await.unwrap();
+        cluster.converge().await;
+
+        // The group is still known as split off once its first leader has left.
+        cluster.node(2).change(MembershipChange::SetVoters([3].into())).await.unwrap();
+        cluster.converge().await;
+        cluster.start(4, Old).await.unwrap();
+        assert_fails(&cluster.add_learner(3, 4).await, "the cluster may use version 2");
+    });
+}

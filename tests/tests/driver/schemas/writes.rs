@@ -1,0 +1,147 @@
+//! No route takes a new command to an old member, and a member that was rolled back too late stops.
+
+use futures::join;
+
+use super::builds::Build::{New, NewOnly, Old};
+use super::builds::assert_fails;
+use super::cluster::{Cluster, ms, simulate};
+
+/// Node 3 does not know of the old learner 4.
+async fn with_lagging_follower(cluster: &Cluster) {
+    cluster.bootstrap(&[New, New, New]).await;
+    cluster.links().lagging.insert(3);
+    cluster.start(4, Old).await.unwrap();
+    cluster.add_learner(1, 4).await.unwrap();
+}
+
+#[test]
+fn a_follower_whose_log_lags_gets_the_error_of_the_leader() {
+    simulate(2, async |cluster| {
+        with_lagging_follower(cluster).await;
+        let on_leader = cluster.write(1, 2).await;
+        assert_fails(&on_leader, "needs schema version 2, but node 4 has schema app/1-1");
+        assert_eq!(cluster.write(3, 2).await, on_leader);
+    });
+}
+
+/// A follower of an earlier release ignores the reason too.
+#[test]
+fn a_follower_that_misses_the_reason_is_referred_to_the_leader() {
+    simulate(2, async |cluster| {
+        with_lagging_follower(cluster).await;
+        cluster.links().loses_change_responses = true;
+        assert_fails(&cluster.write(3, 2).await, "not the leader; the leader is node 1");
+    });
+}
+
+#[test]
+fn a_follower_whose_build_starts_at_the_new_version_gets_the_error_of_the_leader() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[New, NewOnly, Old]).await;
+        let on_leader = cluster.write(1, 2).await;
+        assert_fails(&on_leader, "node 3 has schema app/1-1");
+        assert_eq!(cluster.write(2, 2).await, on_leader);
+        // Old commands that were queued at the same time are not affected.
+        assert_eq!(cluster.write_all(2, &[1, 2, 1]).await, [Ok(()), on_leader, Ok(())]);
+        cluster.start(3, New).await.unwrap();
+        cluster.write(2, 2).await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_rejects_a_version_that_its_own_build_lacks() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[Old, New, New]).await;
+        let on_informed_node = cluster.write(2, 2).await;
+        assert_fails(&on_informed_node, "node 1 has schema app/1-1");
+        cluster.links().misinformed.insert(2);
+        assert_eq!(cluster.write(2, 2).await, on_informed_node);
+    });
+}
+
+#[test]
+fn a_leader_whose_build_starts_at_the_new_version_waits_for_an_old_member_but_not_for_a_dead_one() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[NewOnly, New, New]).await;
+        cluster.start(3, Old).await.unwrap();
+        assert_fails(&cluster.write(1, 2).await, "it has schema app/1-1");
+        cluster.start(3, New).await.unwrap();
+        let write = cluster.write(1, 2);
+        cluster.kill(3);
+        write.await.unwrap();
+    });
+}
+
+#[test]
+fn a_write_that_waits_for_the_check_is_overtaken_only_by_those_of_other_nodes() {
+    for via in [1, 2] {
+        simulate(2, async |cluster| {
+            cluster.bootstrap(&[NewOnly, NewOnly, New]).await;
+            cluster.links().handshake = ms(200);
+            let (outcomes, ()) = join!(cluster.write_all(via, &[2, 1, 2, 1]), async {
+                cluster.world.let_pass(ms(20)).await;
+                cluster.write(3, 1).await.unwrap();
+            });
+            assert_eq!(outcomes, [Ok(()), Ok(()), Ok(()), Ok(())]);
+            cluster.converge().await;
+            let ids: Vec<_> = cluster.disk(1).state().commands.iter().map(|command| command.id).collect();
+            assert_eq!(ids, [(1, 0), (0, 0), (0, 1), (0, 2), (0, 3)]);
+        });
+    }
+}
+
+#[test]
+fn a_write_that_waits_for_the_check_fails_when_the_leader_steps_down() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[NewOnly, New, New]).await;
+        cluster.links().handshake = ms(200);
+        let (outcome, ()) = join!(cluster.write(1, 2), async {
+            cluster.world.let_pass(ms(20)).await;
+            cluster.node(1).transfer(3).await.unwrap();
+        });
+        assert_fails(&outcome, "not the leader");
+        cluster.write(1, 2).await.unwrap();
+    });
+}
+
+#[test]
+fn a_version_in_use_is_written_while_a_member_is_down() {
+    simulate(2, async |cluster| {
+        cluster.bootstrap(&[New, New, New]).await;
+        cluster.write(1, 2).await.unwrap();
+        cluster.converge().await;
+        cluster.node(1).transfer(2).await.unwrap();
+        cluster.converge().await;
+        cluster.kill(1);
+        assert_eq!(join!(cluster.write(2, 2), cluster.write(3, 2)), (Ok(()), Ok(())));
+    });
+}
+
+#[test]
+fn a_node_stops_at_a_command_or_snapshot_that_it_does_not_support_and_a_newer_build_resumes() {
+    for is_snapshot in [false, true] {
+        simulate(2, async |cluster| {
+            cluster.bootstrap(&[New, New, New]).await;
+            cluster.write(1, 1).await.unwrap();
+            cluster.converge().await;
+            let before = cluster.disk(3).state();
+            cluster.links().lagging.insert(3);
+            cluster.write(1, 2).await.unwrap();
+            let entry = cluster.disk(1).state().applied.last_applied;
+            if is_snapshot {
+                cluster.node(1).compact().await.unwrap();
+            }
+            cluster.start(3, Old).await.unwrap();
+            cluster.links().lagging.clear();
+            let fatal = Err(cluster.until("node 3 to stop", || cluster.status(3).fatal).await);
+            for part in [&format!("entry {entry}"), "schema version 2", "app/1-1", "a build that supports it"]
+            {
+                assert_fails(&fatal, part);
+            }
+            assert_eq!(cluster.disk(3).state(), before);
+            cluster.start(3, New).await.unwrap();
+            cluster.converge().await;
+            assert_eq!(cluster.status(3).version_in_use, 2);
+        });
+    }
+}
