@@ -11,7 +11,17 @@ const STEPS: usize = 40;
 
 #[test]
 fn no_member_is_given_a_command_that_it_cannot_apply() {
-    simulate(24, async |cluster| {
+    roll_out(6);
+}
+
+#[test]
+#[ignore = "needs ten seconds of CPU"]
+fn no_member_is_given_a_command_that_it_cannot_apply_with_many_seeds() {
+    roll_out(50);
+}
+
+fn roll_out(seeds: u64) {
+    simulate(seeds, async |cluster| {
         let mut random = cluster.world.generator();
         cluster.keeps_sessions.set(0 < random.u8(..4));
         cluster.bootstrap(&[(); VOTERS as usize].map(|()| if random.u8(..6) == 0 { Old } else { New })).await;
