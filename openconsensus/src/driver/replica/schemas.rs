@@ -44,8 +44,8 @@ impl<C: TypeConfig> Replica<C> {
             return;
         }
         self.engine.on_version_applied(round.now, self.shared.admission.version_in_use());
-        if let Some((check, nodes)) = self.engine.take_newcomer_check() {
-            self.check_newcomers(round, check, &nodes);
+        if let Some(check) = self.engine.take_newcomer_check() {
+            self.check_newcomers(round, check.id, &check.nodes);
         }
         if let Some(check) = self.engine.take_member_check() {
             let members = self.schemas_of(round, self.engine.membership().nodes());

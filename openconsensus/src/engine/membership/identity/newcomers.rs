@@ -10,6 +10,12 @@ use crate::type_config::TypeConfig;
 
 use super::{Joining, Purpose};
 
+/// New members whose schemas the leader needs.
+pub(crate) struct NewcomerCheck<C: TypeConfig> {
+    pub(crate) id: u64,
+    pub(crate) nodes: BTreeMap<C::NodeId, C::Node>,
+}
+
 impl<C: TypeConfig> Engine<C> {
     /// All nodes have responded.
     pub(super) fn on_identified(&mut self, now: Instant, joining: Box<Joining<C>>) {
@@ -21,9 +27,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The id of a new check and its nodes, if a join needs one. The driver asks them for their schemas, and passes the id to
+    /// A new check, if a join needs one. The driver asks its nodes for their schemas, and passes its id to
     /// [`on_newcomers_checked`](Self::on_newcomers_checked).
-    pub(crate) fn take_newcomer_check(&mut self) -> Option<(u64, BTreeMap<C::NodeId, C::Node>)> {
+    pub(crate) fn take_newcomer_check(&mut self) -> Option<NewcomerCheck<C>> {
         if !std::mem::take(&mut self.schemas.has_newcomers) {
             return None;
         }
@@ -31,7 +37,7 @@ impl<C: TypeConfig> Engine<C> {
         let Purpose::Change { change, .. } = &joining.purpose else { return None };
         let mut nodes = change.nodes()?.clone();
         nodes.retain(|id, _| joining.stores.contains_key(id));
-        Some((joining.question, nodes))
+        Some(NewcomerCheck { id: joining.question, nodes })
     }
 
     /// Begins or rejects the membership change, unless the leadership has ended meanwhile.
