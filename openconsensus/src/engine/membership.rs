@@ -11,7 +11,7 @@ use crate::entry::{LogId, Payload};
 use crate::error::{ChangeMembershipError, JoinError, check_member};
 use crate::identity::StoreId;
 use crate::membership::{Membership, MembershipChange};
-use crate::message::Body;
+use crate::message::{Body, Rest};
 use crate::metrics::Standing;
 use crate::type_config::TypeConfig;
 
@@ -330,17 +330,44 @@ impl Removal {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// What this node is in its cluster, as far as it knows.
+    /// This node's membership status. It is [`Removed`](Standing::Removed) only once the removal is committed: until then the entry
+    /// may be truncated, or need this node to be committed (thesis 4.2.2).
     pub fn standing(&self) -> Standing {
-        let membership = self.log.membership();
         if self.removal.is_told() {
-            Standing::Removed
-        } else if membership.names(self.id, self.store) {
-            if membership.is_voter(self.id) { Standing::Voter } else { Standing::Learner }
-        } else if self.removal.was_member {
-            Standing::Removed
-        } else {
-            Standing::Outsider
+            return Standing::Removed;
+        }
+        let standing_in = |membership: &Membership<C>| {
+            let is_named = membership.names(self.id, self.store);
+            is_named.then(|| if membership.is_voter(self.id) { Standing::Voter } else { Standing::Learner })
+        };
+        standing_in(self.log.membership()).unwrap_or_else(|| {
+            let committed = &self.log.committed_membership().membership;
+            // A membership keeps the store ids of former members, also across restarts. A custom driver may have none.
+            let was_member = committed
+                .store(self.id)
+                .map_or(self.store.is_none() && self.removal.was_member, |store| store == self.store);
+            standing_in(committed).unwrap_or(if was_member { Standing::Removed } else { Standing::Outsider })
+        })
+    }
+
+    /// Whether this is a member that sends no vote requests, in response to which it would be told of its removal.
+    fn never_campaigns(&self) -> bool {
+        match self.standing() {
+            Standing::Learner => true,
+            Standing::Voter => self.elections_paused,
+            Standing::Removed | Standing::Outsider => false,
+        }
+    }
+
+    /// Called at an election timeout without a campaign: the leader may be silent because it has removed this node. A member that
+    /// knows so responds to the wake-up with `Removed`.
+    pub(super) fn ask_if_removed(&mut self) {
+        // `wake_others` has sent the same message.
+        let has_asked = self.activity.is_watched && self.log.membership().is_member(self.id);
+        if self.never_campaigns() && !has_asked {
+            let others: Vec<_> =
+                self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
+            others.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::Over)));
         }
     }
 
@@ -361,16 +388,19 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A member says that this node is none. It is believed only by a campaign or a leaderless learner, and not where a later
+    /// A member says that this node is none. It is believed only by a campaign or a leaderless node that never campaigns, and not where a later
     /// membership is known here: then the node was added again, and whoever says so does not know it yet.
     ///
     /// Nothing is lost when a node believes it that has been added again since and does not know that. It lacks an entry
     /// that is committed, so it could not win an election; and the leader, who has the entry, speaks to it.
     pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
-        let is_lost_learner =
-            campaign == NO_CAMPAIGN && self.standing() == Standing::Learner && self.leader().is_none();
-        if !(self.is_campaigning(campaign) || is_lost_learner) || membership < self.log.membership_at().log_id
-        {
+        let has_asked = campaign == NO_CAMPAIGN && self.never_campaigns() && self.leader().is_none();
+        // An id with a store is never added again, so any committed membership after one that names it is proof. The effective
+        // membership may be an uncommitted entry of a later term than that proof.
+        let committed = self.log.committed_membership();
+        let is_final = !self.store.is_none() && committed.membership.names(self.id, self.store);
+        let known = if is_final { committed } else { self.log.membership_at() };
+        if !(self.is_campaigning(campaign) || has_asked) || membership < known.log_id {
             return;
         }
         tracing::warn!(
