@@ -80,6 +80,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Follower(_) = self.role {
             self.restart_election_timer(now);
             self.wake_others();
+            self.ask_if_removed();
         }
         self.step_down(now);
     }
