@@ -54,13 +54,13 @@ impl fmt::Display for RoleName {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[doc(alias = "MemberStatus")]
 pub enum Standing {
-    /// A voter in the effective membership.
+    /// A voter in the effective membership, or one whose removal is not known to be committed.
     Voter,
-    /// A learner in the effective membership.
+    /// A learner in the effective membership, or one whose removal is not known to be committed.
     Learner,
-    /// Removed, according to its log or a peer. It does not campaign until it hears from a leader. Stop it.
+    /// Its removal is committed, according to its log or a peer. It may be stopped, and its stores deleted.
     Removed,
-    /// Not in any membership since its start: it is new, or was removed earlier.
+    /// No membership that it knows has included its store. It may be a new member that is still catching up.
     Outsider,
 }
 
@@ -247,5 +247,17 @@ impl<C: TypeConfig> RaftMetrics<C> {
     /// Whether this node is a voter in the effective membership.
     pub fn is_voter(&self) -> bool {
         self.membership.membership.is_voter(self.id)
+    }
+
+    /// Whether this node knows that the removal of node `id`, which may be itself, is committed. Only then may the stores of `id` be
+    /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag.
+    pub fn is_removed(&self, id: C::NodeId) -> bool {
+        if id == self.id {
+            return self.standing == Standing::Removed;
+        }
+        let MembershipAt { log_id, membership } = &self.membership;
+        // A node that is catching up may see a membership from before a disaster recovery, which frees all ids.
+        let is_committed = self.standing != Standing::Outsider && log_id.index <= self.committed;
+        is_committed && membership.store(id).is_some() && !membership.is_member(id)
     }
 }
