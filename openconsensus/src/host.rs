@@ -7,12 +7,11 @@ mod opener;
 mod options;
 mod placement;
 mod receive;
+mod removal;
 mod stall;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt;
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
@@ -54,7 +53,8 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 ///
 /// A host is identified by a node id, and [`TypeConfig::host`] maps nodes to hosts.
 ///
-/// Cheap to clone. Dropping the last clone stops all nodes that have no other handle.
+/// Cheap to clone. Dropping the last clone stops all nodes that have no other handle. Every call is safe to
+/// [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls).
 ///
 /// See [the guide](crate::guide::groups), including its [known limitations](crate::guide::groups#known-limitations).
 #[doc(alias = "MultiRaft", alias = "Multi-Raft")]
@@ -64,6 +64,7 @@ pub struct Host<C: TypeConfig> {
 
 struct Inner<C: TypeConfig> {
     id: C::NodeId,
+    /// A node is taken out only once its stores are closed, or while its group is in `opening`.
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
     /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
@@ -184,7 +185,7 @@ impl<C: TypeConfig> Host<C> {
                 }
             }
             Stored::PartlyRemoved => {
-                if let Err(error) = self.remove_held(&self.inner.hold(group).await).await {
+                if let Err(error) = self.remove_stored(group, None).await {
                     tracing::error!(name: "raft.group.not_removed", group, %error, "an unfinished removal failed again");
                 }
             }
@@ -238,35 +239,6 @@ impl<C: TypeConfig> Host<C> {
         if raft.id() == id { Ok(raft) } else { Err(OpenError::OtherNode { id, present: raft.id() }) }
     }
 
-    /// Stops node `id` and deletes the local stores of `group`. Remove the node from the membership first.
-    ///
-    /// Does nothing if the stores belong to another node of the group, running or not.
-    ///
-    /// # Errors
-    ///
-    /// The stores could not be deleted. Retry.
-    pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
-        // An invitation that was sent before must not open the node again as long as something of it is left.
-        let removing = self.inner.hold(group).await;
-        let is_replaced =
-            matches!(lock(&self.inner.stored).get(&group), Some(Stored::Node(present)) if *present != id);
-        if is_replaced { Ok(()) } else { self.remove_held(&removing).await }
-    }
-
-    async fn remove_held(&self, Held { group, .. }: &Held<C>) -> io::Result<()> {
-        let group = *group;
-        let raft = self.inner.nodes_mut().remove(&group);
-        if let Some(raft) = raft {
-            raft.shutdown().await;
-        }
-        self.inner.common.watchers.tell(group);
-        lock(&self.inner.stored).insert(group, Stored::PartlyRemoved);
-        self.inner.opener.remove(group).await?;
-        lock(&self.inner.stored).remove(&group);
-        lock(&self.inner.blocked).remove(&group);
-        Ok(())
-    }
-
     /// Whether [`shutdown`](Self::shutdown) was called. Tasks that use the host should then exit.
     pub fn has_stopped(&self) -> bool {
         self.inner.is_closed.load(Ordering::Relaxed)
@@ -281,9 +253,12 @@ impl<C: TypeConfig> Host<C> {
     /// again.
     pub async fn shutdown(&self) {
         self.inner.is_closed.store(true, Ordering::Relaxed);
+        self.inner.nodes().values().for_each(Raft::stop);
         join_all(self.inner.all_busy()).await;
-        let nodes = std::mem::take(&mut *self.inner.nodes_mut());
-        join_all(nodes.values().map(Raft::shutdown)).await;
+        // The nodes stay listed meanwhile, so that a concurrent or repeated call waits for them too.
+        let nodes = self.nodes();
+        join_all(nodes.iter().map(|(_, raft)| raft.shutdown())).await;
+        self.inner.nodes_mut().clear();
     }
 }
 
@@ -295,19 +270,6 @@ pub(crate) struct WeakHost<C: TypeConfig> {
 impl<C: TypeConfig> WeakHost<C> {
     pub(crate) fn upgrade(&self) -> Option<Host<C>> {
         self.inner.upgrade().map(|inner| Host { inner })
-    }
-}
-
-/// Nobody opens the group as long as this is there.
-struct Held<C: TypeConfig> {
-    host: Arc<Inner<C>>,
-    group: GroupId,
-}
-
-impl<C: TypeConfig> Drop for Held<C> {
-    fn drop(&mut self) {
-        // Those who wait look again.
-        lock(&self.host.opening).remove(&self.group);
     }
 }
 
@@ -356,29 +318,14 @@ impl<C: TypeConfig> Inner<C> {
         lock(&self.opening).values_mut().map(wait).collect()
     }
 
-    /// Keeps everybody else from opening or removing `group` until the guard is dropped.
-    async fn hold(self: &Arc<Self>, group: GroupId) -> Held<C> {
-        loop {
-            let answer = match lock(&self.opening).entry(group) {
-                Entry::Vacant(free) => {
-                    free.insert(Vec::new());
-                    return Held { host: self.clone(), group };
-                }
-                Entry::Occupied(mut busy) => {
-                    let (waiter, answer) = oneshot::channel();
-                    busy.get_mut().push(waiter);
-                    answer
-                }
-            };
-            // Whatever came of it.
-            let _ = answer.await;
-        }
-    }
-
     /// A node was opened, or could not be.
     fn opened(&self, group: GroupId, result: &Result<Raft<C>, OpenError<C>>) {
         if let Ok(raft) = result {
             self.nodes_mut().insert(group, raft.clone());
+            // The caller of the shutdown may no longer be waiting for this node.
+            if self.is_closed.load(Ordering::Relaxed) {
+                raft.stop();
+            }
             self.common.watchers.tell(group);
         }
         let waiters = lock(&self.opening).remove(&group).unwrap_or_default();

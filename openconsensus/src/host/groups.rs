@@ -27,7 +27,8 @@ pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         id: C::NodeId,
     ) -> impl Future<Output = io::Result<(Self::Log, Self::StateMachine)>> + MaybeSend;
 
-    /// Deletes a group's stores, which are closed. It must be idempotent, because a failed removal may be retried.
+    /// Deletes a group's stores, which are closed. It must be idempotent, because a failed removal may be retried. The host
+    /// never cancels it, and makes no other call for the group meanwhile, except [`invited`](Self::invited).
     ///
     /// If it takes several steps, first record the removal durably for [`unfinished_removals`](Self::unfinished_removals). The host
     /// then calls it again after a crash.

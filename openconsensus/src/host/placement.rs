@@ -1,13 +1,15 @@
 //! Support for placement drivers: change notifications and draining.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use anyerror::AnyError;
-use futures::{StreamExt, stream};
+use futures::future::select;
+use futures::{StreamExt, TryFutureExt, stream};
 
 use crate::driver::watchers::Unread;
 use crate::error::{ChangeMembershipError, TransferError};
@@ -71,12 +73,14 @@ impl<C: TypeConfig> Host<C> {
             .await
     }
 
-    /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time, and deletes their stores.
-    /// For each group, `successor` returns an unused node id on a host without a replica of it, and its address, or
-    /// `None` to shrink the group.
+    /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time. It deletes a node's stores once its
+    /// removal is [committed](crate::RaftMetrics::is_removed). For each group, `successor` returns an unused node id on a host without
+    /// a replica of it, and its address, or `None` to shrink the group.
     ///
-    /// Returns the groups that remain, with the reason: for example a sole member without a successor, or a replacement
-    /// that did not finish within `timeout`. Their data is kept and replacements continue, so call it again.
+    /// Returns every group that still has stores here, with the reason: for example a sole member without a successor, a node that is
+    /// not running, or a replacement that did not finish within `timeout`. Replacements continue, so call it again.
+    ///
+    /// Each group takes at most `timeout` and two maximum election timeouts, plus the time to close and delete its stores.
     pub async fn drain(
         &self,
         at_once: usize,
@@ -86,45 +90,89 @@ impl<C: TypeConfig> Host<C> {
         // A group that is still led from here is moved all the same.
         self.hand_over(at_once).await;
         let successor = &successor;
-        let empty = |(group, raft): (GroupId, Raft<C>)| async move {
-            let moved = self.move_away(group, &raft, timeout, successor).await;
-            moved.err().map(|error| (group, error))
+        let empty = |group: GroupId| async move {
+            self.move_away(group, timeout, successor).await.err().map(|error| (group, error))
         };
-        let nodes = stream::iter(self.nodes()).map(empty).buffer_unordered(at_once.max(1));
-        nodes.filter_map(async |error| error).collect().await
+        let moves = stream::iter(self.stored_groups()).map(empty).buffer_unordered(at_once.max(1));
+        let mut errors: BTreeMap<_, _> = moves.filter_map(async |error| error).collect().await;
+        // Other calls and invitations may have deleted or created stores meanwhile.
+        let arrived = || AnyError::error("the node was created during the drain; drain again");
+        self.stored_groups()
+            .into_iter()
+            .map(|group| (group, errors.remove(&group).unwrap_or_else(arrived)))
+            .collect()
+    }
+
+    fn stored_groups(&self) -> Vec<GroupId> {
+        lock(&self.inner.stored).keys().copied().collect()
     }
 
     async fn move_away(
         &self,
         group: GroupId,
-        raft: &Raft<C>,
         timeout: Duration,
         successor: impl Fn(GroupId, &Membership<C>) -> Option<(C::NodeId, C::Node)>,
     ) -> Result<(), AnyError> {
-        let metrics = raft.metrics().latest();
-        let changed = match metrics.standing {
-            Standing::Removed => Ok(()),
-            Standing::Outsider => {
-                return Err(AnyError::error(
-                    "the node is not a member yet: add it, or remove it from the host",
-                ));
-            }
-            Standing::Voter | Standing::Learner => match successor(group, &metrics.membership.membership) {
-                Some((id, node)) => {
-                    let replaced = raft.replace(raft.id(), id, node, timeout).await;
-                    if let Err(ChangeMembershipError::Join(_)) = replaced {
-                        check_vacant(&metrics.membership.membership, id)?;
-                    }
-                    replaced.map(drop)
-                }
-                None => {
-                    raft.change_membership(MembershipChange::Remove([raft.id()].into()), None).await.map(drop)
-                }
-            },
+        if self.get(group).is_none() {
+            self.remove_stored(group, None).await.map_err(AnyError::error)?;
+        }
+        let Some(raft) = self.get(group) else {
+            return Err(AnyError::error("the node is not running: open it, then drain again"));
         };
-        changed.map_err(AnyError::error)?;
-        self.remove(group, raft.id()).await.map_err(AnyError::error)
+        let (id, metrics) = (raft.id(), raft.metrics().latest());
+        if metrics.standing == Standing::Outsider {
+            return Err(AnyError::error(format!(
+                "node {id} is in no membership that it knows, but may be catching up: check the leader's, then drain again or \
+                 remove the node from the host"
+            )));
+        }
+        if !metrics.is_removed(id) {
+            // A node that has missed its removal is told after an election timeout.
+            let grace = 2 * self.inner.timeout;
+            let membership = &metrics.membership.membership;
+            let request = async {
+                if membership.is_member(id) {
+                    request_removal(&raft, membership, successor(group, membership), timeout, grace).await?;
+                }
+                pending::<Result<(), AnyError>>().await
+            };
+            let wait = raft.wait(timeout.saturating_add(grace));
+            let removed = wait.removed(id).map_err(AnyError::error);
+            let (outcome, _) = select(pin!(removed), pin!(request)).await.factor_first();
+            // A concurrent drain may have stopped the removed node.
+            if !raft.metrics().latest().is_removed(id) {
+                outcome?;
+            }
+        }
+        self.remove(group, id).await.map_err(AnyError::error)
     }
+}
+
+/// Asks the leader to replace or remove the node `raft`. After an error that an earlier request or a lost response can cause, it waits
+/// `grace` for the node to learn that it was removed.
+async fn request_removal<C: TypeConfig>(
+    raft: &Raft<C>,
+    membership: &Membership<C>,
+    successor: Option<(C::NodeId, C::Node)>,
+    timeout: Duration,
+    grace: Duration,
+) -> Result<(), AnyError> {
+    use ChangeMembershipError::{InProgress, Join, Mismatch, NotLeader, Unknown, UnknownNode};
+    let changed = match &successor {
+        Some((new, node)) => raft.replace(raft.id(), *new, node.clone(), timeout).await,
+        None => raft.change_membership(MembershipChange::Remove([raft.id()].into()), None).await,
+    };
+    let Err(error) = changed else { return Ok(()) };
+    if let (Join(_), Some((new, _))) = (&error, successor) {
+        check_vacant(membership, new)?;
+    }
+    if matches!(
+        error,
+        InProgress { .. } | Mismatch { .. } | NotLeader { .. } | Unknown { .. } | UnknownNode { .. }
+    ) {
+        let _ = raft.wait(grace).removed(raft.id()).await;
+    }
+    Err(AnyError::error(error))
 }
 
 /// Fails if another member is on the host of `successor`.

@@ -2,12 +2,11 @@
 
 use crate::error::Fatal;
 use crate::message::{Between, Body, InstallSnapshot, InstallSnapshotResponse, Message};
-use crate::metrics::Standing;
-use crate::raft::Raft;
 use crate::runtime::SnapshotStream;
 use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
+use super::removal::is_unused;
 use super::{Found, Host};
 
 impl<C: TypeConfig> Host<C> {
@@ -43,7 +42,7 @@ impl<C: TypeConfig> Host<C> {
             return;
         }
         match self.get(group) {
-            Some(present) if was_forgotten(&present) => {
+            Some(present) if is_unused(&present) => {
                 let (host, id) = (self.clone(), present.id());
                 self.inner.opener.spawn(Box::pin(async move { host.make_room(group, id).await }));
             }
@@ -51,7 +50,7 @@ impl<C: TypeConfig> Host<C> {
                 if lock(&self.inner.blocked).insert(group, nodes.to) != Some(nodes.to) {
                     tracing::warn!(
                         name: "raft.host.occupied", host = %self.id(), group, node = %nodes.to, present = %present.id(),
-                        "ignored an invitation: the group has another node here; remove it from the host if it is no longer a member"
+                        "ignored an invitation: the group has another node here; remove it from the host once its removal is committed"
                     );
                 }
             }
@@ -60,19 +59,6 @@ impl<C: TypeConfig> Host<C> {
                     self.inner.opener.open(self.inner.clone(), group, nodes.to);
                 }
             }
-        }
-    }
-
-    /// Removes a node that was forgotten. Whoever has invited another one asks again.
-    async fn make_room(self, group: GroupId, id: C::NodeId) {
-        let removing = self.inner.hold(group).await;
-        if self.get(group).is_some_and(|present| present.id() == id && was_forgotten(&present))
-            && let Err(error) = self.remove_held(&removing).await
-        {
-            tracing::warn!(
-                name: "raft.host.no_room", host = %self.id(), group, node = %id, %error,
-                "a node that never became a member cannot be removed"
-            );
         }
     }
 
@@ -100,11 +86,4 @@ impl<C: TypeConfig> Host<C> {
         let nodes = self.inner.nodes();
         nodes.values().filter(|raft| !raft.is_resting()).for_each(|raft| raft.report_unreachable(host));
     }
-}
-
-/// Whether a node was invited and never became a member: whoever wanted it was not the leader any more when it answered. Nobody will ever speak to
-/// it, and it has never voted.
-fn was_forgotten<C: TypeConfig>(node: &Raft<C>) -> bool {
-    let metrics = node.metrics().latest();
-    metrics.term == 0 && metrics.standing == Standing::Outsider
 }

@@ -111,6 +111,11 @@ impl<C: TypeConfig> Raft<C> {
         successor
     }
 
+    /// Begins a [`shutdown`](Self::shutdown).
+    pub(crate) fn stop(&self) {
+        self.shared().stop(Fatal::Stopped);
+    }
+
     /// Builds a snapshot on this node (Raft paper, section 7) and returns its metadata once it is durable. It joins a
     /// build in progress, and reuses a snapshot from this run if nothing has been applied since.
     ///

@@ -100,13 +100,20 @@ impl<C: TypeConfig> Wait<C> {
             .map(drop)
     }
 
-    /// Waits until the effective membership satisfies a condition, which the error names.
+    /// Waits until the effective membership satisfies a condition, which the error names. It may be uncommitted, so see
+    /// [`removed`](Self::removed) before you delete a node.
     pub async fn membership(
         &self,
         condition: &str,
         is_true: impl Fn(&crate::Membership<C>) -> bool,
     ) -> Result<(), WaitError> {
         self.until(condition, |metrics| is_true(&metrics.membership.membership)).await.map(drop)
+    }
+
+    /// Waits until the removal of node `id` is [known to be committed](RaftMetrics::is_removed).
+    pub async fn removed(&self, id: C::NodeId) -> Result<(), WaitError> {
+        let condition = format!("the removal of node {id} to be committed");
+        self.until(&condition, |metrics| metrics.is_removed(id)).await.map(drop)
     }
 
     /// Waits until the latest snapshot of this node covers `index`.

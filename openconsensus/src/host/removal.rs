@@ -1,0 +1,150 @@
+//! Stops a node and deletes its stores.
+
+use std::collections::btree_map::Entry;
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+
+use crate::driver::panic_text;
+use crate::raft::Raft;
+use crate::sync::lock;
+use crate::type_config::{GroupId, TypeConfig};
+
+use super::{Host, Inner, Stored};
+
+impl<C: TypeConfig> Host<C> {
+    /// Stops node `id` and deletes the local stores of `group`. Does nothing if they belong to another node, running or not.
+    ///
+    /// **It does not check the membership**, so that it can also delete a whole group. Otherwise call it only once a node of the group
+    /// reports the removal as [committed](crate::RaftMetrics::is_removed), as [`drain`](Self::drain) does.
+    ///
+    /// If it is cancelled before the node has stopped, the stores are kept. A deletion that has begun runs to its end.
+    ///
+    /// # Errors
+    ///
+    /// The stores could not be deleted: retry. Or the host was shut down, and another may be using them: call
+    /// [`Groups::remove`](crate::Groups::remove) yourself.
+    pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
+        self.remove_stored(group, Some(id)).await
+    }
+
+    /// Without an `id`, it only waits for other calls, and finishes a deletion that has begun.
+    pub(super) async fn remove_stored(&self, group: GroupId, id: Option<C::NodeId>) -> io::Result<()> {
+        let held = self.inner.hold(group).await;
+        let is_meant = match lock(&self.inner.stored).get(&group) {
+            Some(Stored::Node(present)) => id == Some(*present),
+            Some(Stored::PartlyRemoved) => true,
+            None => id.is_some(),
+        };
+        if !is_meant {
+            return Ok(());
+        }
+        let stopped = || io::Error::other(format!("cannot remove group {group}: the host has stopped"));
+        // Checked under the hold, which any later shutdown waits for.
+        if self.has_stopped() {
+            return Err(stopped());
+        }
+        let (reply, deleted) = oneshot::channel();
+        let raft = held.unlist();
+        // In a task, because the group must stay held until the store has returned.
+        self.inner.opener.spawn(Box::pin(async move {
+            if let Some(raft) = &raft {
+                raft.shutdown().await;
+            }
+            if reply.is_canceled() {
+                held.host.nodes_mut().extend(raft.map(|raft| (group, raft)));
+            } else {
+                drop(reply.send(held.delete().await));
+            }
+        }));
+        deleted.await.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Deletes node `id` if it is still [unused](is_unused), to make room for another one. The inviting leader retries.
+    pub(super) async fn make_room(self, group: GroupId, id: C::NodeId) {
+        let held = self.inner.hold(group).await;
+        let is_obstacle = |raft: &Raft<C>| raft.id() == id && is_unused(raft) && !self.has_stopped();
+        let Some(raft) = self.get(group).filter(is_obstacle).and_then(|_| held.unlist()) else { return };
+        raft.shutdown().await;
+        // Only the final metrics prove that it has acknowledged nothing.
+        if !is_unused(&raft) {
+            held.reopen(id);
+        } else if let Err(error) = held.delete().await {
+            tracing::warn!(
+                name: "raft.host.no_room", host = %self.id(), group, node = %id, %error,
+                "a node that never became a member cannot be removed"
+            );
+        }
+    }
+}
+
+/// Whether a node has never heard from a leader or candidate, so that it holds no vote and no entry.
+pub(super) fn is_unused<C: TypeConfig>(node: &Raft<C>) -> bool {
+    let metrics = node.metrics().latest();
+    metrics.term == 0 && metrics.membership.membership.is_empty()
+}
+
+/// Keeps other callers from opening or removing a group, and a shutdown from returning.
+struct Held<C: TypeConfig> {
+    host: Arc<Inner<C>>,
+    group: GroupId,
+    /// The task that opens the group releases it.
+    is_reopening: bool,
+}
+
+impl<C: TypeConfig> Inner<C> {
+    async fn hold(self: &Arc<Self>, group: GroupId) -> Held<C> {
+        loop {
+            let released = match lock(&self.opening).entry(group) {
+                Entry::Vacant(free) => {
+                    free.insert(Vec::new());
+                    return Held { host: self.clone(), group, is_reopening: false };
+                }
+                Entry::Occupied(mut busy) => {
+                    let (waiter, released) = oneshot::channel();
+                    busy.get_mut().push(waiter);
+                    released
+                }
+            };
+            // The result belongs to another caller.
+            let _ = released.await;
+        }
+    }
+}
+
+impl<C: TypeConfig> Held<C> {
+    /// Hides the node before it stops, or an application that reopens stopped nodes would create it again.
+    fn unlist(&self) -> Option<Raft<C>> {
+        self.host.nodes_mut().remove(&self.group)
+    }
+
+    /// Deletes the stores, which must be closed.
+    async fn delete(self) -> io::Result<()> {
+        let (host, group) = (&self.host, self.group);
+        lock(&host.stored).insert(group, Stored::PartlyRemoved);
+        host.common.watchers.tell(group);
+        let deleted = AssertUnwindSafe(host.opener.remove(group)).catch_unwind().await;
+        deleted.map_err(|panic| io::Error::other(format!("panicked: {}", panic_text(&*panic))))??;
+        lock(&host.stored).remove(&group);
+        lock(&host.blocked).remove(&group);
+        Ok(())
+    }
+
+    /// Restarts node `id` before any other call can delete it.
+    fn reopen(mut self, id: C::NodeId) {
+        self.is_reopening = true;
+        self.host.opener.open(self.host.clone(), self.group, id);
+    }
+}
+
+impl<C: TypeConfig> Drop for Held<C> {
+    fn drop(&mut self) {
+        if !self.is_reopening {
+            // Wakes the waiters, which try again.
+            lock(&self.host.opening).remove(&self.group);
+        }
+    }
+}
