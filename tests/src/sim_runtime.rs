@@ -15,6 +15,7 @@
 
 mod application;
 mod campaign;
+mod cancel;
 mod client;
 mod clock;
 mod cluster;
@@ -27,6 +28,7 @@ mod kv;
 mod losses;
 mod machine;
 mod many_groups;
+mod operator;
 mod options;
 mod oracle;
 mod program;
@@ -35,6 +37,7 @@ mod rude;
 mod runtime;
 mod seeds;
 mod trace;
+mod uses;
 mod workload;
 
 pub use application::SimApplication;

@@ -1,6 +1,6 @@
 //! Disks that are lost, or replaced by copies of others: which of them a cluster can do without, and what an operator does then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,8 @@ use openconsensus::{
 };
 
 use super::group::SimGroup;
+use super::oracle::Oracle;
+use super::uses::InUse;
 use crate::lost_stores::{can_do_without, has_lost_store};
 
 /// How long it takes at most until a node is started again, and until an operator looks at the cluster once more.
@@ -28,11 +30,47 @@ struct Seen<C: TypeConfig> {
     stores: BTreeMap<u64, StoreId>,
     /// Every membership that was ever in a log.
     memberships: BTreeMap<LogId, Membership<C>>,
+    /// The nodes that have appended each of them.
+    holders: BTreeSet<(LogId, u64)>,
+    /// The nodes that have saved a term.
+    participants: BTreeSet<u64>,
 }
 
 impl<C: TypeConfig> Default for Logs<C> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Seen { stores: BTreeMap::new(), memberships: BTreeMap::new() })))
+        let (stores, memberships, holders, participants) = Default::default();
+        Self(Arc::new(Mutex::new(Seen { stores, memberships, holders, participants })))
+    }
+}
+
+impl<C: TypeConfig<NodeId = u64>> Logs<C> {
+    /// The membership that is committed, and all that may come into force after it.
+    pub(super) fn memberships(&self, oracle: &Oracle) -> Vec<Membership<C>> {
+        let mut found = Vec::new();
+        for (log_id, membership) in self.lock().memberships.iter().rev() {
+            let applied = oracle.applied_at(log_id.index);
+            if applied.is_none_or(|applied| applied == *log_id) {
+                found.push(membership.clone());
+            }
+            if applied == Some(*log_id) {
+                break;
+            }
+        }
+        found
+    }
+
+    /// Whether a quorum has appended a membership that removes `node`, as it must have before that is committed.
+    pub(super) fn has_replicated_removal(&self, node: u64) -> bool {
+        let seen = self.lock();
+        seen.memberships.iter().any(|(log_id, membership)| {
+            let removes = membership.store(node).is_some() && !membership.is_member(node);
+            removes && membership.is_quorum(|voter| seen.holders.contains(&(*log_id, voter)))
+        })
+    }
+
+    /// Whether `node` may have voted or acknowledged an entry.
+    pub(super) fn has_participated(&self, node: u64) -> bool {
+        self.lock().participants.contains(&node)
     }
 }
 
@@ -89,17 +127,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
 
     /// The membership that is committed, and all that may come into force after it.
     pub(super) fn memberships(&self) -> Vec<Membership<C>> {
-        let mut found = Vec::new();
-        for (log_id, membership) in self.seen.logs.lock().memberships.iter().rev() {
-            let applied = self.seen.oracle.applied_at(log_id.index);
-            if applied.is_none_or(|applied| applied == *log_id) {
-                found.push(membership.clone());
-            }
-            if applied == Some(*log_id) {
-                break;
-            }
-        }
-        found
+        self.seen.logs.memberships(&self.seen.oracle)
     }
 
     /// What an operator does until no leader shows a member that has lost its disk: replaces it, under a new id.
@@ -145,11 +173,12 @@ pub(super) struct WatchedLog<C: TypeConfig, L> {
     inner: L,
     node: u64,
     logs: Logs<C>,
+    _in_use: InUse,
 }
 
 impl<C: TypeConfig, L> WatchedLog<C, L> {
-    pub(super) fn new(inner: L, node: u64, logs: Logs<C>) -> Self {
-        Self { inner, node, logs }
+    pub(super) fn new(inner: L, node: u64, logs: Logs<C>, in_use: InUse) -> Self {
+        Self { inner, node, logs, _in_use: in_use }
     }
 }
 
@@ -172,6 +201,7 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Watc
 
     async fn save_hard_state(&mut self, state: HardState<C>) -> io::Result<()> {
         self.logs.lock().stores.insert(self.node, state.store);
+        self.logs.lock().participants.extend((0 < state.term).then_some(self.node));
         self.inner.save_hard_state(state).await
     }
 
@@ -179,6 +209,7 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Watc
         for entry in entries.iter() {
             if let Payload::Membership(membership) = &entry.payload {
                 self.logs.lock().memberships.insert(entry.log_id, membership.clone());
+                self.logs.lock().holders.insert((entry.log_id, self.node));
             }
         }
         self.inner.append(entries, commit).await

@@ -87,6 +87,7 @@ impl<C: TypeConfig> Process<C> {
 /// What may go wrong with the stores of a host. All of its nodes have it in common.
 #[derive(Clone, Debug)]
 pub(super) struct Disks {
+    host: u64,
     pub(super) log: StoreFaults,
     pub(super) machine: StoreFaults,
     /// Whether `apply` runs in its own task, even if the state machine allows running it inline.
@@ -103,7 +104,7 @@ impl Disks {
         let seed = world.random();
         let machine = StoreFaults::on(world.any(), format!("n{host} state"), seed);
         machine.set_latency(options.machine_latency.clone());
-        Self { log, machine, may_block: seed & 1 == 0 }
+        Self { host, log, machine, may_block: seed & 1 == 0 }
     }
 
     /// How many writes were made to fail.
@@ -118,8 +119,10 @@ impl Disks {
         L: RaftLogStorage<C> + MaybeSync,
         M: RaftStateMachine<C> + MaybeSync,
     {
-        let log = WatchedLog::new(FaultyLog::new(log, self.log.clone()), node, seen.logs.clone());
+        let in_use = seen.use_stores(self.host, "opened");
+        let log =
+            WatchedLog::new(FaultyLog::new(log, self.log.clone()), node, seen.logs.clone(), in_use.clone());
         let machine = FaultyStateMachine::new(machine, self.machine.clone());
-        (log, WatchedStateMachine::new(machine, node, seen.oracle.clone(), self.may_block))
+        (log, WatchedStateMachine::new(machine, node, seen.oracle.clone(), self.may_block, in_use))
     }
 }
