@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use super::hosts::{SimHosts, lock};
 use super::losses::Logs;
 use super::oracle::Oracle;
 use super::runtime::SimRuntime;
+use super::uses::{InUse, Uses};
 
 /// How long a group may take until all is well again, after everything was repaired. In virtual time.
 pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
@@ -43,6 +45,10 @@ pub struct SimGroup<C: TypeConfig<NodeId = u64>, S> {
 pub(super) struct Seen<C: TypeConfig> {
     pub(super) oracle: Oracle,
     pub(super) logs: Logs<C>,
+    pub(super) uses: Uses,
+    /// Whether [`SimHosts::operate`] manages the group. It then shuts nodes down, and deleting a [needed](Self::needs) replica is a
+    /// violation. Otherwise the application may be deleting the whole group.
+    pub(super) is_operated: Arc<AtomicBool>,
     /// How the last node on each host was called, and whether it is there still.
     names: Arc<Mutex<BTreeMap<u64, (u64, bool)>>>,
 }
@@ -57,11 +63,32 @@ pub(super) struct Node<C: TypeConfig, S> {
 
 impl<C: TypeConfig> Default for Seen<C> {
     fn default() -> Self {
-        Self { oracle: Oracle::default(), logs: Logs::default(), names: Arc::default() }
+        let (oracle, logs, uses, is_operated, names) = Default::default();
+        Self { oracle, logs, uses, is_operated, names }
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>> Seen<C> {
+    /// Begins an exclusive use of the stores on `host`.
+    pub(super) fn use_stores(&self, host: u64, action: &str) -> InUse {
+        if self.uses.is_in_use(host) {
+            self.oracle.report(format!("the stores on host {host} are {action} while they are in use"));
+        }
+        self.uses.begin(host)
+    }
+
+    /// Whether the committed membership, or one that may follow it, lists `node`.
+    pub(super) fn may_be_member(&self, node: u64) -> bool {
+        self.logs.memberships(&self.oracle).iter().any(|membership| membership.is_member(node))
+    }
+
+    /// Whether the group may rely on a vote or an entry that `node` has stored.
+    pub(super) fn needs(&self, node: u64) -> bool {
+        self.logs.has_participated(node)
+            && self.may_be_member(node)
+            && !self.logs.has_replicated_removal(node)
+    }
+
     /// The stores of a node are opened.
     pub(super) fn arrives(&self, node: u64) {
         lock(&self.names).insert(C::host(node), (node, true));
@@ -70,6 +97,11 @@ impl<C: TypeConfig<NodeId = u64>> Seen<C> {
     /// The stores of the node on `host` are removed, and its name is never used again.
     pub(super) fn leaves(&self, host: u64) {
         lock(&self.names).entry(host).and_modify(|(_, is_there)| *is_there = false);
+    }
+
+    /// The latest node on `host`, even if it has left.
+    pub(super) fn last_on(&self, host: u64) -> Option<u64> {
+        lock(&self.names).get(&host).map(|(node, _)| *node)
     }
 
     /// The node that has stores on `host`.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use openconsensus::{AsyncRuntime, GroupId, MaybeSend, MaybeSync, StartError, TypeConfig};
+use openconsensus::{AsyncRuntime, Fatal, GroupId, MaybeSend, MaybeSync, StartError, TypeConfig};
 
+use super::cancel::cancel_and_repeat;
 use super::clock::NodeClock;
 use super::group::{Seen, SimGroup};
 use super::options::SimOptions;
@@ -56,8 +57,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// ```
 ///
 /// A killed host keeps its completed writes, and none, part or all of the write in flight. [`check`](Self::check) reports
-/// two leaders in one term of a group, a term, commit index or state that regresses, and replicas that differ in their
-/// applied entries or responses.
+/// two leaders in one term of a group, a term, commit index or state that regresses, replicas that differ in their
+/// applied entries or responses, and stores that are opened or deleted while in use, or still open after a shutdown.
 ///
 /// `S` is how a host's stores are read. Here it is your [`Groups`](openconsensus::Groups); in a [`SimCluster`](super::SimCluster), whose hosts have a
 /// single node without a `Host`, the reader of the application.
@@ -74,6 +75,8 @@ pub(super) struct Shared<C: TypeConfig<NodeId = u64>, S> {
     pub(super) groups: Groups<C>,
     /// Requests that no node has answered yet.
     pub(super) open_requests: Arc<AtomicU64>,
+    /// Whether [`SimHosts::stop`] cancels and repeats its shutdown.
+    pub(super) repeats_shutdowns: AtomicBool,
     /// Hosts that did not start, though no disk was made to fail.
     violations: Mutex<Vec<String>>,
     slots: Mutex<BTreeMap<u64, Slot<C, S>>>,
@@ -114,6 +117,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             program: Box::new(program),
             groups: Arc::default(),
             open_requests: Arc::default(),
+            repeats_shutdowns: AtomicBool::new(false),
             violations: Mutex::default(),
             slots: Mutex::default(),
         };
@@ -210,7 +214,17 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.shared.world.note(format_args!("n{id} stops"));
         let host = self.take_running(id);
         self.slot(id, |slot| slot.is_stopping = true);
-        host.process.shutdown().await;
+        let shutdown = || async {
+            host.process.shutdown().await;
+            for seen in lock(&self.shared.groups).values().filter(|seen| seen.uses.is_in_use(id)) {
+                seen.oracle.report(format!("host {id} has shut down, but its stores are in use"));
+            }
+        };
+        if self.shared.repeats_shutdowns.load(Ordering::SeqCst) {
+            cancel_and_repeat(self.world(), shutdown).await;
+        } else {
+            shutdown().await;
+        }
         self.shared.network.disconnect(id);
         self.slot(id, |slot| slot.is_stopping = false);
     }
@@ -318,7 +332,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     /// given it.
     pub fn check(&self) {
         let mut violations = lock(&self.shared.violations).clone();
-        for (id, seen) in &*lock(&self.shared.groups) {
+        let groups = lock(&self.shared.groups).clone();
+        for (id, seen) in &groups {
             let found = seen.oracle.violations();
             violations.extend(found.into_iter().map(|violation| format!("group {id}: {violation}")));
         }
@@ -328,7 +343,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                 let metrics = raft.metrics().latest();
                 // A part of the trace: the same seed must show the same, down to the last histogram.
                 self.shared.world.note(format_args!("n{id} shows {metrics:?}"));
-                let fatal = metrics.fatal.clone();
+                let is_operated =
+                    groups.get(&group).is_some_and(|seen| seen.is_operated.load(Ordering::SeqCst));
+                let fatal = metrics.fatal.clone().filter(|fatal| !(is_operated && *fatal == Fatal::Stopped));
                 if let Some(fatal) = fatal.filter(|_| slot.disks.failed() == host.failed_before) {
                     violations.push(format!("the node of group {group} on host {id} has stopped: {fatal}"));
                 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -89,6 +90,9 @@ where
     ///
     /// When the stores cannot be removed.
     pub async fn end(&self, group: GroupId) {
+        if let Some(seen) = lock(&self.shared.groups).get(&group) {
+            seen.is_operated.store(false, Ordering::SeqCst);
+        }
         for id in self.hosts_running() {
             let host = self.host(id);
             let node = host.get(group).map_or(id, |raft| raft.id());
@@ -193,11 +197,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
     /// Removes the stores of nodes that are no members any more.
     pub(super) fn clear_away(&self) {
-        let memberships = self.memberships();
         for node in self.nodes() {
-            let is_member = memberships.iter().any(|membership| membership.is_member(node.raft.id()));
             if let Some(Process::Host(host)) = self.running_host(node.host).map(|running| running.process)
-                && !is_member
+                && !self.seen.may_be_member(node.raft.id())
             {
                 self.world().note(format_args!("group {} leaves n{}", self.id(), node.host));
                 self.seen.leaves(node.host);
@@ -227,7 +229,8 @@ where
     fn start(&self, start: Start<C>) -> (G, BoxFuture<'static, Result<Process<C>, StartError>>) {
         let Start { id, runtime, config, network, disks, groups } = start;
         let stores = (self.open)(id);
-        let watched = WatchedGroups { host: id, inner: stores.clone(), disks, groups };
+        let watched =
+            WatchedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
         let options = HostOptions::default().workers(runtime.generator().usize(1..=3));
         let start = async move {
             Host::start_with(id, config, runtime, network, watched, options).await.map(Process::Host)
@@ -254,6 +257,7 @@ struct WatchedGroups<C: TypeConfig, G> {
     inner: G,
     disks: Disks,
     groups: hosts::Groups<C>,
+    runtime: SimRuntime,
 }
 
 impl<C, G> Groups<C> for WatchedGroups<C, G>
@@ -278,11 +282,20 @@ where
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
+        let seen = lock(&self.groups).get(&group).cloned().unwrap_or_default();
+        let _in_use = seen.use_stores(self.host, "deleted");
         // Before anything of it is gone: nobody may open the node again.
-        if let Some(seen) = lock(&self.groups).get(&group) {
-            seen.leaves(self.host);
+        seen.leaves(self.host);
+        if !seen.is_operated.load(Ordering::SeqCst) {
+            return self.inner.remove(group).await;
         }
-        self.inner.remove(group).await
+        if let Some(node) = seen.last_on(self.host).filter(|node| seen.needs(*node)) {
+            seen.oracle.report(format!("node {node} is deleted, but its removal is not committed"));
+        }
+        let removed = self.inner.remove(group).await;
+        // Gives other calls time to overlap the deletion.
+        self.runtime.let_pass(PAUSE).await;
+        removed
     }
 
     async fn unfinished_removals(&self) -> io::Result<Vec<GroupId>> {

@@ -12,6 +12,7 @@ use openconsensus::{
 };
 
 use super::coverage::Coverage;
+use super::uses::InUse;
 
 /// What has been seen of a cluster, and what of it must not be. All clones are one.
 #[derive(Clone, Debug, Default)]
@@ -252,8 +253,13 @@ impl Oracle {
                 seen.violations.push(violation);
             }
             if response.is_some() {
-                seen.commands.entry(entry.clone()).or_default().applied += 1;
-                seen.check_command(&entry);
+                // The caller of a `Session` knows only the command, not its number.
+                let command =
+                    entry.rsplit_once(" as write ").map(|(command, _)| shown_in_any_session(command));
+                for shown in command.into_iter().chain([entry.clone()]) {
+                    seen.commands.entry(shown.clone()).or_default().applied += 1;
+                    seen.check_command(&shown);
+                }
             }
             seen.applied.insert(index, Applied { node, at, entry, response });
             return;
@@ -292,6 +298,11 @@ pub(super) fn shown_in_session(write: &SessionWrite, command: &impl Debug) -> St
     format!("{command:?} as write {} of session {}", write.number, write.session)
 }
 
+/// A command, given as its `Debug` text, under any number of any session.
+pub(super) fn shown_in_any_session(command: &str) -> String {
+    format!("{command} in a session")
+}
+
 /// A state machine whose every entry the oracle sees.
 #[derive(Debug)]
 pub(super) struct WatchedStateMachine<S> {
@@ -299,11 +310,12 @@ pub(super) struct WatchedStateMachine<S> {
     node: u64,
     oracle: Oracle,
     may_block: bool,
+    _in_use: InUse,
 }
 
 impl<S> WatchedStateMachine<S> {
-    pub(super) fn new(inner: S, node: u64, oracle: Oracle, may_block: bool) -> Self {
-        Self { inner, node, oracle, may_block }
+    pub(super) fn new(inner: S, node: u64, oracle: Oracle, may_block: bool, in_use: InUse) -> Self {
+        Self { inner, node, oracle, may_block, _in_use: in_use }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use openconsensus::{ChangeMembershipError, MembershipChange};
 use openconsensus_memstore::MemGroups;
 use openconsensus_memstore::kv::Kv;
@@ -54,17 +54,55 @@ async fn many_groups_survive(sim: &Sim) {
     hosts.check();
 }
 
+#[test]
+#[ignore = "needs a long run"]
+fn cancelled_and_repeated_drains_lose_no_group() {
+    for_seeds("cargo test -p openconsensus-tests --test driver repeated_drains -- --ignored", 4, |sim| {
+        sim.run(drain_under_faults(sim));
+    });
+}
+
+async fn drain_under_faults(sim: &Sim) {
+    let hosts = start_empty(sim, 5).await;
+    let on = |group: u64| (group..group + 2 + group % 2).map(|place| place % 4 + 1).collect::<Vec<_>>();
+    let groups = join_all((1..=6).map(async |group| hosts.begin(group, &on(group)).await)).await;
+    hosts.answer_soon(|_| put("first", "yes")).await;
+    let faults = Disturbances { membership: false, administration: false, ..Disturbances::all() };
+    let duration = Duration::from_secs(5);
+    join(hosts.disturb(faults, duration), hosts.operate(duration)).await;
+    hosts.check();
+    hosts.repair().await;
+    for group in groups {
+        let leader = group.leader().await;
+        let stores = group.read(leader).await.expect("nothing is wrong any more");
+        assert_eq!(stores.reader(group.id()).unwrap().get("first"), Some(b"yes".to_vec()));
+    }
+    // A shutdown that has to wait for its stores.
+    for host in hosts.hosts() {
+        hosts.log_faults(host).slow_down(Duration::from_millis(200));
+    }
+    for group in hosts.groups() {
+        group.write_within(put("last", "yes"), Duration::from_millis(1)).await;
+    }
+    join_all(hosts.hosts().into_iter().map(|host| hosts.stop(host))).await;
+    hosts.check();
+}
+
 /// Hosts `1..=count`, and groups with three nodes each.
 async fn start(sim: &Sim, count: u64) -> Hosts {
+    let hosts = start_empty(sim, count).await;
+    let on = |group: u64| [group, group + 1, group + 2].map(|place| place % count + 1);
+    join_all((1..=GROUPS).map(async |group| hosts.begin(group, &on(group)).await)).await;
+    hosts
+}
+
+async fn start_empty(sim: &Sim, count: u64) -> Hosts {
     let disks: BTreeMap<u64, MemGroups> = (1..=count).map(|host| (host, MemGroups::new())).collect();
     let addresses = (1..=count).map(|host| (host, format!("host-{host}"))).collect();
     let mut options = SimOptions::default();
     // Who has many groups has long timeouts.
     options.config.election_timeout_ms = 500;
-    let hosts = SimHosts::start_all(sim, options, addresses, move |host| disks[&host].clone()).await;
-    let on = |group: u64| [group, group + 1, group + 2].map(|place| place % count + 1);
-    join_all((1..=GROUPS).map(async |group| hosts.begin(group, &on(group)).await)).await;
-    hosts
+    SimHosts::start_all(sim, options, addresses, move |host| disks[&host].clone()).await
 }
 
 /// All groups are at rest, and a host dies. Nobody asks for anything, and still all groups have leaders soon.

@@ -60,6 +60,15 @@ pub(super) fn on_hosts(test: impl AsyncFn(&Fleet)) {
     });
 }
 
+/// Runs `test` on hosts, and on standalone nodes.
+pub(super) fn in_both_modes(test: impl AsyncFn(&Fleet)) {
+    for mode in [Mode::Hosted, Mode::Standalone] {
+        for_seeds("cargo test -p openconsensus-tests --test driver liveness", 1, |sim| {
+            sim.run(async { test(&Fleet::new(sim, mode).await).await });
+        });
+    }
+}
+
 fn config() -> Config {
     let tuning = Tuning { log_hold_entries_max: 0, ..Tuning::default() };
     Config {
@@ -232,6 +241,12 @@ impl Fleet {
             Either::Left((result, _)) => result,
             Either::Right(_) => panic!("{:?}: waited {limit:?} for {what}", self.mode),
         }
+    }
+
+    /// Cancels a call that must still be pending after `delay`.
+    pub(super) async fn cancel_after(&self, delay: Duration, what: &str, call: impl Future) {
+        let has_ended = matches!(select(pin!(call), pin!(self.world.let_pass(delay))).await, Either::Left(_));
+        assert!(!has_ended, "{what} has returned too early");
     }
 
     /// Waits at most ten election timeouts for a condition.

@@ -1,5 +1,6 @@
 //! A group on a `Host` must be as live as a standalone group. Whole nodes in virtual time, through the public API.
 
+mod cancellation;
 mod differential;
 mod fleet;
 mod identity;
@@ -8,4 +9,5 @@ mod lifecycle;
 mod network;
 mod priority;
 mod quiescence;
+mod removal;
 mod stores;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use futures::{TryStreamExt, stream};
 use openconsensus::{
@@ -108,6 +109,7 @@ pub(super) struct Contents {
     removed: BTreeSet<(GroupId, u64)>,
     removing: BTreeSet<GroupId>,
     pub(super) interrupts_removals: bool,
+    pub(super) removal_time: Duration,
 }
 
 /// The disk of a machine. Clones share the data.
@@ -151,6 +153,10 @@ impl Groups<Counter> for Disk {
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
+        let time = self.lock().removal_time;
+        if !time.is_zero() {
+            self.world.let_pass(time).await;
+        }
         let mut disk = self.lock();
         disk.removing.insert(group);
         if disk.interrupts_removals {
