@@ -37,7 +37,8 @@ pub use watch::MetricsWatch;
 /// deliver messages.
 ///
 /// Cheap to clone and usable from any task. Dropping the last clone stops the node, like [`shutdown`](Self::shutdown)
-/// but without waiting. Dropping a method's future does not generally cancel the operation: a write may still commit.
+/// but without waiting. Every call is safe to [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls),
+/// but a cancelled one may still take effect.
 ///
 /// See the guide on [writes](crate::guide::writes), [reads](crate::guide::reads),
 /// [membership](crate::guide::membership) and [errors](crate::guide::errors).
