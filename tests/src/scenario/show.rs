@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use openconsensus::engine::{LogWrite, Reply};
 use openconsensus::{
-    AppendResult, Body, Entry, LogId, Membership, Message, Payload, TransferAnswer, VoteKind, WriteAnswer,
+    AppendResult, Body, Entry, LogId, Membership, Message, Payload, Rest, TransferAnswer, VoteKind,
+    WriteAnswer,
 };
 
 use crate::engines::{Disk, Letter, Test, What, command_at};
@@ -167,6 +168,7 @@ fn message(message: &Message<Test>) -> String {
         },
         Body::Removed { membership, .. } => format!(" by {}", id(*membership)),
         Body::ReadResponse { index, .. } => format!(" index {index}"),
+        Body::Rest(Rest::Over) => String::new(),
         other => format!(" {other:?}"),
     };
     format!("{name} term {term}{rest}")
@@ -196,6 +198,7 @@ pub(super) const KINDS: &[&str] = &[
     "TransferRequest",
     "TransferResponse",
     "Removed",
+    "Wake",
     "IdentityRequest",
     "IdentityResponse",
     "Snapshot",
@@ -239,6 +242,7 @@ fn body_name(body: &Body<Test>) -> &'static str {
         Body::TransferRequest { .. } => "TransferRequest",
         Body::TransferResponse { .. } => "TransferResponse",
         Body::Removed { .. } => "Removed",
+        Body::Rest(Rest::Over) => "Wake",
         Body::IdentityRequest { .. } => "IdentityRequest",
         Body::IdentityResponse { .. } => "IdentityResponse",
         // A new kind of message, which this language does not know yet.
