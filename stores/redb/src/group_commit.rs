@@ -54,6 +54,8 @@ pub enum Attempt {
 
 /// The single writer of a database. It runs all queued jobs in one transaction, in order.
 ///
+/// Each fsync also saves redb's allocator state, about 64 KiB per GiB of file, so that recovery from a crash does not scan the file.
+///
 /// It commits nothing once its [`Fault`] is set, and sets it if its thread panics. Dropping it completes the queued jobs.
 pub struct GroupCommit<W: Committer> {
     runner: Runner<W>,
@@ -156,8 +158,8 @@ impl<W: Committer> Rounds<W> {
             self.fault.check()?;
             let mut transaction = self.database.begin_write().map_err(io_error)?;
             if is_durable {
-                // Otherwise crash recovery takes a flipped bit in this commit for a torn write, and rolls it back.
-                transaction.set_two_phase_commit(true);
+                // Also commits in two phases. Otherwise recovery would take a flipped bit in this commit for a torn write, and roll it back.
+                transaction.set_quick_repair(true);
             } else {
                 transaction.set_durability(Durability::None).map_err(io_error)?;
             }

@@ -22,6 +22,9 @@ pub struct Options {
     pub free_bytes_min: u64,
     /// Whether opening verifies every page of the state, which reads the whole file. If false, corruption that precedes the first read
     /// of a page goes undetected, and can reach readers, snapshots and backups. The log is always verified. Default true.
+    ///
+    /// If false, opening reads little even after a crash. redb still scans the file if the last fsync before the crash came from a
+    /// compaction or a repair, and always in a debug build.
     pub check_state_at_open: bool,
 }
 

@@ -166,3 +166,22 @@ fn golden_data_opens_whole_and_is_what_this_program_writes() {
     assert_golden(&dir.path().join("3"), || PostcardCodec);
     assert_golden(&dir.path().join("4"), || MessagePackCodec);
 }
+
+#[test]
+fn recovery_from_a_crash_does_not_scan_the_database() {
+    use openconsensus_redb::redb::{Builder, RepairSession};
+    let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
+    let groups = open_on(&disk, &dir, &options());
+    drop(named(&groups, 1));
+    disk.record();
+    drop(named(&groups, 2));
+    block_on(groups.remove(1)).unwrap();
+    let points = disk.take_crash_points();
+    assert!(!points.is_empty());
+    for point in points {
+        // redb calls this before it scans.
+        let opened =
+            Builder::new().set_repair_callback(RepairSession::abort).create_with_backend(point.strict());
+        opened.expect("no full repair");
+    }
+}
