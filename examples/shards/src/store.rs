@@ -130,7 +130,7 @@ impl Store {
     fn with(database: Database, threads: Threads) -> io::Result<Self> {
         // So that all tables exist.
         let mut transaction = database.begin_write().map_err(io::Error::other)?;
-        transaction.set_two_phase_commit(true);
+        transaction.set_quick_repair(true);
         Tables::open(&transaction)?
             .single
             .insert(FORMAT, encode(&FORMAT_NOW)?.as_slice())
