@@ -205,6 +205,15 @@ impl StateTable {
         self.table.dump(transaction, &scope.name(&self.name), sink)
     }
 
+    /// Counts the table's pages by reading them. A missing table has none.
+    pub(crate) fn pages(&self, transaction: &ReadTransaction, scope: Scope) -> Result<u64, TableError> {
+        let stats = match transaction.open_untyped_table(by_name(&scope.name(&self.name))) {
+            Err(TableError::TableDoesNotExist(_)) => return Ok(0),
+            table => redb::ReadableTableMetadata::stats(&table?)?,
+        };
+        Ok(stats.leaf_pages() + stats.branch_pages())
+    }
+
     /// Deletes the table if it exists.
     pub(crate) fn delete(&self, transaction: &WriteTransaction, scope: Scope) -> Result<(), TableError> {
         transaction.delete_table(by_name(&scope.name(&self.name))).map(drop)

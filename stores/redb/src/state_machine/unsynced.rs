@@ -13,7 +13,7 @@ use crate::options::Options;
 const PAGES_PER_ENTRY_BYTES: u64 = 8 << 10;
 
 /// By how much a sync itself may enlarge the file.
-const SYNC_BYTES: u64 = 1 << 20;
+pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 
 /// As long as a sync takes less than this, it is not looked how much room there is.
 const LOOK_BYTES: u64 = 8 << 20;
