@@ -31,6 +31,7 @@ pub use options::GroupsOptions;
 use pool::{Pool, catch_panic};
 use registry::{Claim, HostIds, Registry, Replica};
 use states::States;
+use writer::Fsync;
 
 /// Durable [`Groups`] for a [`Host`](openconsensus::Host): one write-ahead log, and one database in which each group has its own copy
 /// of an [`Application`]'s tables.
@@ -42,6 +43,9 @@ use states::States;
 /// - **Failures.** An `apply` that fails or panics stops only its group, but a slow one delays all. A disk error or a corrupt page
 ///   stops all groups; drop the store and open it again.
 /// - **Removal** survives a crash at any point. A removed node id is remembered, and never [invited](Groups::invited) again.
+/// - **On a nearly full disk**, a removal first deletes the group's snapshots, and may then use the space that
+///   [`free_bytes_min`](crate::Options::free_bytes_min) reserves. It fails with [`StorageFull`](io::ErrorKind::StorageFull) only if the
+///   pending writes of all groups still do not fit. The group's pages are reused, but only [`compact`](crate::compact()) shrinks the file.
 ///
 /// [Durability](crate#durability), [corruption](crate#corruption) and [upgrades](crate#upgrades-and-rollbacks) are as for a single
 /// node, and snapshots and [backups](crate::Backup) have the same format. See [the guide](openconsensus::guide::groups).
@@ -167,7 +171,13 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         let removed = registry.begin_removal(group);
         self.store.settle(removed).await?;
         let mut entry = registry.entry(group);
-        states.delete(group, entry.encode::<K>()?).await?;
+        match states.delete(group, entry.encode::<K>()?, Fsync::Yes).await {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && states.fault.check().is_ok() => {
+                let bytes = self.store.make_room(group).await?;
+                states.delete(group, entry.encode::<K>()?, Fsync::Urgent { bytes }).await?;
+            }
+            deleted => deleted?,
+        }
         self.log.remove(group).await?;
         self.store.run(move |states| states.remove_snapshots(group)).await?;
         entry.is_removing = false;
@@ -252,6 +262,16 @@ impl<C: SendConfig> Store<C> {
     ) -> io::Result<R> {
         let states = self.states.clone();
         self.io.handle().read(move |_| catch_panic(|| call(&states))).await
+    }
+
+    /// Deletes the snapshots of a group before its removal is durable, and returns the space that deleting its state needs.
+    ///
+    /// If a crash undoes the removal, the node builds a new snapshot: its state has all that the old one had.
+    async fn make_room(&self, group: GroupId) -> io::Result<u64> {
+        let states = self.states.clone();
+        self.pool
+            .run(move |_| states.remove_snapshots(group).and_then(|()| states.delete_bytes_max(group)))
+            .await
     }
 
     /// Waits until no snapshot of `replica` is being published.

@@ -9,11 +9,11 @@ use futures::channel::oneshot;
 use futures::{FutureExt, TryFutureExt};
 use openconsensus::{AppliedState, GroupId};
 use openconsensus_store_state::snapshot::Folder;
-use openconsensus_store_state::{Codec, SendConfig};
+use openconsensus_store_state::{Codec, SendConfig, StoreKind};
 use redb::{Database, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::registry::{Record, Replica};
-use super::writer::{Job, Work, Writer};
+use super::writer::{Fsync, Job, Work, Writer};
 use crate::application::StateTable;
 use crate::error::io_error;
 use crate::group_commit::{Fault, GroupCommit};
@@ -21,6 +21,7 @@ use crate::options::Options;
 use crate::reader::{Source, StateReader};
 use crate::scope::Scope;
 use crate::state_machine::records::{put_applied, remove_records};
+use crate::state_machine::unsynced::SYNC_BYTES;
 use crate::verified::Integrity;
 
 pub(super) const SNAPSHOTS: &str = "snapshots";
@@ -66,7 +67,7 @@ impl<C: SendConfig> States<C> {
         bytes: u64,
         write: impl Fn(&WriteTransaction) -> io::Result<()> + Send + 'static,
     ) -> impl Future<Output = io::Result<()>> + Send {
-        self.submit(Work::Write { write: Box::new(write), bytes, is_durable: false }).map_ok(drop)
+        self.submit(Work::Write { write: Box::new(write), bytes, fsync: Fsync::No }).map_ok(drop)
     }
 
     /// Also makes all earlier writes durable.
@@ -74,7 +75,7 @@ impl<C: SendConfig> States<C> {
         &self,
         write: impl Fn(&WriteTransaction) -> io::Result<()> + Send + 'static,
     ) -> impl Future<Output = io::Result<()>> + Send {
-        self.submit(Work::Write { write: Box::new(write), bytes: 0, is_durable: true }).map_ok(drop)
+        self.submit(Work::Write { write: Box::new(write), bytes: 0, fsync: Fsync::Yes }).map_ok(drop)
     }
 
     /// Creates the empty state of a group, atomically with its `record`.
@@ -89,14 +90,27 @@ impl<C: SendConfig> States<C> {
     }
 
     /// Deletes the state of a group, atomically with writing its `record`.
-    pub(super) async fn delete(&self, group: GroupId, record: Record) -> io::Result<()> {
+    pub(super) async fn delete(&self, group: GroupId, record: Record, fsync: Fsync) -> io::Result<()> {
         let (scope, tables) = (Scope::Group(group), self.tables.clone());
-        self.write_durably(move |transaction| {
+        let write = move |transaction: &WriteTransaction| {
             tables.iter().try_for_each(|table| table.delete(transaction, scope)).map_err(io_error)?;
             remove_records(transaction, scope)?;
             record.put(transaction, group)
-        })
-        .await
+        };
+        self.submit(Work::Write { write: Box::new(write), bytes: 0, fsync }).await.map(drop)
+    }
+
+    /// An upper bound on the disk space that [`delete`](Self::delete) needs. Reads all pages of the group.
+    pub(super) fn delete_bytes_max(&self, group: GroupId) -> io::Result<u64> {
+        let (view, mut pages) = (self.read()?, 0);
+        for table in &*self.tables {
+            pages += table.pages(&view, Scope::Group(group)).map_err(io_error)?;
+        }
+        // A custom backend has no file.
+        let file_bytes =
+            self.dir.join(StoreKind::RedbGroups.marker()).metadata().map_or(0, |file| file.len());
+        // Twice what redb needs: 8 bytes to list a freed page, and 2 bits of allocator state for each 4 KiB of the file.
+        Ok(16 * pages + file_bytes / 8192 + SYNC_BYTES)
     }
 
     /// The snapshot directory of a group, which exists from its first snapshot on.

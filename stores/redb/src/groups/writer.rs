@@ -30,7 +30,18 @@ pub(super) struct Job<C: SendConfig> {
 
 pub(super) enum Work<C: SendConfig> {
     Apply(GroupId, ApplyBatch<C>),
-    Write { write: Box<Write>, bytes: u64, is_durable: bool },
+    Write { write: Box<Write>, bytes: u64, fsync: Fsync },
+}
+
+/// Whether a write needs an fsync.
+#[derive(Clone, Copy)]
+pub(super) enum Fsync {
+    No,
+    Yes,
+    /// The write frees space, so its fsync may use all that is left. It adds `bytes` to that fsync.
+    Urgent {
+        bytes: u64,
+    },
 }
 
 type Write = dyn Fn(&WriteTransaction) -> io::Result<()> + Send;
@@ -41,7 +52,11 @@ impl<C: SendConfig> Job<C> {
     }
 
     fn is_durable(&self) -> bool {
-        matches!(self.work, Work::Write { is_durable: true, .. })
+        matches!(self.work, Work::Write { fsync: Fsync::Yes | Fsync::Urgent { .. }, .. })
+    }
+
+    fn urgent_bytes(&self) -> Option<u64> {
+        if let Work::Write { fsync: Fsync::Urgent { bytes }, .. } = self.work { Some(bytes) } else { None }
     }
 }
 
@@ -70,7 +85,7 @@ impl<C: SendConfig> Committer for Writer<C> {
         let is_wanted = jobs.is_empty()
             || jobs.iter().any(Job::is_durable)
             || self.unsynced.is_due(&self.options, || self.folder.free_bytes());
-        if is_wanted && self.unsynced.has_room(&self.folder) {
+        if is_wanted && (self.unsynced.has_room(&self.folder) || self.has_room_for_urgent(jobs)) {
             self.unsynced.clear();
             return true;
         }
@@ -122,6 +137,12 @@ impl<C: SendConfig> Committer for Writer<C> {
 }
 
 impl<C: SendConfig> Writer<C> {
+    fn has_room_for_urgent(&self, jobs: &[Job<C>]) -> bool {
+        let bytes = jobs.iter().filter_map(Job::urgent_bytes).reduce(u64::saturating_add);
+        bytes
+            .is_some_and(|bytes| bytes.saturating_add(self.unsynced.room_bytes()) <= self.folder.free_bytes())
+    }
+
     fn run(&self, transaction: &WriteTransaction, work: &Work<C>) -> io::Result<Vec<C::Response>> {
         let (group, batch) = match work {
             Work::Apply(group, batch) => (*group, batch),

@@ -1,6 +1,7 @@
 //! `RedbGroups`, and what its tests share. `conformance` and `rollback` test it too.
 
 mod failures;
+mod full_disk;
 mod hosts;
 mod opening;
 mod registry;
