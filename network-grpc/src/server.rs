@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub struct GrpcServer {
     listener: TcpListener,
     local_addr: SocketAddr,
     tls: Option<Tls>,
+    calls_max: NonZeroU32,
 }
 
 /// An error from [`GrpcServer::bind`].
@@ -60,6 +62,14 @@ const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// closing it would also fail those that still wait. Each call takes some hundred bytes.
 const CALLS_GIVEN_UP_MAX: usize = 10_000;
 
+/// The default for [`GrpcServer::with_calls_per_connection_max`]. hyper's 200 would let a client's long-lived streams, such as watches,
+/// block its other calls.
+const CALLS_MAX: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
+
+/// How many streams the server resets for protocol errors before it closes the connection (RUSTSEC-2024-0003). The count never falls, and
+/// includes data that was in flight when its call was rejected. hyper's 1024 would be reached by one burst of rejected calls.
+const LOCAL_RESETS_MAX: usize = 10_000;
+
 impl GrpcServer {
     /// Binds to `host:port`. Port 0 picks a free port, which [`local_addr`](Self::local_addr) returns.
     ///
@@ -74,13 +84,20 @@ impl GrpcServer {
         };
         let listener = TcpListener::bind(address).await.map_err(failed)?;
         let local_addr = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, local_addr, tls: None })
+        Ok(Self { listener, local_addr, tls: None, calls_max: CALLS_MAX })
     }
 
     /// Requires mutual TLS from both peers and clients.
     #[cfg(feature = "tls")]
     pub fn with_tls(self, tls: Tls) -> Self {
         Self { tls: Some(tls), ..self }
+    }
+
+    /// Limits the concurrent calls on one connection; the default is 10,000. A client delays further calls until one ends, so keep the
+    /// limit above the number of its long-lived streams. Peers use a connection for each stream.
+    #[must_use]
+    pub fn with_calls_per_connection_max(self, calls_max: NonZeroU32) -> Self {
+        Self { calls_max, ..self }
     }
 
     /// The bound address.
@@ -129,6 +146,9 @@ impl GrpcServer {
             // The application's own calls may share a connection: one that nobody reads must not stop the others.
             .initial_connection_window_size(window + window.min(4 << 20))
             .max_frame_size(FRAME_BYTES_MAX)
+            // Unless these two are set, tonic overrides hyper's defaults with no limit.
+            .max_concurrent_streams(self.calls_max.get())
+            .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
             .http2_max_pending_accept_reset_streams(Some(CALLS_GIVEN_UP_MAX))
             .http2_keepalive_interval(Some(config.keepalive_interval()))
             .http2_keepalive_timeout(Some(PING_TIMEOUT));

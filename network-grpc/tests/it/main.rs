@@ -9,5 +9,6 @@ mod links;
 mod messages;
 mod resolver;
 mod snapshots;
+mod streams;
 #[cfg(feature = "tls")]
 mod tls;
