@@ -19,7 +19,7 @@ use hyper::header::HeaderMap;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use openconsensus::{
     AnyError, CodecError, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
     Receiver, RequestTransport, Schema, SnapshotStream, TypeConfig, snapshot_stream,
@@ -160,10 +160,11 @@ where
                 Ok::<_, Infallible>(response)
             }
         });
+        // Without a timer, hyper ignores its timeout for request headers and keeps silent connections for ever.
+        let mut server = hyper::server::conn::http1::Builder::new();
+        server.timer(TokioTimer::new());
         // How a connection ends is seen by whoever has opened it.
-        connections.spawn(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(connection), service),
-        );
+        connections.spawn(server.serve_connection(TokioIo::new(connection), service));
     }
 }
 
