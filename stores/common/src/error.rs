@@ -18,7 +18,12 @@ pub enum OpenError {
         error: io::Error,
     },
     /// Another process, or another store of this process, has the file open. Stop it first.
-    #[error("{} is in use: stop the other process that has it open, then start again", file.display())]
+    ///
+    /// A node whose handles were dropped closes its stores in the background. `Raft::shutdown` and `Host::shutdown` wait for that.
+    #[error(
+        "{} is in use, by another process or by this process: stop the node that has it open, then start again (a dropped node \
+         closes its stores later; await its `shutdown` instead)", file.display()
+    )]
     Locked {
         /// The file.
         file: PathBuf,
@@ -45,10 +50,10 @@ pub enum OpenError {
         what: String,
     },
     /// The file is intact, but this program cannot read it: it has another format version, codec, table or command type. Run the
-    /// version of the program that wrote it.
+    /// version of the program that wrote it, with the same codec.
     #[error(
-        "{} has {found}, but this program knows {supported}: the data is unchanged; use the version of the program that wrote it",
-        file.display()
+        "{} has {found}, but this program knows {supported}: the data is unchanged; {}",
+        file.display(), remedy(supported)
     )]
     UnsupportedFormat {
         /// The file.
@@ -136,6 +141,15 @@ impl About<'_> {
 /// The error for corrupt bytes. Use `Unsupported` for intact bytes that cannot be decoded.
 pub fn invalid_data(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
+}
+
+/// The advice for [`OpenError::UnsupportedFormat`], which cannot gain a field for the cause.
+fn remedy(supported: &str) -> &'static str {
+    if supported.starts_with("the codec ") || supported.starts_with("the encoding ") {
+        "open it with the codec that wrote it"
+    } else {
+        "use the version of the program that wrote it"
+    }
 }
 
 /// The text of an error, without the advice of `CodecError::into_unsupported`: [`OpenError`] gives its own.

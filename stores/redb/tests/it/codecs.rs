@@ -144,6 +144,7 @@ fn another_codec_is_rejected_by_name() {
         let text = error.to_string();
         assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{text}");
         assert!(text.contains("msgpack/1") && text.contains("postcard/2"), "{text}");
+        assert!(text.contains("with the codec that wrote it") && !text.contains("version"), "{text}");
     }
     assert!(files_of(root.path()) == before);
 }

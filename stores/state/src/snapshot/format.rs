@@ -46,19 +46,27 @@ impl<C: SendConfig> Header<C> {
     fn decode(version: u32, mut body: &[u8], codec: &Codec<C>) -> io::Result<Self> {
         let found = match version {
             VERSION_POSTCARD => POSTCARD,
-            VERSION_NAMED_CODEC => take(&mut body)?,
+            VERSION_NAMED_CODEC => take(&mut body).map_err(other_version)?,
             _ => {
-                return Err(unsupported(format!(
+                return Err(other_version(format!(
                     "it has version {version} of the format, but this program knows versions {VERSION_POSTCARD} and \
                      {VERSION_NAMED_CODEC}"
                 )));
             }
         };
         if found != codec.name {
-            return Err(unsupported(format!("it uses the codec {found:?}, not {:?}", codec.name)));
+            return Err(unsupported(format!(
+                "the snapshot uses the codec {found:?}, not {:?}; open it with the codec that wrote it",
+                codec.name
+            )));
         }
-        Ok(Self { cluster: take(&mut body)?, applied: codec.decode_applied(body)? })
+        let cluster = take(&mut body).map_err(other_version)?;
+        Ok(Self { cluster, applied: codec.decode_applied(body).map_err(other_version)? })
     }
+}
+
+fn other_version(cause: impl std::fmt::Display) -> io::Error {
+    unsupported(format!("cannot decode the snapshot: {cause}; use the program version that wrote it"))
 }
 
 /// Writes a snapshot file. What is written to it is the content.
@@ -172,9 +180,7 @@ impl<R: Read> FrameReader<R> {
             return Err(invalid_data("the checksum of the header is wrong"));
         }
         // All versions frame the header alike, so its checksum tells a newer version from a flipped bit.
-        let header = Header::decode(u32_at(body, 8), &body[16..], codec).map_err(|error| {
-            unsupported(format!("cannot decode the snapshot: {error}; use the program version that wrote it"))
-        })?;
+        let header = Header::decode(u32_at(body, 8), &body[16..], codec)?;
         Ok((header, raw.freeze(), reader))
     }
 
