@@ -133,6 +133,14 @@ pub enum RepairError {
         /// Its last entry.
         last: LogId,
     },
+    /// The term in [`RepairOptions::after_term`](crate::RepairOptions::after_term) is too high. Nothing changed.
+    #[error("cannot start after term {term}: empty nodes could not join; allowed: 0 to {max}")]
+    TermTooHigh {
+        /// The requested term.
+        term: u64,
+        /// The highest allowed one.
+        max: u64,
+    },
     /// The stores or the backup are unreadable, unwritable or corrupt.
     #[error(transparent)]
     Stores(#[from] StartError),

@@ -71,7 +71,10 @@ pub use codec::{CodecError, CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use config::{Config, Tuning, ValidConfig};
-pub use driver::repair::{LatestLog, latest_log, recover_cluster, restore_cluster};
+pub use driver::first_term::RepairOptions;
+pub use driver::repair::{
+    LatestLog, latest_log, recover_cluster, recover_cluster_with, restore_cluster, restore_cluster_with,
+};
 pub use entries::{EncodedEntries, Entries};
 pub use entry::{Entry, HardState, Index, LogId, LogTime, Payload, Stamp, Term};
 pub use error::{

@@ -319,7 +319,7 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 /// No member of a cluster misses so many terms: with an election every 100 ms that takes 13 years. Whoever took over such a term
 /// would depose its leader, and spread the term to everybody else.
-const TERM_LEAP_MAX: u64 = 1 << 32;
+pub(crate) const TERM_LEAP_MAX: u64 = 1 << 32;
 
 /// Whether a node that has come to the term `own` can hear of `term` from a cluster that it belongs to.
 fn is_in_reach(own: Term, term: Term) -> bool {

@@ -221,6 +221,45 @@ async fn a_backup_becomes_a_new_cluster_with_any_members() {
     new.wait_equal(&[2, 5, 6]).await;
 }
 
+/// A fencing token is a log id. The old cluster issued more of them, in later terms, than the backup and the survivor know.
+#[tokio::test]
+async fn log_ids_keep_growing_after_a_restore_or_recovery() {
+    for is_restore in [true, false] {
+        let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+        cluster.wait_equal(&[1, 2, 3]).await;
+        let backup = cluster.raft(cluster.leader().await).open_snapshot(0).await.unwrap();
+        cluster.stop(3).await;
+        for id in [1, 2, 1, 2, 1] {
+            cluster.elect_among(&[1, 2]).await;
+            cluster.client().must_write(put("k", "v")).await;
+            cluster.stop(id).await;
+            cluster.start(id).await;
+        }
+        let issued = cluster.metrics(2).last;
+        for id in [1, 2] {
+            cluster.stop(id).await;
+            cluster.wipe(id);
+        }
+        if is_restore {
+            cluster.wipe(3);
+            cluster.start(3).await;
+            cluster.stop(3).await;
+            let (node, state) = (Cluster::address(3), MemStateMachine::persistent(&cluster.machine_disk(3)));
+            restore_cluster(3, node, CrashRuntime::new(7), cluster.log(3), state, backup).await.unwrap();
+        } else {
+            recover(&cluster, 3).await;
+        }
+        let first = cluster.log(3).load().await.unwrap().last;
+        assert!(first.index < issued.index && issued.term < first.term, "{first} after {issued}");
+        // Empty nodes accept that term.
+        for id in 1..=3 {
+            cluster.start(id).await;
+        }
+        cluster.elect_among(&[3]).await;
+        set_voters(&cluster, 3, &[1, 2, 3]).await;
+    }
+}
+
 /// A snapshot was being built when a backup was asked for, and became the backup: it lacked a write that had been acknowledged in
 /// the meantime.
 #[tokio::test]

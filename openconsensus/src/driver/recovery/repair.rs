@@ -11,6 +11,7 @@ use crate::runtime::AsyncRuntime;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
 use crate::type_config::TypeConfig;
 
+use super::first_term::{RepairOptions, term_min};
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
 
 /// How much of the log is read at once.
@@ -48,6 +49,8 @@ pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
 /// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
 /// clients.
 ///
+/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::time#fencing-tokens) keep growing.
+///
 /// Work on a copy of the data directory. After an error or interruption the stores may belong to neither cluster; call
 /// this again.
 ///
@@ -58,8 +61,8 @@ pub async fn recover_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
     runtime: R,
-    mut log: L,
-    mut state_machine: S,
+    log: L,
+    state_machine: S,
 ) -> Result<ClusterId, RepairError>
 where
     C: TypeConfig,
@@ -67,6 +70,29 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
+    recover_cluster_with(id, node, runtime, log, state_machine, RepairOptions::default()).await
+}
+
+/// Like [`recover_cluster`], with options.
+///
+/// # Errors
+///
+/// Also [`RepairError::TermTooHigh`]; nothing changed.
+pub async fn recover_cluster_with<C, R, L, S>(
+    id: C::NodeId,
+    node: C::Node,
+    runtime: R,
+    mut log: L,
+    mut state_machine: S,
+    options: RepairOptions,
+) -> Result<ClusterId, RepairError>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    L: RaftLogStorage<C>,
+    S: RaftStateMachine<C>,
+{
+    let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
     if state.last == LogId::ZERO {
         let (applied, snapshot) =
@@ -82,12 +108,14 @@ where
         }
         learn_term(last.term, &runtime, &mut state, &mut log).await?;
     }
-    found_again(id, node, runtime, state, log, state_machine).await
+    found_again(id, node, runtime, term_min, state, log, state_machine).await
 }
 
 /// Creates a cluster with the single member `id` from a backup taken with
 /// [`Raft::open_snapshot`](crate::Raft::open_snapshot). The stores must be empty and unused. Reopen them, start the
 /// node, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
+///
+/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::time#fencing-tokens) keep growing.
 ///
 /// The original cluster is unaffected: the two reject each other's messages.
 ///
@@ -99,8 +127,8 @@ pub async fn restore_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
     runtime: R,
-    mut log: L,
-    mut state_machine: S,
+    log: L,
+    state_machine: S,
     backup: Snapshot<C>,
 ) -> Result<ClusterId, RepairError>
 where
@@ -109,6 +137,30 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
+    restore_cluster_with(id, node, runtime, log, state_machine, backup, RepairOptions::default()).await
+}
+
+/// Like [`restore_cluster`], with options.
+///
+/// # Errors
+///
+/// Also [`RepairError::TermTooHigh`]; nothing changed.
+pub async fn restore_cluster_with<C, R, L, S>(
+    id: C::NodeId,
+    node: C::Node,
+    runtime: R,
+    mut log: L,
+    mut state_machine: S,
+    backup: Snapshot<C>,
+    options: RepairOptions,
+) -> Result<ClusterId, RepairError>
+where
+    C: TypeConfig,
+    R: AsyncRuntime,
+    L: RaftLogStorage<C>,
+    S: RaftStateMachine<C>,
+{
+    let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
     let applied = state_machine.applied_state().await.map_err(state_machine_error("reading the state"))?;
     let last = state.last.max(applied.last_applied);
@@ -117,7 +169,7 @@ where
     }
     learn_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
     state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
-    found_again(id, node, runtime, state, log, state_machine).await
+    found_again(id, node, runtime, term_min, state, log, state_machine).await
 }
 
 /// Tells an empty log the term of the state behind which it is to begin: a state of a term that the log has never heard of would be
@@ -138,6 +190,7 @@ async fn found_again<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
     runtime: R,
+    term_min: Term,
     state: LogState<C>,
     mut log: L,
     mut state_machine: S,
@@ -151,7 +204,7 @@ where
     let (found, _reader) = recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
     let HardState { term, commit, .. } = found.first_hard_state().unwrap_or(found.hard_state);
     // The old store may have a vote in this term, and peers that wait for it.
-    let (term, store) = (term + 1, StoreId::new(runtime.random_bits()));
+    let (term, store) = (term_min.max(term + 1), StoreId::new(runtime.random_bits()));
     let hard_state = HardState { term, commit, store, ..HardState::default() };
     log.save_hard_state(hard_state).await.map_err(log_error("naming the store"))?;
     let cluster = ClusterId::new(runtime.random_bits());

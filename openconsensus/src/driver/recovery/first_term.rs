@@ -1,0 +1,68 @@
+//! Chooses the first term of a restored or recovered cluster.
+//!
+//! Neither a backup nor a survivor knows the terms that the old cluster reached later. A cluster holds far fewer than one election a
+//! second, so the Unix time in seconds is above all of them, even if the old cluster started from a restore too.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::entry::Term;
+use crate::error::RepairError;
+use crate::message::TERM_LEAP_MAX;
+
+/// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time of the year 2097.
+const FIRST_TERM_MAX: Term = TERM_LEAP_MAX - (1 << 28);
+
+/// Options for [`restore_cluster_with`](crate::restore_cluster_with) and [`recover_cluster_with`](crate::recover_cluster_with).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RepairOptions {
+    after_term: Term,
+}
+
+impl RepairOptions {
+    /// Starts the new cluster in a term above `term`, whatever the clock shows. Pass the highest term that the old cluster may have
+    /// reached, to keep [fencing tokens](crate::guide::time#fencing-tokens) growing without relying on clocks.
+    #[must_use]
+    pub fn after_term(mut self, term: Term) -> Self {
+        self.after_term = term;
+        self
+    }
+}
+
+/// The lowest term in which a cluster that is created at `now` may start.
+pub(super) fn term_min(options: &RepairOptions, now: SystemTime) -> Result<Term, RepairError> {
+    if FIRST_TERM_MAX <= options.after_term {
+        return Err(RepairError::TermTooHigh { term: options.after_term, max: FIRST_TERM_MAX - 1 });
+    }
+    let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+    Ok(seconds.clamp(options.after_term + 1, FIRST_TERM_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::message::{Body, Message};
+    use crate::testing::U64;
+
+    fn first(after_term: Term, seconds: u64) -> Result<Term, RepairError> {
+        term_min(&RepairOptions::default().after_term(after_term), UNIX_EPOCH + Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn the_first_term_is_the_clock_or_above_the_floor() {
+        assert_eq!([first(0, 500), first(499, 500), first(500, 500)].map(Result::unwrap), [500, 500, 501]);
+        assert_eq!(term_min(&RepairOptions::default(), UNIX_EPOCH - Duration::from_secs(1)).unwrap(), 1);
+    }
+
+    #[test]
+    fn no_clock_or_floor_yields_a_term_that_empty_nodes_reject() {
+        for term in [first(0, 1 << 35), first(FIRST_TERM_MAX - 1, 0)] {
+            assert!(Message::<U64>::new(term.unwrap() + 100_000_000, Body::TimeoutNow).is_possible(0));
+        }
+        for floor in [FIRST_TERM_MAX, Term::MAX] {
+            assert!(matches!(first(floor, 0), Err(RepairError::TermTooHigh { .. })));
+        }
+    }
+}
