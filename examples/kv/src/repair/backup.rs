@@ -9,7 +9,7 @@ use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::Backup;
 
 use super::folder::NewFolder;
-use super::{Origin, found, say_next};
+use super::{Origin, TermArgs, found, say_next};
 use crate::address::{parse_address, parse_reachable};
 use crate::cli::ClientArgs;
 use crate::outcome::{Exit, Failure, Result, say};
@@ -46,6 +46,8 @@ pub struct RestoreArgs {
     /// Its new data directory
     #[arg(long, value_name = "DIR", required_unless_present = "check")]
     data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    term: TermArgs,
 }
 
 /// Writes a backup of a running cluster: its state at one moment, as one node has it.
@@ -103,14 +105,14 @@ fn open(path: &Path) -> Result<Backup<Kv>> {
 ///
 /// The backup is damaged, or there is something in the data folder. There is no new one then.
 pub async fn restore(args: RestoreArgs) -> Result<Exit> {
-    let RestoreArgs { file, id, address, data_dir, .. } = args;
+    let RestoreArgs { file, id, address, data_dir, term, .. } = args;
     let (Some(id), Some(address), Some(data_dir)) = (id, address, data_dir) else {
         say!("{}: {}", file.display(), describe(&file)?)?;
         return Ok(Exit::Done);
     };
     let backup = open(&file)?;
     let folder = NewFolder::create(&data_dir)?;
-    found(folder.path(), id, backup.cluster(), &address, Origin::Backup(backup.snapshot()?)).await?;
+    found(folder.path(), id, backup.cluster(), &address, Origin::Backup(backup.snapshot()?), &term).await?;
     folder.finish()?;
     say_next(&data_dir, id, backup.cluster(), &address)?;
     Ok(Exit::Done)

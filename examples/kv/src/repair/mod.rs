@@ -6,7 +6,10 @@ mod recover;
 
 use std::path::Path;
 
-use openconsensus::{ClusterId, RepairError, Snapshot, TokioRuntime, recover_cluster, restore_cluster};
+use clap::Args;
+use openconsensus::{
+    ClusterId, RepairError, RepairOptions, Snapshot, TokioRuntime, recover_cluster_with, restore_cluster_with,
+};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, Options};
@@ -18,6 +21,14 @@ use crate::serve::{Stores, open_stores, open_without_log};
 pub use backup::{BackupArgs, RestoreArgs, backup, restore};
 pub use recover::{RecoverArgs, recover};
 
+/// The flags that `restore` and `recover` share.
+#[derive(Clone, Debug, Args)]
+struct TermArgs {
+    /// Start in a term above this one, if terms serve as fencing tokens. The first term is always at least the Unix time in seconds
+    #[arg(long, value_name = "TERM")]
+    after_term: Option<u64>,
+}
+
 /// What a new cluster is made of.
 enum Origin {
     Backup(Snapshot<Kv>),
@@ -28,7 +39,14 @@ enum Origin {
 }
 
 /// Makes a new cluster in the data folder `dir`.
-async fn found(dir: &Path, id: u64, cluster: &str, address: &str, origin: Origin) -> Result<ClusterId> {
+async fn found(
+    dir: &Path,
+    id: u64,
+    cluster: &str,
+    address: &str,
+    origin: Origin,
+    term: &TermArgs,
+) -> Result<ClusterId> {
     let identity = Identity::new(cluster, id);
     let Stores { log, state_machine, .. } = match origin {
         Origin::State => open_without_log(dir, &identity)?,
@@ -37,9 +55,14 @@ async fn found(dir: &Path, id: u64, cluster: &str, address: &str, origin: Origin
         }
     };
     let (node, runtime) = (address.to_owned(), TokioRuntime);
+    let options = RepairOptions::default().after_term(term.after_term.unwrap_or(0));
     let founded = match origin {
-        Origin::Backup(backup) => restore_cluster(id, node, runtime, log, state_machine, backup).await,
-        Origin::Node | Origin::State => recover_cluster(id, node, runtime, log, state_machine).await,
+        Origin::Backup(backup) => {
+            restore_cluster_with(id, node, runtime, log, state_machine, backup, options).await
+        }
+        Origin::Node | Origin::State => {
+            recover_cluster_with(id, node, runtime, log, state_machine, options).await
+        }
     };
     founded.map_err(|error: RepairError| Failure::refused(error))
 }

@@ -11,7 +11,7 @@ use openconsensus_redb::{Identity, OpenError, Options, Survivor};
 use openconsensus_wal::WalOptions;
 
 use super::folder::{LOG_AND_STATE, NewFolder, STATE};
-use super::{Origin, found, say_next};
+use super::{Origin, TermArgs, found, say_next};
 use crate::address::parse_reachable;
 use crate::migrate;
 use crate::outcome::{Exit, Failure, Result, say};
@@ -38,6 +38,8 @@ pub struct RecoverArgs {
     /// Do not stop the old cluster's nodes. Use this for a rehearsal on a copy of a live cluster's data
     #[arg(long)]
     no_fence: bool,
+    #[command(flatten)]
+    term: TermArgs,
 }
 
 /// The new folder must not be in an old one.
@@ -106,7 +108,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Exit> {
     }
     let new = NewFolder::create(&args.data_dir)?;
     new.copy(&folder, content)?;
-    let cluster = found(new.path(), id, &identity.cluster, &args.address, origin).await?;
+    let cluster = found(new.path(), id, &identity.cluster, &args.address, origin, &args.term).await?;
     if !args.no_fence {
         // The survivor may itself be fencing an even older cluster.
         let mut targets = Targets::load(&folder)?;

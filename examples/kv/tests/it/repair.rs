@@ -35,7 +35,8 @@ fn a_backup_is_restored_as_a_new_cluster_with_other_members() {
     first.address = address.clone();
     let dir = first.dir.to_str().unwrap().to_owned();
     let restore = ["restore", path, "--id", "7", "--address", &address, "--data-dir", &dir];
-    let said = kv(&restore).ok();
+    kv(&[&restore[..], &["--after-term", "5000000000"]].concat()).fails(5, "empty nodes could not join");
+    let said = kv(&[&restore[..], &["--after-term", "4000000000"]].concat()).ok();
     assert!(
         said.contains(&format!("kv serve --id 7 --cluster kv --listen {address} --data-dir {dir}")),
         "{said}"
@@ -48,6 +49,7 @@ fn a_backup_is_restored_as_a_new_cluster_with_other_members() {
     second.start(&["--join"]);
     add(&first, &second);
     second.kv(&["put", "new", "2"]).ok();
+    assert!(second.kv(&["status", "--json"]).out.contains("400000000"), "the term is above the floor");
     assert_eq!(second.kv(&["get", "a"]).ok(), "1\n");
     assert_eq!(cluster.kv(&["get", "a"]).ok(), "later\n");
 
