@@ -84,6 +84,9 @@ pub enum StartError {
     /// The stores are intact, but a newer or different program wrote them. Keep them, and run that program.
     #[error("this program cannot read the stored state: {0}")]
     Incompatible(String),
+    /// The stores or the network belong to another node or host. The data is intact: correct the id or the data directory.
+    #[error("{0}: the data is intact; use the same id for the node, its stores and its network")]
+    WrongId(String),
 }
 
 /// An error from [`Host::open`](crate::Host::open). Other groups are unaffected.

@@ -51,6 +51,7 @@ mod membership;
 mod message;
 mod metrics;
 mod network;
+mod owner;
 mod raft;
 mod receiver;
 mod request_network;
@@ -96,6 +97,7 @@ pub use metrics::{
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, Stranger, WriteTimes,
 };
 pub use network::{NetworkError, RaftNetwork};
+pub use owner::Owner;
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
 pub use receiver::Receiver;
 pub use request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};

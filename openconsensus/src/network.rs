@@ -39,6 +39,12 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static;
 
+    /// The cluster name and id that this network presents to peers, which are [checked](crate::Owner) once, at start. The default, `None`,
+    /// skips the check. A wrapper must forward it.
+    fn owner(&self) -> Option<crate::Owner> {
+        None
+    }
+
     /// Why a peer is unreachable, if known. It appears in the error when adding that peer fails. The default is `None`.
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
         let _ = peer;

@@ -82,6 +82,12 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     /// Returns a reader that sees every completed write, including later ones. Called at start.
     fn reader(&self) -> Self::Reader;
 
+    /// The cluster name and id that this log was opened with, which are [checked](crate::Owner) once, at start. The default, `None`,
+    /// skips the check. A wrapper must forward it.
+    fn owner(&self) -> Option<crate::Owner> {
+        None
+    }
+
     /// Loads the stored state. Called once, before any other I/O. A corrupt store must return an error that locates the
     /// corruption; it must never appear empty.
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend;
@@ -364,6 +370,12 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// The default, `None`, disables session writes.
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
         std::future::ready(Ok(None))
+    }
+
+    /// The cluster name and id that this state was opened with, which are [checked](crate::Owner) once, at start. The default, `None`,
+    /// skips the check. A wrapper must forward it.
+    fn owner(&self) -> Option<crate::Owner> {
+        None
     }
 
     /// Returns a future that resolves if background work, such as an fsync, fails. The node then stops without further

@@ -19,6 +19,12 @@ pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Lists the groups that have stores here, with their node ids. Called once, when the host starts.
     fn load(&self) -> impl Future<Output = io::Result<Vec<(GroupId, C::NodeId)>>> + MaybeSend;
 
+    /// The cluster name and id that the host's stores were opened with, which are [checked](crate::Owner) once, at start. The default, `None`,
+    /// skips the check. A wrapper must forward it.
+    fn owner(&self) -> Option<crate::Owner> {
+        None
+    }
+
     /// Opens a node's stores, creating them if needed. Once this returns, [`load`](Self::load) must list the node after
     /// a restart.
     fn open(

@@ -1,0 +1,80 @@
+//! `Owner`: the cluster name and node id that a store or network was created with, and the checks that they agree at start.
+
+use std::fmt;
+
+use crate::error::StartError;
+use crate::identity::StoreId;
+use crate::membership::Membership;
+use crate::type_config::TypeConfig;
+
+/// The cluster name and node id that a store or network was created with. A node or host compares them when it starts.
+///
+/// It fails with [`StartError::WrongId`] if the network has another id, unless the node is its cluster's only member. Other differences
+/// log the warning `raft.owner_mismatch`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Owner {
+    cluster: String,
+    node: String,
+}
+
+impl Owner {
+    /// Node or host `node` of the cluster named `cluster`. Ids are compared as they are displayed.
+    pub fn new(cluster: impl Into<String>, node: impl fmt::Display) -> Self {
+        Self { cluster: cluster.into(), node: node.to_string() }
+    }
+}
+
+/// Rejects a network that presents itself under another id: peers would reject its messages, or attribute them to another node.
+pub(crate) fn check_network(id: impl fmt::Display, network: Option<&Owner>) -> Result<(), StartError> {
+    match network {
+        Some(Owner { node, .. }) if *node != id.to_string() => {
+            Err(StartError::WrongId(format!("node {id} was given the network of node {node}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a log whose `store` id the membership records for another node.
+pub(crate) fn check_store<C: TypeConfig>(
+    id: C::NodeId,
+    store: StoreId,
+    membership: &Membership<C>,
+) -> Result<(), StartError> {
+    if store.is_none() || membership.names(id, store) {
+        return Ok(());
+    }
+    match membership.nodes().keys().find(|member| membership.store(**member) == Some(store)) {
+        Some(owner) => Err(StartError::WrongId(format!("node {id} was given the stores of node {owner}"))),
+        None => Ok(()),
+    }
+}
+
+/// Rejects stores that have nodes, but none of this host.
+pub(crate) fn check_host<C: TypeConfig>(
+    host: C::NodeId,
+    mut stored: impl Iterator<Item = C::NodeId>,
+) -> Result<(), StartError> {
+    match stored.next().map(C::host) {
+        Some(owner) if owner != host && stored.all(|id| C::host(id) != host) => {
+            Err(StartError::WrongId(format!("host {host} was given the stores of host {owner}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Warns of named `parts` that differ from `id` or from each other. A cluster can work that way if all its nodes are set up alike.
+pub(crate) fn warn_of_mismatches(id: impl fmt::Display, parts: &[(&str, Option<Owner>)]) {
+    let id = id.to_string();
+    let owners = || parts.iter().filter_map(|(part, owner)| Some((part, owner.as_ref()?)));
+    let Some((_, first)) = owners().next() else { return };
+    if owners().any(|(_, owner)| owner.node != id || owner.cluster != first.cluster) {
+        let owners: Vec<_> = owners()
+            .map(|(part, Owner { cluster, node })| format!("{part}: node {node} of cluster {cluster:?}"))
+            .collect();
+        tracing::warn!(
+            name: "raft.owner_mismatch", node = %id, owners = %owners.join("; "),
+            "the node, its stores and its network have different ids or cluster names; a store rejects snapshots from a store with \
+             another cluster name"
+        );
+    }
+}
