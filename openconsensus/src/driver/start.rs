@@ -10,6 +10,7 @@ use crate::engine::{Engine, Input, Recovered};
 use crate::error::StartError;
 use crate::message::Message;
 use crate::network::RaftNetwork;
+use crate::owner;
 use crate::runtime::AsyncRuntime;
 use crate::session::Sessions;
 use crate::storage::{RaftLogStorage, RaftStateMachine};
@@ -129,6 +130,18 @@ async fn start<C: TypeConfig>(
     let read_bytes_max = config.tuning.append_bytes_max;
     let (recovered, mut beginning) =
         recover(id, &runtime, read_bytes_max, state, &mut log, &mut state_machine).await?;
+    let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
+    owner::check_store(id, recovered.hard_state.store, membership)?;
+    // A host checks its network and stores once for all its nodes.
+    if place.is_none() {
+        // A cluster's only member does not use its network.
+        if !membership.nodes().keys().eq([&id]) {
+            owner::check_network(id, network.owner().as_ref())?;
+        }
+        let parts =
+            [("log", log.owner()), ("state machine", state_machine.owner()), ("network", network.owner())];
+        owner::warn_of_mismatches(id, &parts);
+    }
     let sizes = log_sizes::sample(&mut beginning, recovered.purged.index + 1..recovered.last.index + 1).await;
     let reader = beginning.log;
     let recovered = Recovered { is_watched: place.is_some(), ..recovered };
