@@ -182,6 +182,7 @@ struct Running {
     queue: Arc<Queue<Request>>,
     shared: Arc<Shared>,
     report: OpenReport,
+    identity: Identity,
     reading: Worker<Reading>,
     writing: Option<JoinHandle<()>>,
 }
@@ -206,7 +207,7 @@ impl Running {
         let queue = Arc::new(Queue::new());
         let writing = threads::start(queue.clone(), writer, stock, shared.clone(), options, disk_lock);
         let writing = Some(writing.map_err(|error| about.io(error))?);
-        Ok(Self { queue, shared, report, reading, writing })
+        Ok(Self { queue, shared, report, identity: owner.identity.clone(), reading, writing })
     }
 }
 
@@ -253,6 +254,10 @@ impl View {
 
     pub(crate) fn report(&self) -> &OpenReport {
         &self.running.report
+    }
+
+    pub(crate) fn owner(&self) -> openconsensus::Owner {
+        openconsensus::Owner::new(&self.running.identity.cluster, &self.running.identity.node)
     }
 
     pub(crate) fn reader<C: TypeConfig, K: EntryCodec<C>>(&self) -> WalReader<C, K> {

@@ -126,6 +126,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
         self.view.reader()
     }
 
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        Some(self.view.owner())
+    }
+
     fn command_guard(&self) -> Option<CommandGuard<C>> {
         Some(CommandGuard::of::<K>())
     }
