@@ -36,6 +36,7 @@ pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
     reader: StateReader<C>,
     opened: Opened<C>,
     path: PathBuf,
+    identity: Identity,
 }
 
 impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
@@ -67,13 +68,14 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
         let (name, health) = (path.display().to_string(), checked.layers.health.clone());
         let io = |error| About(&path).io(error);
         checked.clean()?;
+        let identity = checked.header.identity.clone();
         let reader = StateReader::closed();
         let state = State::new(checked, application, reader.clone()).map_err(io)?;
         let worker = Worker::spawn("fjall state", name.as_str(), state).map_err(io)?;
         let sender = Sender::spawn("fjall sending", &name).map_err(io)?;
         let handle = worker.handle().clone();
         health.on_failure(move |error| handle.fail(error));
-        Ok(Self { worker, sender, reader, opened, path })
+        Ok(Self { worker, sender, reader, opened, path, identity })
     }
 
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
@@ -98,6 +100,10 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
 impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine<C, A> {
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend {
         self.worker.handle().call(|state| Ok(state.applied_state()))
+    }
+
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node))
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
