@@ -13,7 +13,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use openconsensus::{DeploymentId, EntryCodec, GroupId, Groups, HostOptions, PostcardCodec, StoreId};
+use openconsensus::{DeploymentId, EntryCodec, GroupId, Groups, HostOptions, Owner, PostcardCodec, StoreId};
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::Worker;
 use openconsensus_store_state::StoreKind;
@@ -55,6 +55,7 @@ use writer::Fsync;
 pub struct RedbGroups<C: SendConfig, K: EntryCodec<C> = PostcardCodec> {
     store: Arc<Store<C>>,
     log: HostLog<C, K>,
+    owner: Owner,
 }
 
 /// What the handles and the state machines share. The threads stand first: their tasks use `states`, so they end before it closes.
@@ -197,6 +198,10 @@ impl<C: SendConfig, K: EntryCodec<C>> Groups<C> for RedbGroups<C, K> {
         Ok(self.store.registry.nodes())
     }
 
+    fn owner(&self) -> Option<Owner> {
+        Some(self.owner.clone())
+    }
+
     /// Unlike an invitation, this call may reuse the id of a removed node, for example to restore a backup. The node gets a new store
     /// id, so its former group does not mistake it for the old one.
     async fn open(&self, group: GroupId, id: C::NodeId) -> io::Result<(WalLog<C, K>, GroupStateMachine<C>)> {
@@ -244,7 +249,7 @@ impl<C: SendConfig, K: EntryCodec<C>> Groups<C> for RedbGroups<C, K> {
 
 impl<C: SendConfig, K: EntryCodec<C>> Clone for RedbGroups<C, K> {
     fn clone(&self) -> Self {
-        Self { store: self.store.clone(), log: self.log.clone() }
+        Self { store: self.store.clone(), log: self.log.clone(), owner: self.owner.clone() }
     }
 }
 

@@ -36,6 +36,7 @@ pub struct RedbLog<C: SendConfig> {
     reading: Worker<LogReading>,
     state: LogState<C>,
     codec: &'static Codec<C>,
+    identity: Identity,
 }
 
 impl<C: StoredConfig> RedbLog<C> {
@@ -94,7 +95,7 @@ impl<C: SendConfig> RedbLog<C> {
     }
 
     pub(crate) fn start(checked: CheckedLog<C>) -> Result<Self, OpenError> {
-        let path = checked.path.clone();
+        let (path, identity) = (checked.path.clone(), checked.identity.clone());
         let about = About(&path);
         let file = checked.accept()?;
         let (codec, integrity) = (file.codec, file.integrity.clone());
@@ -106,7 +107,7 @@ impl<C: SendConfig> RedbLog<C> {
         let writer = Worker::spawn("redb log", name.as_str(), file).map_err(|error| about.io(error))?;
         let handle = writer.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { writer, reading, state, codec })
+        Ok(Self { writer, reading, state, codec, identity })
     }
 
     /// The state of the log when it was opened.
@@ -120,6 +121,10 @@ impl<C: SendConfig> RaftLogStorage<C> for RedbLog<C> {
 
     fn reader(&self) -> RedbLogReader<C> {
         RedbLogReader::new(self.reading.handle().clone(), self.codec)
+    }
+
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node))
     }
 
     fn command_guard(&self) -> Option<CommandGuard<C>> {

@@ -48,6 +48,7 @@ pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     opened: Opened<C>,
     integrity: Integrity,
     name: String,
+    identity: Identity,
 }
 
 impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
@@ -126,7 +127,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
     }
 
     pub(crate) fn start(checked: CheckedState<C, A>) -> Result<Self, OpenError> {
-        let path = checked.path.clone();
+        let (path, identity) = (checked.path.clone(), checked.identity.clone());
         let about = About(&path);
         let (opened, codec, integrity) =
             (checked.opened.clone(), checked.codec, checked.verified.integrity());
@@ -140,7 +141,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let reader = StateReader::new(database, Source::Whole { unseen, show }, integrity.clone(), codec);
         let handle = worker.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { worker, sending, reader, opened, integrity, name })
+        Ok(Self { worker, sending, reader, opened, integrity, name, identity })
     }
 
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
@@ -166,6 +167,10 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
 
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend {
         self.worker.handle().call(|state| Ok(state.applied_state()))
+    }
+
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node))
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
-use openconsensus::{EntryCodec, GroupId, LogState};
+use openconsensus::{EntryCodec, GroupId, LogState, Owner};
 use openconsensus_store_common::{Identity, files};
 use openconsensus_store_state::StoreKind;
 use openconsensus_store_state::snapshot::{Folder, Sender};
@@ -55,7 +55,7 @@ pub(super) fn open<C: SendConfig, K: EntryCodec<C>>(
     let log =
         HostLog::open_checked(&log_dir, identity, &options.wal, |logs| checked.check_logs(&log_dir, logs))?;
     let store = catch_damage(&path, || checked.accept(Box::new(application), &identity.cluster, options))?;
-    Ok(RedbGroups { store: Arc::new(store), log })
+    Ok(RedbGroups { store: Arc::new(store), log, owner: Owner::new(&identity.cluster, &identity.node) })
 }
 
 /// A database that this program can use. Dropping it leaves existing files unchanged.

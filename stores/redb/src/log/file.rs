@@ -58,6 +58,7 @@ impl Cursors {
 /// A log that this program can use. Dropping it leaves an existing file unchanged.
 pub(crate) struct CheckedLog<C: SendConfig> {
     pub(super) path: PathBuf,
+    pub(super) identity: Identity,
     verified: VerifiedDatabase,
     codec: &'static Codec<C>,
     cursors: Cursors,
@@ -90,7 +91,15 @@ impl<C: SendConfig> CheckedLog<C> {
             let hard_state = hard_state.map_err(|error| about.io(error))?;
             let cursors = Cursors::read(&transaction).map_err(|error| about.io(error))?;
             let unswept = check(&transaction, codec, cursors, &path)?;
-            Ok(Self { path: path.clone(), verified, codec, cursors, hard_state, unswept })
+            Ok(Self {
+                path: path.clone(),
+                identity: identity.clone(),
+                verified,
+                codec,
+                cursors,
+                hard_state,
+                unswept,
+            })
         })
     }
 

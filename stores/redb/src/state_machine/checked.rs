@@ -30,7 +30,7 @@ pub(crate) struct CheckedState<C: SendConfig, A> {
     pub(super) tables: Arc<[StateTable]>,
     pub(super) changes: TableChanges,
     pub(super) folder: Folder,
-    pub(super) cluster: String,
+    pub(super) identity: Identity,
     pub(super) options: Options,
 }
 
@@ -61,7 +61,7 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
             let opened = read_opened(&transaction, Scope::Whole, codec).map_err(|error| about.io(error))?;
             check_sessions(&transaction, Scope::Whole, codec, about)?;
             drop(transaction);
-            let (path, cluster, options) = (path.clone(), identity.cluster.clone(), options.clone());
+            let (path, identity, options) = (path.clone(), identity.clone(), options.clone());
             let state = Self {
                 opened,
                 verified,
@@ -71,7 +71,7 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
                 tables,
                 changes,
                 folder,
-                cluster,
+                identity,
                 options,
             };
             state.check_snapshot(about)?;

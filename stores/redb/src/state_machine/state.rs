@@ -71,7 +71,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             applied: opened.applied,
             current: opened.current,
             folder,
-            cluster: checked.cluster,
+            cluster: checked.identity.cluster,
             options,
             unsynced: Unsynced::nothing(&path),
         })
