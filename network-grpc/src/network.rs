@@ -252,6 +252,10 @@ where
         transfer.run::<K>()
     }
 
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        Some(openconsensus::Owner::new(&self.shared.local.config.cluster, self.shared.local.id))
+    }
+
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
         self.last_error(peer).map(|error| error.kind.with(AnyError::error(error.text)))
     }

@@ -74,6 +74,10 @@ where
         transfer
     }
 
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        self.network.owner()
+    }
+
     fn command_guard(&self) -> Option<CommandGuard<C>> {
         self.network.command_guard()
     }

@@ -27,6 +27,13 @@ impl RaftLogStorage<Kv> for Log {
         }
     }
 
+    fn owner(&self) -> Option<openconsensus::Owner> {
+        match self {
+            Self::Wal(log) => log.owner(),
+            Self::Redb(log) => log.owner(),
+        }
+    }
+
     fn command_guard(&self) -> Option<CommandGuard<Kv>> {
         match self {
             Self::Wal(log) => log.command_guard(),
