@@ -7,6 +7,7 @@ mod connector;
 mod door;
 mod links;
 mod messages;
+mod owner;
 mod resolver;
 mod snapshots;
 mod streams;

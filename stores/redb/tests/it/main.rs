@@ -18,6 +18,7 @@ mod log_contract;
 mod log_crash;
 mod log_full_disk;
 mod open;
+mod owners;
 mod rollback;
 mod room;
 mod snapshot_damage;
