@@ -43,6 +43,7 @@ mod entry;
 mod error;
 #[cfg(feature = "metrics")]
 pub mod export;
+mod first_term;
 pub mod guide;
 mod host;
 mod identity;
@@ -72,7 +73,6 @@ pub use codec::{CodecError, CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use config::{Config, Tuning, ValidConfig};
-pub use driver::first_term::RepairOptions;
 pub use driver::repair::{
     LatestLog, latest_log, recover_cluster, recover_cluster_with, restore_cluster, restore_cluster_with,
 };
@@ -83,6 +83,7 @@ pub use error::{
     OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError, WaitError,
     WriteError,
 };
+pub use first_term::RepairOptions;
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
 pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
 pub use leadership::LeadershipEvent;

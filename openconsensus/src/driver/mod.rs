@@ -20,7 +20,7 @@ mod write;
 
 pub(crate) use hosting::place::{Common, Place};
 pub(crate) use hosting::{monitor, watchers};
-pub(crate) use recovery::{first_term, repair};
+pub(crate) use recovery::repair;
 pub(crate) use snapshot::outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
 pub(crate) use start::{Workers, start_alone};
 pub(crate) use state::item::{Item, Reader, Recall, Request, SchemaQuery, Schemas};

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use crate::clock::Clock;
 use crate::entry::{Entry, HardState, Index, LogId, Payload, Term};
 use crate::error::{RepairError, StartError};
+use crate::first_term::{RepairOptions, first_term, term_min};
 use crate::identity::{ClusterId, StoreId};
 use crate::membership::Membership;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
 use crate::type_config::TypeConfig;
 
-use super::first_term::{RepairOptions, term_min};
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
 
 /// How much of the log is read at once.
@@ -204,7 +204,7 @@ where
     let (found, _reader) = recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
     let HardState { term, commit, .. } = found.first_hard_state().unwrap_or(found.hard_state);
     // The old store may have a vote in this term, and peers that wait for it.
-    let (term, store) = (term_min.max(term + 1), StoreId::new(runtime.random_bits()));
+    let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
     let hard_state = HardState { term, commit, store, ..HardState::default() };
     log.save_hard_state(hard_state).await.map_err(log_error("naming the store"))?;
     let cluster = ClusterId::new(runtime.random_bits());

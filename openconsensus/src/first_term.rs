@@ -30,12 +30,17 @@ impl RepairOptions {
 }
 
 /// The lowest term in which a cluster that is created at `now` may start.
-pub(super) fn term_min(options: &RepairOptions, now: SystemTime) -> Result<Term, RepairError> {
+pub(crate) fn term_min(options: &RepairOptions, now: SystemTime) -> Result<Term, RepairError> {
     if FIRST_TERM_MAX <= options.after_term {
         return Err(RepairError::TermTooHigh { term: options.after_term, max: FIRST_TERM_MAX - 1 });
     }
     let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
     Ok(seconds.clamp(options.after_term + 1, FIRST_TERM_MAX))
+}
+
+/// The first term of a cluster that is created from stores in term `stored`.
+pub(crate) fn first_term(stored: Term, term_min: Term) -> Term {
+    term_min.max(stored + 1)
 }
 
 #[cfg(test)]
