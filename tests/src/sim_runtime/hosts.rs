@@ -92,6 +92,8 @@ struct Slot<C: TypeConfig<NodeId = u64>, S> {
     /// The process of a host that reads its stores and does not run yet.
     starting: Option<SimRuntime>,
     is_stopping: bool,
+    /// Whether its disk is a copy of another host's.
+    has_copy: bool,
     running: Option<Running<C, S>>,
 }
 
@@ -156,6 +158,27 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     ///
     /// When it runs already.
     pub async fn try_start(&self, id: u64) -> Result<bool, StartError> {
+        match self.start_once(id).await {
+            // The operator corrects that with an empty disk.
+            Err(error) if self.is_rejected_copy(id, &error) => {
+                self.replace_disk(id, None);
+                self.start_once(id).await
+            }
+            started => started,
+        }
+    }
+
+    /// Gives host `id` an empty disk, or a copy of that of host `copied`.
+    pub(super) fn replace_disk(&self, id: u64, copied: Option<u64>) {
+        self.shared.program.replace_disk(id, copied);
+        self.slot(id, |slot| slot.has_copy = copied.is_some());
+    }
+
+    fn is_rejected_copy(&self, id: u64, error: &StartError) -> bool {
+        matches!(error, StartError::WrongId(_)) && self.slot(id, |slot| slot.has_copy)
+    }
+
+    async fn start_once(&self, id: u64) -> Result<bool, StartError> {
         let shared = &self.shared;
         let (runtime, disks) = self.begin_start(id);
         let failed_before = disks.failed();
@@ -178,7 +201,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             Ok(Ok(_)) | Err(oneshot::Canceled) => return Ok(false),
             Ok(Err(error)) => {
                 shared.world.note(format_args!("n{id} does not start: {error}"));
-                if self.slot(id, |slot| slot.disks.failed()) == failed_before {
+                if self.slot(id, |slot| slot.disks.failed()) == failed_before
+                    && !self.is_rejected_copy(id, &error)
+                {
                     lock(&shared.violations).push(format!("host {id} does not start: {error}"));
                 }
                 return Err(error);
@@ -382,7 +407,7 @@ impl<C: TypeConfig<NodeId = u64>, S> Slot<C, S> {
         let disks = Disks::new(world, options, id);
         let is_skewed = options.has_skewed_clocks;
         let clock = if is_skewed { NodeClock::skewed(&mut world.generator()) } else { NodeClock::exact() };
-        Self { clock, disks, starting: None, is_stopping: false, running: None }
+        Self { clock, disks, starting: None, is_stopping: false, has_copy: false, running: None }
     }
 }
 

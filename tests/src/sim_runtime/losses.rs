@@ -106,7 +106,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
         let copied = other.map_or_else(String::new, |other| format!(", and gets a copy of that of n{other}"));
         self.world().note(format_args!("n{id} has lost its disk{copied}"));
-        self.shared.program.replace_disk(id, other);
+        self.replace_disk(id, other);
         self.seen.oracle.count(|coverage| coverage.disks_lost += 1);
         let cluster = self.clone();
         self.world().spawn(async move {
