@@ -1,34 +1,53 @@
-//! One fjall database. All calls to fjall are here.
+//! One fjall database. All calls to fjall and to its tree, lsm-tree, are in this module.
 //!
 //! Rows enter only by ingestion, which is atomic and durable. fjall's journal would write them once more, and its recovery cannot tell a
-//! torn write from corruption. fjall neither keeps up compaction nor applies backpressure for ingestions, so the store does both, and
-//! fjall runs no threads.
+//! torn write from corruption. fjall neither keeps up compaction nor applies backpressure for ingestions, so the store does both.
+//!
+//! fjall creates the database, and the store then opens the tree of its keyspace directly. fjall would open it with the options that it
+//! was created with, and would delete compacted files only after later ingestions.
 
-use std::fs;
+mod compaction;
+mod verify;
+mod version;
+
+use std::fs::{self, File};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use fjall::compaction::Leveled;
-use fjall::config::CompressionPolicy;
-use fjall::{AbstractTree, Keyspace, KeyspaceCreateOptions, LsmError, Readable, Slice};
+use fjall::{KeyspaceCreateOptions, Slice};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::{CompressionPolicy, PartitioningPolicy, PinningPolicy};
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
 use openconsensus_store_common::invalid_data;
 
 use crate::buffer::Change;
 use crate::directory::{Directory, sync_directory};
 use crate::keys::Span;
 
+use compaction::{LEVEL_0_FILES, Levels};
+use version::Version;
+
 const KEYSPACE: &str = "state";
+/// The directories of fjall's list of keyspaces, and of [`KEYSPACE`].
+const TREES: [&str; 2] = ["0", "1"];
 /// Table files that stay open. fjall's default would use most of the usual limit of 1024.
 const OPEN_FILES_MAX: usize = 128;
+const TABLE_FILE_BYTES: u64 = 64 << 20;
+/// Compaction keeps neither overwritten rows nor old versions: each reader holds its own [`Version`].
+const KEEP_NO_HISTORY: SeqNo = SeqNo::MAX;
+
+/// The rows between two ingestions. A compaction replaces the version by one with the same rows.
+type Content = Arc<RwLock<Arc<Version>>>;
 
 /// One generation of the state.
 pub(crate) struct Database {
-    keyspace: Keyspace,
-    fjall: fjall::Database,
-    /// Dropped last, when fjall has closed its files.
+    /// Locked while an ingestion finishes, so that no content gets a version with later rows.
+    latest: Mutex<Content>,
+    tree: AnyTree,
+    /// Dropped last, when the tree has closed its files.
     files: Files,
 }
 
@@ -51,11 +70,11 @@ impl Database {
             fs::remove_dir_all(&path)?;
         }
         openconsensus_store_common::files::create_dir(&path)?;
-        let database =
-            Self::start(Files { path, is_kept: false.into(), _directory: directory.clone() }, cache_bytes)?;
+        let files = Files { path, is_kept: false.into(), _directory: directory.clone() };
+        create_files(&files.path)?;
         // fjall does not fsync the names of its keyspaces' directories.
-        sync_directory(&database.files.path.join("keyspaces"))?;
-        Ok(database)
+        sync_directory(&files.path.join("keyspaces"))?;
+        Self::start(files, cache_bytes)
     }
 
     /// Opens an existing database. fjall deletes the files that its manifests do not name.
@@ -65,24 +84,31 @@ impl Database {
         cache_bytes: u64,
     ) -> io::Result<Arc<Self>> {
         let path = directory.database(generation);
-        read_required(&path.join("version"))?;
-        // The first is fjall's list of keyspaces.
-        for keyspace in ["0", "1"] {
-            verify_manifest(&path.join("keyspaces").join(keyspace))?;
+        verify::read_required(&path.join("version"))?;
+        for keyspace in TREES.map(|name| path.join("keyspaces").join(name)) {
+            verify::keyspace(&keyspace)?;
+            // A killed process may have left `current` unsynced, and fjall is about to delete what its predecessor names.
+            sync_directory(&keyspace)?;
         }
         Self::start(Files { path, is_kept: true.into(), _directory: directory.clone() }, cache_bytes)
     }
 
     fn start(files: Files, cache_bytes: u64) -> io::Result<Arc<Self>> {
-        // Otherwise the format would depend on whether another crate enables fjall's `lz4`.
-        let options =
-            || KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());
-        let (keyspace, fjall) = guarded(|| {
-            let builder = fjall::Database::builder(&files.path).cache_size(cache_bytes);
-            let fjall = builder.max_cached_files(Some(OPEN_FILES_MAX)).worker_threads_unchecked(0).open()?;
-            Ok((fjall.keyspace(KEYSPACE, options)?, fjall))
-        })?;
-        Ok(Arc::new(Self { keyspace, fjall, files }))
+        let (path, next) = (files.path.join("keyspaces").join(TREES[1]), SequenceNumberCounter::default());
+        let config = Config::new(path, next.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
+            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
+            // Otherwise the format would depend on whether another crate enables fjall's `lz4`.
+            .data_block_compression_policy(CompressionPolicy::disabled())
+            // A whole filter or index can exceed a shard of the cache, and then every get reads it again.
+            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+            .index_block_partitioning_policy(PartitioningPolicy::all(true))
+            // Affects only the unpartitioned filters of earlier releases.
+            .filter_block_pinning_policy(PinningPolicy::all(true));
+        let tree = guarded(|| config.open())?;
+        next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
+        let latest = Mutex::new(Arc::new(RwLock::new(Version::of(&tree))));
+        Ok(Arc::new(Self { latest, tree, files }))
     }
 
     /// Sets whether the files outlive this value.
@@ -92,7 +118,7 @@ impl Database {
 
     /// Adds changes, which must be in key order, in one atomic and durable step.
     pub(crate) fn ingest(&self, changes: impl Iterator<Item = io::Result<Change>>) -> io::Result<()> {
-        let mut ingestion = self.keyspace.start_ingestion().map_err(io_error)?;
+        let mut ingestion = self.tree.ingestion().map_err(io_error)?;
         for change in changes {
             match change? {
                 (key, Some(value)) => ingestion.write(key, value),
@@ -100,26 +126,62 @@ impl Database {
             }
             .map_err(io_error)?;
         }
-        ingestion.finish().map_err(io_error)
+        let mut latest = self.latest();
+        ingestion.finish().map_err(io_error)?;
+        *latest = Arc::new(RwLock::new(Version::of(&self.tree)));
+        Ok(())
     }
 
-    /// Runs one compaction. Returns false if none was due.
-    pub(crate) fn compact(&self) -> io::Result<bool> {
-        let tree = &self.keyspace.tree;
-        let before = tree.current_version().id();
-        let unseen_below = self.fjall.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        guarded(|| Ok(tree.compact(Arc::new(Leveled::default()), unseen_below)?))?;
-        Ok(tree.current_version().id() != before)
+    /// Runs one compaction, and deletes its inputs unless an older view holds them. Returns false if none was due.
+    ///
+    /// `state_bytes` is the size of a snapshot of the stored rows, if one was just built.
+    pub(crate) fn compact(&self, state_bytes: Option<u64>) -> io::Result<bool> {
+        let (before, levels) = (self.tree.current_version().id(), self.levels());
+        let has_changed = || self.tree.current_version().id() != before;
+        let is_full =
+            levels.needs_full_compaction() || state_bytes.is_some_and(|bytes| levels.exceeds_state(bytes));
+        if !is_full {
+            let leveled =
+                Leveled::default().with_l0_threshold(LEVEL_0_FILES).with_table_target_size(TABLE_FILE_BYTES);
+            guarded(|| self.tree.compact(Arc::new(leveled), KEEP_NO_HISTORY))?;
+        }
+        // Leveled compaction does nothing if it finds no step for its fullest level. A flush must not wait for ever.
+        if is_full || (levels.is_backlogged() && !has_changed()) {
+            guarded(|| self.tree.major_compact(TABLE_FILE_BYTES, KEEP_NO_HISTORY))?;
+        }
+        let latest = self.latest();
+        let new = Version::of(&self.tree);
+        let old = std::mem::replace(&mut *latest.write().unwrap_or_else(PoisonError::into_inner), new);
+        drop(latest);
+        // Outside the locks: this deletes files.
+        drop(old);
+        Ok(has_changed())
     }
 
-    /// How many ingestions await compaction. Each one slows down reads.
-    pub(crate) fn uncompacted_runs(&self) -> usize {
-        self.keyspace.tree.l0_run_count()
+    /// Whether an ingestion must wait for [`compact`](Self::compact), to bound disk space and the cost of a read.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.levels().is_backlogged()
     }
 
     /// The rows as of now.
     pub(crate) fn stored(self: &Arc<Self>) -> Stored {
-        Stored { snapshot: self.fjall.snapshot(), database: self.clone() }
+        Stored { content: self.latest().clone(), database: self.clone() }
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Content> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn levels(&self) -> Levels {
+        let version = self.tree.current_version();
+        let last_bytes = version.iter_levels().last().map_or(0, |level| level.size());
+        Levels {
+            runs: version.iter_levels().map(|level| level.run_count()).sum(),
+            level_0_runs: version.l0().run_count(),
+            level_0_files: version.l0().table_count(),
+            upper_bytes: version.iter_levels().map(|level| level.size()).sum::<u64>() - last_bytes,
+            last_bytes,
+        }
     }
 }
 
@@ -136,64 +198,60 @@ impl Drop for Files {
 /// The rows of a database at one moment.
 #[derive(Clone)]
 pub(crate) struct Stored {
-    snapshot: fjall::Snapshot,
+    content: Content,
     pub(crate) database: Arc<Database>,
 }
 
 impl Stored {
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        self.snapshot.get(&self.database.keyspace, key).map_err(io_error)
+        self.version().get(key).map_err(io_error)
     }
 
     pub(crate) fn scan(
         &self,
         span: Span,
     ) -> impl DoubleEndedIterator<Item = io::Result<(Slice, Slice)>> + use<> {
-        self.snapshot.range(&self.database.keyspace, span).map(|row| row.into_inner().map_err(io_error))
+        self.version().scan(&span).map(|row| row.map_err(io_error))
+    }
+
+    fn version(&self) -> Arc<Version> {
+        self.content.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// fjall stores the checksum of a manifest, but does not verify it. It would delete the files that a corrupt one omits, and the whole
-/// keyspace if `current` is missing.
-fn verify_manifest(keyspace: &Path) -> io::Result<()> {
-    let path = keyspace.join("current");
-    let current = read_required(&path)?;
-    let fields = current.split_first_chunk().and_then(|(number, rest)| Some((*number, *rest.first_chunk()?)));
-    let (number, checksum) =
-        fields.ok_or_else(|| invalid_data(format!("{} is truncated", path.display())))?;
-    let path = keyspace.join(format!("v{}", u64::from_le_bytes(number)));
-    if xxhash_rust::xxh3::xxh3_128(&read_required(&path)?) != u128::from_le_bytes(checksum) {
-        return Err(invalid_data(format!("the checksum of {} is wrong", path.display())));
-    }
-    // A killed process may have left `current` unsynced, and fjall is about to delete what its predecessor names.
-    sync_directory(keyspace)
-}
-
-fn read_required(path: &Path) -> io::Result<Vec<u8>> {
-    fs::read(path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => invalid_data(format!("{} is missing", path.display())),
-        _ => error,
-    })
+/// Creates a database with one empty keyspace. Only earlier releases use the options that fjall stores in it.
+fn create_files(path: &Path) -> io::Result<()> {
+    let options =
+        || KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());
+    let database = fjall::Database::builder(path).worker_threads_unchecked(0).open();
+    database.and_then(|database| database.keyspace(KEYSPACE, options).map(drop)).map_err(
+        |error| match error {
+            fjall::Error::Io(error) => error,
+            fjall::Error::Storage(error) => io_error(error),
+            error => io::Error::other(error),
+        },
+    )?;
+    // fjall preallocates 64 MiB for the journal, which stays empty.
+    File::options().write(true).open(path.join("0.jnl"))?.set_len(0)
 }
 
 /// Turns a panic of fjall, which some corrupt files cause, into an error. The caller stops using the database.
-fn guarded<T>(call: impl FnOnce() -> fjall::Result<T>) -> io::Result<T> {
+fn guarded<T>(call: impl FnOnce() -> lsm_tree::Result<T>) -> io::Result<T> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(result) => result.map_err(io_error),
         Err(_) => Err(invalid_data("fjall panicked while it read its files")),
     }
 }
 
-fn io_error(error: fjall::Error) -> io::Error {
+fn io_error(error: lsm_tree::Error) -> io::Error {
     match error {
-        fjall::Error::Io(error) | fjall::Error::Storage(LsmError::Io(error)) => match error.kind() {
+        lsm_tree::Error::Io(error) => match error.kind() {
             // A short file, or a corrupt offset.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput => {
                 invalid_data(format!("a file of the database is truncated or corrupt ({error})"))
             }
             _ => error,
         },
-        fjall::Error::Locked => io::Error::new(io::ErrorKind::ResourceBusy, "the database is in use"),
         error => invalid_data(format!("the database fails fjall's integrity check ({error})")),
     }
 }

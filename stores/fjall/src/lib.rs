@@ -18,12 +18,12 @@
 //!
 //! # Corruption
 //!
-//! Opening verifies the header and fjall's manifests. fjall verifies each block that it reads from disk. So **a read returns the bytes
-//! that were written, or an error**.
+//! Opening verifies the header, fjall's manifests, and the table of contents of each file. fjall verifies each block that it reads from
+//! disk. So **a read returns the bytes that were written, or an error**.
 //!
 //! | corruption of | result |
 //! | --- | --- |
-//! | the header, a manifest, or a block that opening reads | [`OpenError::Damaged`] |
+//! | the header, a manifest, a table of contents, or a block that opening reads | [`OpenError::Damaged`] |
 //! | any other block | The read, snapshot or compaction that finds it fails. The node stops, even if the application ignores the error |
 //! | a snapshot file | The store sends no corrupt chunk, and the node builds a new snapshot |
 //!

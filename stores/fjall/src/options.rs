@@ -6,7 +6,7 @@ use openconsensus_wal::WalOptions;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// The block cache. Default 256 MiB.
+    /// The block cache. It has four shards per core, and holds no block that exceeds 80 % of a shard. Default 256 MiB.
     pub cache_bytes: u64,
     /// Flushes the write buffer at this size. A lower value shortens replay after a crash, and causes more compaction. The store holds
     /// two buffers, and an old view or a snapshot in progress holds up to two more. Default 64 MiB.

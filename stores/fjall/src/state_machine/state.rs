@@ -48,6 +48,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     pub(super) fn new(checked: Checked<C>, application: A, reader: StateReader<C>) -> io::Result<Self> {
         let Checked { directory, header, layers, applied, codec, folder, options } = checked;
         let tree = Tree::start(layers, applied.last_applied.index)?;
+        // The last run may have stopped between a snapshot and its compaction.
+        if let Some(current) = header.current.as_ref().filter(|it| it.last() == applied.last_applied) {
+            tree.shrink_to(current.size_bytes);
+        }
         let state = Self {
             application,
             applied,
@@ -150,6 +154,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             return Ok(Err(error));
         }
         self.commit(self.header.generation, current)?;
+        self.tree.shrink_to(built.size_bytes);
         Ok(Ok(meta))
     }
 

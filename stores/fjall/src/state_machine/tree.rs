@@ -15,8 +15,7 @@ use crate::health::Health;
 use crate::rows::Direction;
 use crate::tables::Layers;
 
-/// A flush waits while this many earlier ones await compaction. `apply` waits in turn once the next buffer is full.
-const UNCOMPACTED_RUNS_MAX: usize = 12;
+/// A flush waits while compaction is backlogged. `apply` waits in turn once the next buffer is full.
 const BACKPRESSURE_POLL: Duration = Duration::from_millis(5);
 
 /// The layers of one database, and their threads.
@@ -36,6 +35,7 @@ impl Tree {
             database: layers.stored.database.clone(),
             health: layers.health.clone(),
             is_due: true,
+            state_bytes: None,
         };
         let compactor = Worker::spawn("fjall compaction", "compaction", compactor)?;
         Ok(Self { layers: Arc::new(layers), durable, flush: None, compactor })
@@ -70,7 +70,7 @@ impl Tree {
             ..Layers::clone(&self.layers)
         });
         let thread = thread::Builder::new().name("fjall flush".into()).spawn(move || {
-            while UNCOMPACTED_RUNS_MAX <= database.uncompacted_runs() {
+            while database.is_backlogged() {
                 health.check()?;
                 thread::sleep(BACKPRESSURE_POLL);
             }
@@ -85,6 +85,15 @@ impl Tree {
         })?;
         self.flush = Some((thread, index));
         Ok(())
+    }
+
+    /// Frees the space of deleted rows, if the database far exceeds `state_bytes`: the size of a snapshot of its rows. No cheaper
+    /// measure sees how large the deleted or overwritten rows were.
+    pub(super) fn shrink_to(&self, state_bytes: u64) {
+        drop(self.compactor.handle().call(move |compactor| {
+            (compactor.is_due, compactor.state_bytes) = (true, Some(state_bytes));
+            Ok(())
+        }));
     }
 
     /// Waits for the flush in progress, if any.
@@ -109,6 +118,8 @@ struct Compactor {
     database: Arc<Database>,
     health: Health,
     is_due: bool,
+    /// The size of a snapshot that no compaction has considered yet.
+    state_bytes: Option<u64>,
 }
 
 impl Work for Compactor {
@@ -117,7 +128,8 @@ impl Work for Compactor {
     }
 
     fn idle(&mut self) -> io::Result<()> {
-        self.is_due = self.database.compact().inspect_err(|error| self.health.fail(error))?;
+        let compacted = self.database.compact(self.state_bytes.take());
+        self.is_due = compacted.inspect_err(|error| self.health.fail(error))?;
         Ok(())
     }
 }

@@ -90,6 +90,61 @@ fn a_flipped_bit_in_the_manifest_is_detected() {
     }
 }
 
+/// Flips the top bit of each of the last `bytes` bytes of every file. In a length, that asks for the largest allocation.
+fn flip_each_byte(bytes: usize) {
+    let (dir, expected) = written(10);
+    let mut detected = 0;
+    for (path, intact) in files(dir.path()).unwrap() {
+        let path = dir.path().join(path);
+        for at in intact.len().saturating_sub(bytes)..intact.len() {
+            let mut damaged = intact.clone();
+            damaged[at] ^= 0x80;
+            fs::write(&path, damaged).unwrap();
+            match open(dir.path()).map(|machine| contents(&machine.reader().view().unwrap())) {
+                Ok(Ok(found)) => assert!(found == expected, "{path:?}, byte {at}: wrong rows"),
+                Ok(Err(error)) => assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{path:?}, byte {at}"),
+                Err(OpenError::Damaged { .. }) => detected += 1,
+                Err(error) => panic!("{path:?}, byte {at}: {error}"),
+            }
+        }
+        fs::write(&path, intact).unwrap();
+    }
+    assert!(1000 < detected, "only {detected} errors");
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_flipped_bit_near_the_end_of_any_file_is_detected_or_harmless() {
+    flip_each_byte(500);
+}
+
+#[test]
+fn a_corrupt_section_count_is_an_error_that_names_the_file() {
+    let (dir, _) = written(10);
+    let mut tables = files(dir.path()).unwrap();
+    tables.retain(|path, _| path.parent().unwrap().ends_with("tables"));
+    assert!(2 <= tables.len());
+    for (path, intact) in tables {
+        let (path, mut damaged) = (dir.path().join(path), intact.clone());
+        damaged[intact.windows(4).rposition(|bytes| bytes == b"TOC!").unwrap() + 7] ^= 0x80;
+        fs::write(&path, damaged).unwrap();
+        let error = open(dir.path()).unwrap_err();
+        assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+        let name = Path::new("tables").join(path.file_name().unwrap());
+        assert!(error.to_string().contains(name.to_str().unwrap()), "{error}");
+        fs::write(&path, intact).unwrap();
+    }
+}
+
+#[test]
+fn a_table_file_that_a_crash_left_unfinished_is_removed() {
+    let (dir, expected) = written(10);
+    let unfinished = dir.path().join(KEYSPACE).join("tables/99");
+    fs::write(&unfinished, "torn").unwrap();
+    assert!(contents_of(&open(dir.path()).unwrap()) == expected);
+    assert!(!unfinished.exists());
+}
+
 /// A state that opens, with a corrupt block among its rows.
 fn with_corrupt_block() -> TempDir {
     let (dir, _) = written(1000);
