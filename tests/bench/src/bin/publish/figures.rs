@@ -108,11 +108,14 @@ fn state_machines() -> Vec<Figure> {
         ("restart_ms", "ms to open and read (lower is better)"),
         ("peak_mib", "peak resident MiB (lower is better)"),
     ] {
-        for (megabytes, size) in [(200, "200 MB"), (2000, "2 GB")] {
+        for (benchmark, megabytes, size) in [
+            ("state_stores", 200, "200 MB"),
+            ("state_stores", 2000, "2 GB"),
+            ("small_rows", 32, "2 million small rows"),
+        ] {
             let label = format!("fjall, {size}: {what}");
             figures.push(
-                Figure::new("state_stores", parameters! { megabytes: megabytes }, metric, label)
-                    .against("redb"),
+                Figure::new(benchmark, parameters! { megabytes: megabytes }, metric, label).against("redb"),
             );
         }
     }

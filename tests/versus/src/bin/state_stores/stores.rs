@@ -9,38 +9,48 @@ use openconsensus_fjall::{self as on_fjall, FjallStateMachine, Identity, Table};
 use openconsensus_redb::{self as on_redb, RedbStateMachine, StateTable};
 use redb::TableDefinition;
 
-pub(crate) const ROW_BYTES: u64 = 1000;
-const VALUE_BYTES: usize = ROW_BYTES as usize - 8;
-
 const FJALL_ROWS: Table = Table::new("rows");
 const REDB_ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 
-/// A command is the key of a row to write.
+/// A row: an 8-byte key, and a value that the key determines.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Row {
+    pub(crate) key: u64,
+    /// Of key and value together.
+    pub(crate) bytes: u64,
+}
+
+/// A command is a row to write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Puts;
 
 impl TypeConfig for Puts {
-    type Command = u64;
+    type Command = Row;
     type Response = ();
     type NodeId = u64;
     type Node = String;
 
-    fn command_bytes(_: &u64) -> u64 {
-        ROW_BYTES
+    fn command_bytes(row: &Row) -> u64 {
+        row.bytes
     }
 }
 
-fn value_of(key: u64) -> &'static [u8] {
+fn value_of(row: Row) -> &'static [u8] {
     static RANDOM: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut bytes = vec![0; 1 << 20];
         fastrand::Rng::with_seed(1).fill(&mut bytes);
         bytes
     });
-    &RANDOM[key as usize * (VALUE_BYTES + 1) % (RANDOM.len() - VALUE_BYTES)..][..VALUE_BYTES]
+    let len = row.bytes as usize - size_of_val(&row.key);
+    &RANDOM[row.key as usize * (len + 1) % (RANDOM.len() - len)..][..len]
 }
 
-fn check(key: u64, found: Option<&[u8]>) -> Result<(), Failure> {
-    if found == Some(value_of(key)) { Ok(()) } else { Err(format!("row {key} is wrong or missing").into()) }
+fn check(row: Row, found: Option<&[u8]>) -> Result<(), Failure> {
+    if found == Some(value_of(row)) {
+        Ok(())
+    } else {
+        Err(format!("row {} is wrong or missing", row.key).into())
+    }
 }
 
 /// The reader of a store.
@@ -50,7 +60,7 @@ pub(crate) trait Store: Sized {
     fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure>;
 
     /// Reads a row through a new view, and checks its value.
-    fn check_row(&self, key: u64) -> Result<(), Failure>;
+    fn check_row(&self, row: Row) -> Result<(), Failure>;
 }
 
 pub(crate) struct OnFjall(on_fjall::StateReader<Puts>);
@@ -67,7 +77,7 @@ impl on_fjall::Application<Self> for Puts {
     ) -> Result<Vec<()>, Failure> {
         batch
             .commands()
-            .map(|(_, key)| Ok(transaction.insert(FJALL_ROWS, key.to_be_bytes(), value_of(*key))?))
+            .map(|(_, row)| Ok(transaction.insert(FJALL_ROWS, row.key.to_be_bytes(), value_of(*row))?))
             .collect()
     }
 }
@@ -89,8 +99,8 @@ impl Store for OnFjall {
         Ok((machine, Self(reader)))
     }
 
-    fn check_row(&self, key: u64) -> Result<(), Failure> {
-        check(key, self.0.view()?.get(FJALL_ROWS, key.to_be_bytes())?.as_deref())
+    fn check_row(&self, row: Row) -> Result<(), Failure> {
+        check(row, self.0.view()?.get(FJALL_ROWS, row.key.to_be_bytes())?.as_deref())
     }
 }
 
@@ -109,7 +119,7 @@ impl on_redb::Application<Self> for Puts {
         let mut rows = transaction.open_table(REDB_ROWS)?;
         batch
             .commands()
-            .map(|(_, key)| Ok(rows.insert(&key.to_be_bytes()[..], value_of(*key)).map(drop)?))
+            .map(|(_, row)| Ok(rows.insert(&row.key.to_be_bytes()[..], value_of(*row)).map(drop)?))
             .collect()
     }
 }
@@ -128,8 +138,8 @@ impl Store for OnRedb {
         Ok((machine, Self(reader)))
     }
 
-    fn check_row(&self, key: u64) -> Result<(), Failure> {
-        let found = self.0.view()?.open_table(REDB_ROWS)?.get(&key.to_be_bytes()[..])?;
-        check(key, found.as_ref().map(|value| value.value()))
+    fn check_row(&self, row: Row) -> Result<(), Failure> {
+        let found = self.0.view()?.open_table(REDB_ROWS)?.get(&row.key.to_be_bytes()[..])?;
+        check(row, found.as_ref().map(|value| value.value()))
     }
 }
