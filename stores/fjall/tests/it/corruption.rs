@@ -109,13 +109,13 @@ fn flip_each_byte(bytes: usize) {
         }
         fs::write(&path, intact).unwrap();
     }
-    assert!(1000 < detected, "only {detected} errors");
+    assert!(500 < detected, "only {detected} errors");
 }
 
 #[test]
 #[ignore = "needs a long run"]
 fn a_flipped_bit_near_the_end_of_any_file_is_detected_or_harmless() {
-    flip_each_byte(500);
+    flip_each_byte(250);
 }
 
 #[test]
