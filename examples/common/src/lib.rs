@@ -6,6 +6,7 @@
 
 pub mod atomic_file;
 pub mod compact;
+pub mod data_dir;
 pub mod export;
 pub mod format;
 pub mod import;

@@ -42,29 +42,13 @@ pub struct RecoverArgs {
     term: TermArgs,
 }
 
-/// The new folder must not be in an old one.
-fn check_place(RecoverArgs { folders, data_dir, .. }: &RecoverArgs) -> Result<()> {
-    let new = std::path::absolute(data_dir)?;
-    // A folder that does not exist has nothing in it.
-    let real = |folder: &Path| folder.canonicalize().ok();
-    let around: Vec<PathBuf> = new.ancestors().filter_map(real).collect();
-    match folders.iter().find(|folder| real(folder).is_some_and(|folder| around.contains(&folder))) {
-        None => Ok(()),
-        Some(folder) => Err(Failure::refused(format!(
-            "{} is in {}, which stays as it is: name a directory elsewhere",
-            data_dir.display(),
-            folder.display()
-        ))),
-    }
-}
-
 /// Looks at what is left, and makes a new cluster of the node that has most.
 ///
 /// # Errors
 ///
 /// Nothing in the folders is sound, they are of different clusters, or the operator does not agree. Nothing is changed then.
 pub async fn recover(args: RecoverArgs) -> Result<Exit> {
-    check_place(&args)?;
+    cli_common::data_dir::check_outside(&args.data_dir, &args.folders)?;
     let mut survivors = look(args.folders)?;
     let Some(latest) = Survivor::latest(&survivors).map_err(Failure::refused)? else {
         return Err(Failure::refused(

@@ -1,6 +1,5 @@
 //! The arguments of `kv serve`, and what they come to when they fit together.
 
-use std::fs;
 use std::io;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
@@ -270,34 +269,12 @@ fn own_address(listen: &str, advertise: Option<String>) -> Result<Option<String>
 /// It cannot be read, or has something else in it: a node would mix its files with those of somebody.
 fn is_fresh(dir: &Path) -> Result<bool> {
     let unreadable = |error| Failure::refused(format!("cannot read {}: {error}", dir.display()));
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
-        Err(error) => return Err(unreadable(error)),
-    };
     // The state is made before the log.
     if dir.join("state.redb").try_exists().map_err(unreadable)? || LogStore::of(dir)?.is_some() {
         return Ok(false);
     }
-    let mut other = None;
-    for entry in entries {
-        let name = entry.map_err(unreadable)?.file_name();
-        match name.to_str() {
-            // Every new file system has it.
-            Some("lost+found") => {}
-            // A node makes these first, and may have come no further.
-            Some("reserve" | "snapshots" | "log") => {}
-            Some(_) | None => other = Some(name),
-        }
-    }
-    match other {
-        None => Ok(true),
-        Some(name) => Err(Failure::refused(format!(
-            "{} is not empty and is not a data directory: it has {}; name one that is empty or does not exist yet",
-            dir.display(),
-            name.display()
-        ))),
-    }
+    // A node makes these first, and may have come no further.
+    cli_common::data_dir::check_unused(dir, &["reserve", "snapshots", "log"]).map(|()| true)
 }
 
 /// A first member must be in the list, under the address at which the others will look for it.
@@ -328,6 +305,8 @@ pub(super) fn check_own_entry(id: u64, advertise: Option<&str>, list: &NodeList)
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use clap::Parser;
     use tokio::runtime::RuntimeFlavor;
 
