@@ -13,28 +13,31 @@ use crate::replicas::Replicas;
 use crate::store::Checked;
 
 pub(crate) const DATABASE: &str = "regions.redb";
+pub(crate) const LOG: &str = "log";
+
+type Stores = Replicas<Arc<HostLog<Shard, PostcardCodec>>>;
+
+/// Opens the stores of a host that is to serve. Creates them only in a directory that has nothing else.
+pub(crate) fn open(dir: &Path, host: u64, cache_mib: u32) -> Result<Stores> {
+    cli_common::new_directory::check_complete(dir)?;
+    if !dir.join(DATABASE).exists() {
+        cli_common::data_dir::check_unused(dir, &[LOG, &format!("{DATABASE}.new")])?;
+    }
+    openconsensus_store_common::files::create_dir(dir).map_err(Failure::refused)?;
+    open_stores(dir, host, cache_mib).map_err(|error| Failure::refused(with_remedy(&error, host)))
+}
 
 /// Checks both stores before it writes to either, so that rejected data stays unchanged.
-pub(crate) fn open(
-    dir: &Path,
-    host: u64,
-    cache_mib: u32,
-) -> Result<Replicas<Arc<HostLog<Shard, PostcardCodec>>>> {
-    cli_common::new_directory::check_complete(dir)?;
-    openconsensus_store_common::files::create_dir(dir).map_err(Failure::refused)?;
-    let open = || {
-        let log = dir.join("log");
-        // The database is created first. A new one would make the host discard the log.
-        if inspect::exists(&log)? && !dir.join(DATABASE).try_exists()? {
-            let message = format!("{} has a log but no {DATABASE}", dir.display());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
-        let database = Checked::open(&dir.join(DATABASE), cache_mib)?;
-        let log =
-            HostLog::open_checked(log, &Identity::new("shards", host), &WalOptions::default(), |_| Ok(()))?;
-        Ok(Replicas::new(database.accept()?, Arc::new(log)))
-    };
-    open().map_err(|error| Failure::refused(with_remedy(&error, host)))
+pub(crate) fn open_stores(dir: &Path, host: u64, cache_mib: u32) -> io::Result<Stores> {
+    let log = dir.join(LOG);
+    // The database is created first. A new one would make the host discard the log.
+    if inspect::exists(&log)? && !dir.join(DATABASE).try_exists()? {
+        let message = format!("{} has a log but no {DATABASE}", dir.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    let database = Checked::open(&dir.join(DATABASE), cache_mib)?;
+    let log = HostLog::open_checked(log, &Identity::new("shards", host), &WalOptions::default(), |_| Ok(()))?;
+    Ok(Replicas::new(database.accept()?, Arc::new(log)))
 }
 
 /// Describes a storage error. Only for corruption does it add the commands that replace the host.

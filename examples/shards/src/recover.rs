@@ -52,14 +52,21 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
     let target = std::path::absolute(&args.data_dir)?;
-    check_target(&target, &args.survivors)?;
+    cli_common::data_dir::check_outside(&target, &args.survivors)?;
     let new = NewDirectory::create(&target)?;
     let scratch = tempfile::tempdir_in(new.path())?;
     let mut survivors: Vec<Survivor> = Vec::new();
     for (number, dir) in args.survivors.iter().enumerate() {
         stderr::line(format!("reading {} ({} of {})", dir.display(), number + 1, args.survivors.len()));
         let survivor = Survivor::read(dir, &scratch.path().join(number.to_string())).await;
-        survivors.push(survivor.map_err(|error| Failure::refused(format!("{}: {error}", dir.display())))?);
+        let survivor = survivor.map_err(|error| Failure::refused(format!("{}: {error}", dir.display())))?;
+        if !survivor.has_log {
+            stderr::line(format!(
+                "{} has no log: its database is used as it is, and lacks the writes that only the log had",
+                dir.display()
+            ));
+        }
+        survivors.push(survivor);
     }
     let pieces = plan::pieces(&survivors).map_err(Failure::refused)?;
     pieces.iter().for_each(stderr::line);
@@ -82,17 +89,9 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-fn check_target(target: &Path, survivors: &[PathBuf]) -> Result<()> {
-    let ancestors: Vec<PathBuf> = target.ancestors().filter_map(|dir| dir.canonicalize().ok()).collect();
-    match survivors.iter().find(|dir| dir.canonicalize().is_ok_and(|dir| ancestors.contains(&dir))) {
-        Some(dir) => Err(Failure::refused(format!("--data-dir must be outside {}", dir.display()))),
-        None => Ok(()),
-    }
-}
-
 /// Creates a host with an empty directory group and one region that holds all pieces. The scheduler splits it later.
 async fn build(dir: &Path, address: &str, pieces: &[Piece<'_>], issued: Timestamp) -> Result<DeploymentId> {
-    let replicas = data_dir::open(dir, HOST, CACHE_MIB)?;
+    let replicas = data_dir::open_stores(dir, HOST, CACHE_MIB)?;
     let (store, id) = (replicas.store(), replica_id(2, HOST));
     let space = store.write(false, |tables| tables.new_space()).await?;
     let mut region = Replica { id, space, region: Region::of_all_keys(FIRST_REGION), ..Replica::default() };

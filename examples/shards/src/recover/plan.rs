@@ -52,8 +52,13 @@ pub(super) fn pieces(survivors: &[Survivor]) -> Result<Vec<Piece<'_>>, String> {
         let covering = best.values().copied().filter(|candidate| candidate.replica.region.has(start));
         let source = covering.max_by_key(|candidate| candidate.replica.region.version);
         let has_quorum = source.is_some_and(|source| {
-            let survives =
-                |id| replicas_of(source.replica.region.id, survivors).any(|other| other.replica.id == id);
+            let complete = survivors.iter().filter(|survivor| survivor.has_log);
+            let survives = |id| {
+                complete
+                    .clone()
+                    .filter_map(|survivor| survivor.replicas.get(&source.replica.region.id))
+                    .any(|other| other.replica.id == id)
+            };
             source.applied.membership.membership.is_quorum(survives)
         });
         Piece { start: start.clone(), end, source, has_quorum }
@@ -106,7 +111,13 @@ mod tests {
             let applied = AppliedState { last_applied: LogId::new(term, index), ..AppliedState::default() };
             (region.id, Candidate { store: store.clone(), replica, applied, split_from })
         });
-        Survivor { dir: "dir".into(), deployment: None, issued: 0, replicas: replicas.collect() }
+        Survivor {
+            dir: "dir".into(),
+            deployment: None,
+            has_log: true,
+            issued: 0,
+            replicas: replicas.collect(),
+        }
     }
 
     fn sources(survivors: &[Survivor]) -> Vec<Option<u64>> {

@@ -1,17 +1,19 @@
 //! Replays the logs of a surviving host on a copy of its data directory.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
+use cli_common::new_directory::NewDirectory;
 use kv::outcome::{Failure, Result};
 use openconsensus::{
     AppliedState, ApplyBatch, GroupId, Groups, RaftLogReader, RaftLogStorage, RaftStateMachine,
 };
+use openconsensus_wal::inspect;
 
 use crate::Shard;
 use crate::control::DeploymentId;
-use crate::data_dir::{self, DATABASE};
+use crate::data_dir::{self, DATABASE, LOG};
 use crate::directory::{DIRECTORY, HOSTS_MAX};
 use crate::replicas::{Logs, Replicas};
 use crate::store::{Checked, Replica, Store};
@@ -25,6 +27,8 @@ const REPLAY_BYTES: u64 = 1 << 20;
 pub(super) struct Survivor {
     pub(super) dir: PathBuf,
     pub(super) deployment: Option<DeploymentId>,
+    /// Without it, its replicas may lack entries that they have acknowledged.
+    pub(super) has_log: bool,
     /// The latest timestamp that its directory replica has issued.
     pub(super) issued: Timestamp,
     pub(super) replicas: BTreeMap<GroupId, Candidate>,
@@ -50,23 +54,33 @@ impl Survivor {
         let members = view.applied(DIRECTORY)?.membership.membership;
         let derived = (!members.is_empty()).then(|| DeploymentId::new(members.cluster().bits()));
         let deployment = view.identity()?.and_then(|identity| identity.deployment).or(derived);
-        let mut survivor = Self { dir: dir.into(), deployment, issued: 0, replicas: BTreeMap::new() };
+        let has_log = inspect::exists(&dir.join(LOG))?;
+        let mut survivor =
+            Self { dir: dir.into(), deployment, has_log, issued: 0, replicas: BTreeMap::new() };
         let Some(host) = view.replicas()?.values().next().map(|replica| replica.id % HOSTS_MAX) else {
             return Ok(survivor);
         };
-        fs::create_dir_all(scratch.join("log"))?;
-        fs::copy(dir.join(DATABASE), scratch.join(DATABASE))?;
-        for file in fs::read_dir(dir.join("log"))? {
-            let file = file?;
-            fs::copy(file.path(), scratch.join("log").join(file.file_name()))?;
+        let copy = NewDirectory::create(scratch)?;
+        copy.copy(dir, if has_log { &[DATABASE, LOG] } else { &[DATABASE] })?;
+        copy.finish()?;
+        let replayed = async { survivor.replay_all(&data_dir::open_stores(scratch, host, CACHE_MIB)?).await };
+        match replayed.await {
+            Ok(()) => Ok(survivor),
+            // The database has passed its checks.
+            Err(error) if has_log && error.kind() == io::ErrorKind::InvalidData => {
+                Err(Failure::refused(format!(
+                    "{error}\nTo recover from its database alone, move {} elsewhere. Writes that only this log has are then lost.",
+                    dir.join(LOG).display()
+                )))
+            }
+            Err(error) => Err(Failure::refused(error)),
         }
-        survivor.replay_all(&data_dir::open(scratch, host, CACHE_MIB)?).await?;
-        Ok(survivor)
     }
 
     async fn replay_all<L: Logs>(&mut self, replicas: &Replicas<L>) -> io::Result<()> {
         use futures::{FutureExt as _, StreamExt as _};
-        let (mut pending, mut born) = (replicas.load().await?, replicas.born());
+        let mut pending = if self.has_log { replicas.load().await? } else { Vec::new() };
+        let mut born = replicas.born();
         let mut parents = BTreeMap::new();
         while let Some((group, id)) = pending.pop() {
             replay(replicas, group, id).await?;

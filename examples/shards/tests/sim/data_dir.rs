@@ -29,9 +29,15 @@ struct Host {
 
 impl Host {
     fn start(dir: &Path) -> Self {
+        Self::start_as(7, dir)
+    }
+
+    fn start_as(id: u64, dir: &Path) -> Self {
         let stderr = tempfile::NamedTempFile::new().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
-        command.args(["serve", "7", "--listen", "127.0.0.1:0", "--cache-mib", "0", "--data-dir"]).arg(dir);
+        command
+            .args(["serve", &id.to_string(), "--listen", "127.0.0.1:0", "--cache-mib", "0", "--data-dir"])
+            .arg(dir);
         let mut process =
             Killed(command.stdout(Stdio::piped()).stderr(stderr.reopen().unwrap()).spawn().unwrap());
         let mut ready = String::new();
@@ -164,6 +170,33 @@ async fn a_log_without_its_database_is_rejected_unchanged() {
     drop(Host::start(dir.path()));
     fs::remove_file(dir.path().join(DATABASE)).unwrap();
     assert_advises_replacement(&rejected(dir.path()).await);
+}
+
+#[tokio::test]
+async fn the_parent_of_a_data_directory_is_rejected_unchanged() {
+    let parent = tempdir().unwrap();
+    fs::create_dir(parent.path().join("7")).unwrap();
+    fs::write(parent.path().join("7").join(DATABASE), "").unwrap();
+    assert!(rejected(parent.path()).await.contains("is not a data directory: it has 7"));
+}
+
+#[tokio::test]
+async fn a_database_without_its_log_is_recovered_with_a_warning() {
+    let (old, new) = (tempdir().unwrap(), tempdir().unwrap());
+    drop(Host::with_data(old.path()).await);
+    fs::remove_dir_all(old.path().join("log")).unwrap();
+    let mut recover = Command::new(env!("CARGO_BIN_EXE_shards"));
+    recover.args(["recover", "--address", "127.0.0.1:1", "--data-dir"]).arg(new.path()).arg(old.path());
+    let output = recover.output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{stderr}");
+    assert!(
+        stderr.contains("has no log") && stderr.contains("acknowledged writes may be missing"),
+        "{stderr}"
+    );
+    let host = Host::start_as(1, new.path());
+    let client = Grpc::default().client(vec![host.address.clone().unwrap()]);
+    assert_eq!(client.get(KEY).await, Ok(Some(VALUE.into())));
 }
 
 /// Creates a data directory whose database has one more row.
