@@ -1,5 +1,6 @@
 //! The command line.
 
+mod removable;
 mod transfer;
 
 use std::process::ExitCode;
@@ -7,7 +8,6 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
-use comfy_table::Table;
 use kv::address::parse_port;
 use kv::cli::parse_seconds;
 use kv::format::escape;
@@ -139,6 +139,8 @@ enum Command {
         #[arg(long, conflicts_with = "undo")]
         wait: bool,
     },
+    /// Check that every region keeps a quorum if a host is stopped or wiped now. Exits with 0 if so, 1 if not, and 3 if that is unknown
+    Removable(removable::RemovableArgs),
     /// Create a new deployment from the surviving data directories, after a quorum is permanently lost
     Recover(RecoverArgs),
     /// Rebalance data and load, including differences that the scheduler would tolerate
@@ -260,11 +262,11 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Compact(args) => return compact::run(&args, &[crate::data_dir::DATABASE]),
         Command::Status(args) => {
             let status = status(&args.store.client()?).await?;
-            show(args.json, &status.hosts, || status.host_table())?;
+            show(args.json, &status.hosts, || status.with_problems(&status.host_table()))?;
         }
         Command::Regions(args) => {
             let status = status(&args.store.client()?).await?;
-            show(args.json, &status.regions, || status.region_table())?;
+            show(args.json, &status.regions, || status.with_problems(&status.region_table()))?;
         }
         Command::Why { store, region } => why(&store.client()?, region).await?,
         Command::Split { store, key } => wish(&store, &Wish::Split(key.into())).await?,
@@ -273,6 +275,7 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Move { store, region, from, to } => wish(&store, &Wish::Move(region, from, to)).await?,
         Command::Lead { store, region, host } => wish(&store, &Wish::Lead(region, host)).await?,
         Command::Drain { store, host, undo, wait } => drain(&store, host, undo, wait).await?,
+        Command::Removable(args) => return removable::run(args).await,
         Command::Recover(args) => return recover::run(args).await,
     }
     Ok(Exit::Done)
@@ -305,7 +308,7 @@ pub(crate) async fn status(client: &Client<TokioRuntime, Grpc>) -> Result<Status
     Ok(Status::of(&client.overview().await?))
 }
 
-fn show(json: bool, value: &impl serde::Serialize, table: impl Fn() -> Table) -> Result<()> {
+fn show(json: bool, value: &impl serde::Serialize, table: impl Fn() -> String) -> Result<()> {
     let json = if json { Some(serde_json::to_string(value).map_err(Failure::negative)?) } else { None };
-    write_line(format_args!("{}", json.unwrap_or_else(|| table().to_string())))
+    write_line(format_args!("{}", json.unwrap_or_else(table)))
 }

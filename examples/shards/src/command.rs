@@ -70,7 +70,7 @@ pub enum Command {
         /// Nobody reads at an earlier time.
         before: Timestamp,
     },
-    /// The first entry of the first region: these are its keys.
+    /// The first entry of the first region: these are its keys. It has no effect on a region that has keys.
     Begin(Region),
     /// Splits the region.
     Split {

@@ -2,14 +2,16 @@
 //!
 //! A deployment's id is the Raft cluster id of its directory group. Each host stores it once and never changes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub use openconsensus::DeploymentId;
 use openconsensus::{GroupId, StoreId};
 use serde::{Deserialize, Serialize};
 
+use crate::directory::HOSTS_MAX;
 use crate::protocol::{Failure, Map, Reply, Report};
+use crate::region::Region;
 
 /// The outcome of a request: the host's response, or why there is none.
 pub type Delivery<V> = Result<Result<V, Failure>, LinkError>;
@@ -71,6 +73,25 @@ pub(crate) struct Evidence {
     pub(crate) replicas: Option<BTreeMap<GroupId, Running>>,
 }
 
+/// The process that sends a report. A host that sends this can also rebuild a replica in place.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Process {
+    /// Differs between two starts of a host, and between two copies of it.
+    pub(crate) incarnation: u64,
+    /// Regions of which it stores a replica that does not run.
+    pub(crate) stopped: BTreeSet<GroupId>,
+}
+
+/// What a region's leader has proved by committing an entry after the request arrived.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Confirmation {
+    pub(crate) region: Region,
+    /// The members, and whether each votes. `None` while the membership is joint or uncommitted.
+    pub(crate) replicas: Option<BTreeMap<u64, bool>>,
+    /// The voters that have stored the entry.
+    pub(crate) working: BTreeSet<u64>,
+}
+
 /// A control request. A transport passes it to [`Server::control`](crate::server::Server::control).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ControlRequest(pub(crate) Query);
@@ -87,6 +108,15 @@ pub(crate) enum Query {
     Join(Sender),
     Report(Sender, Evidence, Box<Report>),
     Overview,
+    // Hosts of earlier releases reject the following as unsupported.
+    /// A `Report` that names its process.
+    ProcessReport(Process, Sender, Evidence, Box<Report>),
+    /// Asks any host for its incarnation.
+    Incarnation,
+    /// An `Overview` with its unhealthy replicas.
+    Health,
+    /// Asks any host to confirm the regions that it leads: these, or all.
+    Confirm(Option<BTreeSet<GroupId>>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -103,6 +133,14 @@ pub(crate) enum Outcome {
     Overview(Box<Overview>),
     /// A live host at this address has the sender's host id and another data directory.
     Duplicate(String),
+    /// Another process with the sender's host id has just responded at this address.
+    AlreadyRunning(String),
+    Incarnation {
+        host: u64,
+        incarnation: u64,
+    },
+    Health(Box<Overview>, BTreeSet<(GroupId, u64)>),
+    Confirmed(Vec<Confirmation>),
 }
 
 /// The directory's view of a deployment.
@@ -115,6 +153,18 @@ pub struct Overview {
     pub map: Map,
     /// By host id.
     pub hosts: BTreeMap<u64, HostHealth>,
+    /// The replicas that are unhealthy by their own hosts' evidence, which exists also for a region without a leader.
+    #[serde(skip)]
+    pub(crate) faulty: BTreeSet<(GroupId, u64)>,
+}
+
+impl Overview {
+    /// Whether a replica is missing, stalled or unreachable.
+    pub fn is_unhealthy(&self, region: GroupId, replica: u64) -> bool {
+        self.hosts.get(&(replica % HOSTS_MAX)).is_some_and(|host| host.state == HostState::Down)
+            || self.faulty.contains(&(region, replica))
+            || self.map.conditions.get(&region).is_some_and(|condition| condition.silent.contains(&replica))
+    }
 }
 
 /// The directory's view of a host.
@@ -174,6 +224,12 @@ mod tests {
         let peers = BTreeMap::from([(2, "b".to_owned())]);
         let hello = Outcome::Hello { deployment: Some(deployment), host: 7, address: "a".into(), peers };
         let health = HostHealth { state: HostState::Wiped, free_bytes: Some(3), missing: 2 };
+        let process = Process { incarnation: 6, stopped: [4].into() };
+        let confirmation = Confirmation {
+            region: Region::of_all_keys(4),
+            replicas: Some([(5, true)].into()),
+            working: [5].into(),
+        };
         for (actual, golden) in [
             (encode(&Identity { store, deployment: Some(deployment) }), &[8, 1, 9][..]),
             (encode(&Query::Hello(None)), &[0, 0]),
@@ -185,6 +241,13 @@ mod tests {
             (encode(&Outcome::Orders(Box::new(Reply::Done), BTreeMap::new())), &[2, 9, 0]),
             (encode(&Outcome::Duplicate("a".into())), &[4, 1, b'a']),
             (encode(&health), &[4, 1, 3, 2]),
+            (encode(&process), &[6, 1, 4]),
+            (encode(&Query::Incarnation), &[5]),
+            (encode(&Query::Health), &[6]),
+            (encode(&Query::Confirm(Some([4].into()))), &[7, 1, 1, 4]),
+            (encode(&Outcome::AlreadyRunning("a".into())), &[5, 1, b'a']),
+            (encode(&Outcome::Incarnation { host: 7, incarnation: 6 }), &[6, 7, 6]),
+            (encode(&Outcome::Confirmed(vec![confirmation])), &[8, 1, 4, 0, 0, 0, 1, 0, 1, 1, 5, 1, 1, 5]),
         ] {
             assert_eq!(actual.unwrap(), golden);
         }

@@ -200,7 +200,7 @@ async fn check(
     report.audit(bank, "at the end").await?;
     let found = count(client, args.keys).await?;
     report.check(found == args.keys, format!("{found} of {} keys are there", args.keys));
-    let Status { regions, hosts } = status(client).await?;
+    let Status { regions, hosts, .. } = status(client).await?;
     say(begun, format_args!("{certain} transactions, {open} of unknown outcome, {} audits", report.audits))?;
     say(begun, format_args!("{found} keys in {} regions on {} hosts", regions.len(), hosts.len()))?;
     for wrong in &report.wrong {

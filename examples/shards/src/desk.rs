@@ -68,6 +68,13 @@ struct Given {
     reason: String,
 }
 
+impl Given {
+    /// A removal waits for the region's learner to catch up.
+    fn moves_data(&self) -> bool {
+        matches!(self.order, Order::Add(..) | Order::Replace(..)) || self.before.0.learners().next().is_some()
+    }
+}
+
 impl fmt::Display for Given {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.order, self.reason)
@@ -181,7 +188,9 @@ impl Desk {
             }
         }
         let is_exact = state.exact_until.is_some_and(|until| now < until);
-        Known::new(directory, regions, ages, (self.goals, is_exact)).with_full_hosts(state.full_hosts())
+        Known::new(directory, regions, ages, (self.goals, is_exact))
+            .with_full_hosts(state.full_hosts())
+            .with_rebuildable(state.rebuildable())
     }
 
     async fn take(&self, raft: &Raft<Shard>, now: Instant, report: Report) -> Result<Reply, Failure> {
@@ -289,8 +298,7 @@ impl Desk {
                     Some(plan) => Some((plan, "requested by an operator".to_owned())),
                     None => {
                         let Decision { plan, reason } = decide(&known, region);
-                        let moves_data = |order: &Order| matches!(order, Order::Add(..) | Order::Replace(..));
-                        let moves = state.orders.values().filter(|given| moves_data(&given.order)).count();
+                        let moves = state.orders.values().filter(|given| given.moves_data()).count();
                         let may_be = |plan: &Plan| {
                             moves < MOVES_MAX || !matches!(plan, Plan::Add(_) | Plan::Replace(..))
                         };

@@ -90,7 +90,12 @@ impl Placed {
         old.0 <= new.0 && old.1 <= new.1 && old != new
     }
 
-    /// The hosts that have a replica.
+    /// The replicas that do not vote.
+    pub(crate) fn learners(&self) -> impl Iterator<Item = u64> {
+        self.replicas.iter().filter(|(_, votes)| !**votes).map(|(id, _)| *id)
+    }
+
+    /// The host of each replica. A host that rebuilds a lost voter appears twice.
     pub fn hosts(&self) -> impl Iterator<Item = u64> {
         self.replicas.keys().map(|id| id % HOSTS_MAX)
     }
@@ -155,6 +160,17 @@ impl Directory {
     pub fn map(&self) -> BTreeMap<&Key, &Placed> {
         let with_keys = self.regions.values().filter(|placed| placed.region.id != DIRECTORY);
         with_keys.map(|placed| (&placed.region.start, placed)).collect()
+    }
+
+    /// The first key of each range that no listed region has. After a split, that is a half whose leader has not reported.
+    pub(crate) fn gaps(&self) -> Vec<Key> {
+        let (mut gaps, mut next) = (Vec::new(), Some(Key::new()));
+        for (start, placed) in self.map() {
+            gaps.extend(next.filter(|next| next != start));
+            next = Some(placed.region.end.clone()).filter(|end| !end.is_empty());
+        }
+        gaps.extend(next);
+        gaps
     }
 
     /// Whether a replica is of no use any more, because it was replaced, or its region was joined to the one before it. `region` is what it knows, however
@@ -262,8 +278,10 @@ mod tests {
                 ["a", "x"].map(|key| directory.find(key.as_bytes()).map(|placed| placed.region.id))
             };
             assert_eq!(known(&directory).iter().flatten().count(), 1);
+            assert_eq!(directory.gaps(), [halves[order[1]].region.start.clone()]);
             assert!(report(&mut directory, &halves[order[1]]));
             assert_eq!(known(&directory), [Some(7), Some(8)]);
+            assert!(directory.gaps().is_empty());
             assert!(!report(&mut directory, &placed(9, ("", ""), 1, 99)), "an older region of the same keys");
         }
     }

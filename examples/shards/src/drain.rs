@@ -29,7 +29,8 @@ pub(crate) async fn follow(client: &Client<TokioRuntime, Grpc>, host: u64, waits
         if waits && shown.replace(left) != Some(left) {
             cli_common::stderr::line(format!("replicas left on host {host}: {left}"));
         }
-        if !waits || left == 0 {
+        // A region that is not listed yet may have a replica on the host.
+        if !waits || left == 0 && overview.map.directory.gaps().is_empty() {
             return Ok(());
         }
     }

@@ -34,6 +34,7 @@ pub mod order;
 pub mod protocol;
 mod recover;
 pub mod region;
+pub mod removal;
 pub mod replica;
 pub mod replicas;
 pub mod route;

@@ -11,12 +11,12 @@ use openconsensus_network_grpc::Tls;
 use serde_json::json;
 
 use crate::Shard;
-use crate::control::{Disk, HostState};
+use crate::control::{Disk, HostState, Overview};
 use crate::grpc::Grpc;
 use crate::replicas::Logs;
 use crate::scheduler::SILENT;
 use crate::server::Server;
-use crate::status::Status;
+use crate::status::{RegionState, Status};
 
 const DISK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -142,17 +142,27 @@ impl<L: Logs> Monitor<L> {
             );
         }
         if let Some(overview) = self.server.overview().await {
-            for state in [HostState::Up, HostState::Down, HostState::Full, HostState::Wiped] {
-                let is_retired = |id: &u64| overview.map.directory.hosts[id].leaves;
-                let count =
-                    overview.hosts.iter().filter(|(id, host)| host.state == state && !is_retired(id)).count();
-                gauge(&format!("hosts_{state}"), "Hosts in this state, except drained ones.", count as u64);
-            }
-            let regions = Status::of(&overview).regions;
-            let degraded = regions.iter().filter(|region| region.is_degraded()).count();
-            gauge("regions", "Regions of the deployment.", regions.len() as u64);
-            gauge("regions_degraded", "Regions that lack a leader or three healthy voters.", degraded as u64);
+            deployment_gauges(&overview, gauge);
         }
         page
     }
+}
+
+/// The series of the directory's leader.
+fn deployment_gauges(overview: &Overview, mut gauge: impl FnMut(&str, &str, u64)) {
+    for state in [HostState::Up, HostState::Down, HostState::Full, HostState::Wiped] {
+        let is_retired = |id: &u64| overview.map.directory.hosts[id].leaves;
+        let count = overview.hosts.iter().filter(|(id, host)| host.state == state && !is_retired(id)).count();
+        gauge(&format!("hosts_{state}"), "Hosts in this state, except drained ones.", count as u64);
+    }
+    let Status { regions, directory, unlisted, .. } = Status::of(overview);
+    let count = |state| regions.iter().filter(|region| region.state == state).count() as u64;
+    let (leaderless, short) =
+        (count(RegionState::Leaderless) + unlisted.len() as u64, count(RegionState::UnderReplicated));
+    gauge("regions", "Regions of the deployment.", regions.len() as u64);
+    gauge("regions_degraded", "Regions that lack a leader or three healthy voters.", leaderless + short);
+    gauge("regions_leaderless", "Regions that no live leader has reported.", leaderless);
+    gauge("regions_under_replicated", "Regions with a leader and fewer than three healthy voters.", short);
+    let is_degraded = directory.is_none_or(|directory| directory.is_degraded());
+    gauge("directory_degraded", "Whether the directory lacks three healthy voters.", is_degraded.into());
 }

@@ -63,7 +63,12 @@ pub(crate) fn comes_from_split(id: u64) -> bool {
 
 /// Also a replica that was to take the place of another one and does not have all data yet: this change ends that, and whoever it does not name would
 /// never vote.
+///
+/// A voter that shares its host with a newer replica is being rebuilt, and is left out.
 fn all_vote(nodes: BTreeMap<u64, String>) -> MembershipChange<Shard> {
+    let newest: BTreeMap<u64, (u64, String)> =
+        nodes.into_iter().map(|node| (node.0 % HOSTS_MAX, node)).collect();
+    let nodes: BTreeMap<u64, String> = newest.into_values().collect();
     MembershipChange::Set { voters: nodes.keys().copied().collect(), nodes }
 }
 
@@ -73,6 +78,9 @@ impl fmt::Display for Order {
         match self {
             Self::Add(replica, _) => write!(f, "gets a replica on host {}", host(replica)),
             Self::Remove(replica) => write!(f, "loses its replica on host {}", host(replica)),
+            Self::Replace(old, new, _) if host(old) == host(new) => {
+                write!(f, "rebuilds its replica on host {}", host(new))
+            }
             Self::Replace(old, new, _) => write!(f, "moves from host {} to host {}", host(old), host(new)),
             Self::Lead(replica) => write!(f, "is to be led by host {}", host(replica)),
             Self::Merge(region, _) => write!(f, "gets the keys of region {region}"),
@@ -104,6 +112,10 @@ impl Order {
         }
     }
 
+    fn replaces(&self, replica: u64) -> bool {
+        matches!(self, Self::Replace(old, ..) if *old == replica)
+    }
+
     /// Rejects a membership change that the directory decided on a stale view.
     fn check_current(&self, members: &Membership<Shard>, are_reported: bool) -> Result<(), String> {
         match self {
@@ -111,9 +123,13 @@ impl Order {
             Self::Add(..) | Self::Remove(_) | Self::Replace(..) if !are_reported => {
                 Err("the membership has changed since the last report".into())
             }
-            // A wiped host would accept a second replica.
+            // A wiped host would accept a second replica, which may only take the place of the first.
             Self::Add(new, _) | Self::Replace(_, new, _)
-                if members.nodes().keys().any(|id| id != new && id % HOSTS_MAX == new % HOSTS_MAX) =>
+                if !members.is_member(*new)
+                    && members
+                        .nodes()
+                        .keys()
+                        .any(|id| id % HOSTS_MAX == new % HOSTS_MAX && !self.replaces(*id)) =>
             {
                 Err(format!("host {} already has a replica", new % HOSTS_MAX))
             }

@@ -52,6 +52,15 @@ impl Logs for Arc<HostLog<Shard, PostcardCodec>> {
 #[derive(Clone, Debug, Default)]
 pub struct MemLogs(Arc<Mutex<BTreeMap<GroupId, MemLog<Shard>>>>);
 
+impl MemLogs {
+    /// Independent logs with the same contents.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let logs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Self(Arc::new(Mutex::new(logs.iter().map(|(group, log)| (*group, log.copy())).collect())))
+    }
+}
+
 impl Logs for MemLogs {
     type Log = MemLog<Shard>;
 

@@ -13,6 +13,10 @@ use crate::directory::{DIRECTORY, Directory, HOSTS_MAX, HostInfo, Placed};
 use crate::region::Key;
 use crate::versions::Timestamp;
 
+mod repair;
+
+use repair::repair;
+
 /// A host that has said nothing for so long gets no replicas and no leaderships.
 pub(crate) const SILENT: Duration = Duration::from_secs(3);
 
@@ -101,6 +105,8 @@ pub struct Known {
     /// How many bytes each host has, and how many requests it gets for the regions that it leads.
     loads: BTreeMap<u64, (u64, u64)>,
     full_hosts: BTreeSet<u64>,
+    /// Missing replicas that a new one can replace on the same host.
+    rebuildable: BTreeSet<(GroupId, u64)>,
 }
 
 /// What a region is to do next.
@@ -141,8 +147,16 @@ impl Known {
         (goals, is_exact): (Goals, bool),
     ) -> Self {
         let loads = BTreeMap::new();
-        let mut known =
-            Self { directory, regions, ages, goals, is_exact, loads, full_hosts: BTreeSet::new() };
+        let mut known = Self {
+            directory,
+            regions,
+            ages,
+            goals,
+            is_exact,
+            loads,
+            full_hosts: BTreeSet::new(),
+            rebuildable: BTreeSet::new(),
+        };
         let mut loads: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for placed in known.directory.regions.values() {
             let bytes = known.bytes(placed.region.id);
@@ -159,10 +173,19 @@ impl Known {
         Self { full_hosts, ..self }
     }
 
-    /// Puts regions with unhealthy replicas first, because only a few regions may move at a time.
+    pub(crate) fn with_rebuildable(self, rebuildable: BTreeSet<(GroupId, u64)>) -> Self {
+        Self { rebuildable, ..self }
+    }
+
+    /// Puts regions with unhealthy or too few replicas first, because only a few regions may move at a time.
     pub(crate) fn sort_by_urgency(&self, regions: &mut [GroupId]) {
         regions.sort_by_key(|region| {
             self.regions.get(region).is_none_or(|condition| condition.silent.is_empty())
+                && self
+                    .directory
+                    .regions
+                    .get(region)
+                    .is_none_or(|placed| self.goals.replicas <= placed.replicas.len())
         });
     }
 
@@ -264,21 +287,6 @@ pub fn decide(known: &Known, region: GroupId) -> Decision {
     }
 }
 
-/// Removes a replica that is missing or stalled although its host is alive: after a wiped disk, or a split that the host never applied.
-fn repair(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
-    let is_lost = |id: &&u64| {
-        let age = known.ages.silent_replicas.get(&(placed.region.id, **id));
-        known.silence(**id % HOSTS_MAX) < SILENT && age.is_some_and(|age| known.goals.gone_after <= *age)
-    };
-    let id = *condition.silent.iter().find(is_lost)?;
-    let plan = if id == condition.leader {
-        Plan::Lead(next_leader(known, placed, condition)?)
-    } else {
-        Plan::Remove(id)
-    };
-    Some(this(plan, format!("replica {id} is missing or stalled, although its host responds")))
-}
-
 fn nothing(reason: String) -> Decision {
     Decision { plan: None, reason }
 }
@@ -313,6 +321,12 @@ fn leave(
         return this(Plan::Lead(next), format!("host {host} leads it and {why}"));
     }
     if known.goals.replicas < placed.replicas.len() && !leads {
+        let works = |id: &u64| !condition.silent.contains(id) && known.silence(id % HOSTS_MAX) < SILENT;
+        if works(&id) && placed.replicas.keys().filter(|id| works(id)).count() <= known.goals.replicas {
+            return nothing(format!(
+                "host {host} {why}, but its replica stays while another one is unhealthy"
+            ));
+        }
         return this(
             Plan::Remove(id),
             format!("host {host} {why}, and there are enough replicas without it"),
@@ -338,9 +352,8 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
         });
     }
     // The leader that added it may have lost its leadership before the promotion.
-    let learner = placed.replicas.iter().find(|(_, votes)| !**votes).map(|(id, _)| id);
-    if let Some(id) = condition.lagging.first().or(learner) {
-        return Some(this(Plan::Promote(*id), format!("replica {id} is catching up")));
+    if let Some(id) = condition.lagging.first().copied().or(placed.learners().next()) {
+        return Some(this(Plan::Promote(id), format!("replica {id} is catching up")));
     }
     if wanted < has {
         let others = placed.replicas.keys().filter(|id| **id != condition.leader);

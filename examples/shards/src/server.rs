@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::channel::mpsc::{Sender, UnboundedReceiver, channel};
+use futures::future::{Either, select};
 use openconsensus::{AsyncRuntime, GroupId, Host, Raft, RaftMetrics, RoleName, WriteError};
 
 use crate::Shard;
@@ -25,8 +27,11 @@ use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
 
 mod bootstrap;
+mod confirm;
 mod control;
+mod copies;
 mod data;
+mod deletion;
 mod gc;
 mod health;
 mod oracle;
@@ -181,6 +186,14 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     fn directory(&self) -> Result<Raft<Shard>, Failure> {
         let Inner { host, client, info, .. } = &*self.inner;
         host.get(DIRECTORY).ok_or_else(|| Failure::NotLeader(client.directory_but(&info.address)))
+    }
+
+    /// The output of `future`, or `None` at the deadline.
+    async fn before<V>(&self, deadline: Instant, future: impl Future<Output = V>) -> Option<V> {
+        match select(pin!(future), pin!(self.inner.runtime.sleep_until(deadline))).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
     }
 
     fn clock(&self, region: GroupId) -> Arc<Clock> {

@@ -1,13 +1,19 @@
 //! `Status`: what people are shown of a store, as a table, as JSON, or on a page.
 
+use std::collections::BTreeSet;
+use std::fmt;
+
 use comfy_table::{Table, presets};
 use kv::format::escape;
 use openconsensus::GroupId;
 use serde::Serialize;
 
 use crate::control::{HostState, Overview};
-use crate::directory::HOSTS_MAX;
+use crate::directory::{DIRECTORY, HOSTS_MAX, Placed};
 use crate::scheduler::Goals;
+
+/// How many problems are printed below a table.
+const PROBLEMS_SHOWN_MAX: usize = 10;
 
 /// The hosts and the regions of a store.
 #[derive(Debug, Serialize)]
@@ -15,6 +21,12 @@ pub(crate) struct Status {
     pub(crate) hosts: Vec<Host>,
     /// In the order of their keys.
     pub(crate) regions: Vec<Region>,
+    /// Region 0, once its leader has reported it.
+    pub(crate) directory: Option<Region>,
+    /// The first key of each range whose region no leader has reported.
+    pub(crate) unlisted: Vec<String>,
+    /// One line for each of these that is not healthy, the worst first.
+    problems: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -37,6 +49,8 @@ pub(crate) struct Host {
     missing: u64,
     free_bytes: Option<u64>,
     deployment: Option<String>,
+    /// Those of its regions that are not healthy, including the directory.
+    degraded_regions: Vec<GroupId>,
 }
 
 #[derive(Debug, Serialize)]
@@ -55,67 +69,130 @@ pub(crate) struct Region {
     /// Hosts whose replica is missing, stalled or unreachable.
     unhealthy: Vec<u64>,
     healthy_voters: usize,
+    target_voters: usize,
+    pub(crate) state: RegionState,
+}
+
+/// Ordered from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum RegionState {
+    Leaderless,
+    /// It has fewer healthy voters than its target.
+    UnderReplicated,
+    Healthy,
+}
+
+impl fmt::Display for RegionState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Leaderless => "leaderless",
+            Self::UnderReplicated => "under-replicated",
+            Self::Healthy => "healthy",
+        })
+    }
 }
 
 impl Region {
-    pub(crate) fn is_degraded(&self) -> bool {
-        self.leader.is_none() || self.healthy_voters < Goals::default().replicas
+    fn of(overview: &Overview, placed: &Placed) -> Self {
+        let (id, condition) = (placed.region.id, overview.map.conditions.get(&placed.region.id));
+        let is_up =
+            |host: &u64| overview.hosts.get(host).is_none_or(|health| health.state != HostState::Down);
+        let leader = condition.map(|condition| condition.leader % HOSTS_MAX).filter(is_up);
+        let is_unhealthy = |replica: &&u64| overview.is_unhealthy(id, **replica);
+        let healthy_voters =
+            placed.replicas.iter().filter(|(replica, votes)| **votes && !is_unhealthy(replica)).count();
+        let target_voters = Goals::default().replicas;
+        let state = match leader {
+            None => RegionState::Leaderless,
+            Some(_) if healthy_voters < target_voters => RegionState::UnderReplicated,
+            Some(_) => RegionState::Healthy,
+        };
+        Self {
+            id,
+            start: escape(&placed.region.start).to_string(),
+            end: escape(&placed.region.end).to_string(),
+            bytes: condition.map_or(0, |condition| condition.bytes),
+            leader,
+            hosts: hosts_of(placed.replicas.keys()),
+            doing: overview.map.orders.get(&id).cloned(),
+            unhealthy: hosts_of(placed.replicas.keys().filter(is_unhealthy)),
+            healthy_voters,
+            target_voters,
+            state,
+        }
     }
+
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.state != RegionState::Healthy
+    }
+
+    fn problem(&self) -> String {
+        let Self { id, state, healthy_voters, target_voters, .. } = self;
+        let name = if *id == DIRECTORY { " (the directory)" } else { "" };
+        format!("region {id}{name} is {state}: {healthy_voters} of {target_voters} voters are healthy")
+    }
+}
+
+/// Each host once, although one that rebuilds a replica has two.
+fn hosts_of<'a>(replicas: impl Iterator<Item = &'a u64>) -> Vec<u64> {
+    let mut seen = BTreeSet::new();
+    replicas.map(|id| id % HOSTS_MAX).filter(|host| seen.insert(*host)).collect()
 }
 
 impl Status {
     pub(crate) fn of(overview: &Overview) -> Self {
         let map = &overview.map;
         let health = |host: &u64| overview.hosts.get(host).copied().unwrap_or_default();
-        let leader = |region: &GroupId| {
-            Some(map.conditions.get(region)?.leader % HOSTS_MAX)
-                .filter(|host| health(host).state != HostState::Down)
-        };
-        let bytes = |region: &GroupId| map.conditions.get(region).map_or(0, |condition| condition.bytes);
+        let regions: Vec<_> =
+            map.directory.map().into_values().map(|placed| Region::of(overview, placed)).collect();
+        let directory = map.directory.regions.get(&DIRECTORY).map(|placed| Region::of(overview, placed));
+        let all = || directory.iter().chain(&regions);
         let hosts = map.directory.hosts.iter().map(|(id, info)| {
-            // The replicas on this host: of which region each is, and whether it votes.
-            let replicas = map.directory.regions.iter().flat_map(|(region, placed)| {
-                placed.replicas.iter().map(move |(replica, votes)| (region, replica % HOSTS_MAX, *votes))
-            });
-            let here: Vec<_> = replicas.filter(|(_, host, _)| host == id).collect();
+            let here = || all().filter(|region| region.hosts.contains(id));
+            let learners = map.directory.regions.values().flat_map(Placed::learners);
             Host {
                 id: *id,
                 address: info.address.clone(),
                 zone: info.zone.clone(),
                 leaves: info.leaves,
-                regions: here.len(),
-                copying: here.iter().filter(|(.., votes)| !votes).count(),
-                leads: map.conditions.keys().filter(|region| leader(region) == Some(*id)).count(),
-                bytes: here.iter().map(|(region, ..)| bytes(region)).sum(),
+                regions: here().count(),
+                copying: learners.filter(|learner| learner % HOSTS_MAX == *id).count(),
+                leads: all().filter(|region| region.leader == Some(*id)).count(),
+                bytes: here().map(|region| region.bytes).sum(),
                 state: health(id).state,
                 missing: health(id).missing,
                 free_bytes: health(id).free_bytes,
                 deployment: overview.deployment.map(|id| format!("{:032x}", id.bits())),
+                degraded_regions: here()
+                    .filter(|region| region.is_degraded())
+                    .map(|region| region.id)
+                    .collect(),
             }
         });
-        let regions = map.directory.map().into_values().map(|placed| {
-            let id = placed.region.id;
-            let is_unhealthy = |replica: &&u64| {
-                health(&(*replica % HOSTS_MAX)).state == HostState::Down
-                    || map.conditions.get(&id).is_some_and(|condition| condition.silent.contains(replica))
-            };
-            Region {
-                id,
-                start: escape(&placed.region.start).to_string(),
-                end: escape(&placed.region.end).to_string(),
-                bytes: bytes(&id),
-                leader: leader(&id),
-                hosts: placed.hosts().collect(),
-                doing: map.orders.get(&id).cloned(),
-                unhealthy: placed.replicas.keys().filter(is_unhealthy).map(|id| id % HOSTS_MAX).collect(),
-                healthy_voters: placed
-                    .replicas
-                    .iter()
-                    .filter(|(id, votes)| **votes && !is_unhealthy(id))
-                    .count(),
-            }
-        });
-        Self { hosts: hosts.collect(), regions: regions.collect() }
+        let hosts = hosts.collect();
+        let unlisted: Vec<_> = map.directory.gaps().iter().map(|key| escape(key).to_string()).collect();
+        let mut degraded: Vec<_> = all().filter(|region| region.is_degraded()).collect();
+        degraded.sort_by_key(|region| (region.state, region.healthy_voters));
+        let gaps =
+            unlisted.iter().map(|key| format!("no leader has reported the region that starts at \"{key}\""));
+        let problems = gaps.chain(degraded.into_iter().map(Region::problem)).collect();
+        Self { hosts, regions, directory, unlisted, problems }
+    }
+
+    /// The table, followed by the worst problems.
+    pub(crate) fn with_problems(&self, table: &Table) -> String {
+        let mut lines = vec![table.to_string()];
+        lines.extend(
+            self.problems.iter().take(PROBLEMS_SHOWN_MAX).map(|problem| format!("warning: {problem}")),
+        );
+        if PROBLEMS_SHOWN_MAX < self.problems.len() {
+            lines.push(format!(
+                "warning: {} more regions are not healthy",
+                self.problems.len() - PROBLEMS_SHOWN_MAX
+            ));
+        }
+        lines.join("\n")
     }
 
     pub(crate) fn host_table(&self) -> Table {
@@ -141,7 +218,8 @@ impl Status {
     }
 
     pub(crate) fn region_table(&self) -> Table {
-        let mut table = table(&["region", "from", "to", "MiB", "leader", "hosts", "unhealthy", ""]);
+        let mut table =
+            table(&["region", "from", "to", "MiB", "leader", "hosts", "unhealthy", "voters", "state", ""]);
         for region in &self.regions {
             let list = |hosts: &[u64]| hosts.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
             table.add_row([
@@ -152,6 +230,8 @@ impl Status {
                 &region.leader.map_or_else(|| "?".into(), |leader| leader.to_string()),
                 &list(&region.hosts),
                 &list(&region.unhealthy),
+                &format!("{}/{}", region.healthy_voters, region.target_voters),
+                &region.state.to_string(),
                 region.doing.as_deref().unwrap_or_default(),
             ]);
         }
@@ -171,7 +251,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::directory::{Directory, HostInfo, Placed, replica_id};
+    use crate::directory::{Directory, HostInfo, replica_id};
     use crate::protocol::Map;
     use crate::scheduler::Condition;
 
@@ -196,12 +276,48 @@ mod tests {
                 .insert(region.id, Condition { leader, bytes: 10 * region.id, ..Default::default() });
             map.directory.regions.insert(region.id, Placed { region, replicas, members_at: 1 });
         }
-        let Status { hosts, regions } =
-            Status::of(&Overview { deployment: None, map, hosts: BTreeMap::new() });
+        let Status { hosts, regions, .. } =
+            Status::of(&Overview { deployment: None, map, hosts: BTreeMap::new(), faulty: BTreeSet::new() });
         let sum = |of: fn(&Host) -> usize| hosts.iter().map(of).sum::<usize>();
         assert_eq!((sum(|host| host.regions), sum(|host| host.leads), sum(|host| host.copying)), (24, 8, 8));
         assert!(hosts.iter().all(|host| (host.regions, host.leads, host.copying) == (6, 2, 2)));
         let bytes: u64 = regions.iter().map(|region| region.bytes).sum();
         assert_eq!(hosts.iter().map(|host| host.bytes).sum::<u64>(), 3 * bytes);
+    }
+
+    #[test]
+    fn regions_without_a_leader_or_enough_healthy_voters_are_problems() {
+        let mut map =
+            Map { directory: Directory::default(), conditions: BTreeMap::new(), orders: BTreeMap::new() };
+        map.directory
+            .hosts
+            .insert(1, HostInfo { address: String::new(), zone: String::new(), leaves: false });
+        for (id, start, end, voters) in [(0, "", "", 2), (1, "", "a", 3), (2, "a", "b", 2), (3, "b", "c", 3)]
+        {
+            let region =
+                crate::region::Region { id, start: start.into(), end: end.into(), ..Default::default() };
+            let replicas = (1..=voters).map(|host| (host, true)).collect();
+            map.directory.regions.insert(id, Placed { region, replicas, members_at: 1 });
+            map.conditions.insert(id, Condition { leader: 1, ..Default::default() });
+        }
+        map.conditions.remove(&3);
+        let faulty = [(3, 2), (3, 3)].into();
+        let status = Status::of(&Overview { deployment: None, map, hosts: BTreeMap::new(), faulty });
+        assert_eq!(
+            status.problems,
+            [
+                "no leader has reported the region that starts at \"c\"",
+                "region 3 is leaderless: 1 of 3 voters are healthy",
+                "region 0 (the directory) is under-replicated: 2 of 3 voters are healthy",
+                "region 2 is under-replicated: 2 of 3 voters are healthy",
+            ]
+        );
+        let json = serde_json::to_value(&status).unwrap();
+        assert_eq!(
+            [0, 1, 2].map(|place| json["regions"][place]["state"].clone()),
+            ["healthy", "under-replicated", "leaderless"]
+        );
+        assert_eq!(status.regions[2].unhealthy, [2, 3]);
+        assert_eq!(status.hosts[0].degraded_regions, [0, 2, 3]);
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the directory's leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::AsyncRuntime;
 
@@ -30,15 +30,25 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     pub async fn overview(&self) -> Result<Overview, Error> {
         let link = self.transport();
         self.with_directory(|host| async move {
-            match link.control(&host, Query::Overview).await {
-                Err(LinkError::Unsupported) => match link.ask(&host, Request::Map).await? {
-                    Reply::Map(map) => Ok(Overview { deployment: None, map: *map, hosts: BTreeMap::new() }),
-                    _ => Err(Failure::Unknown),
-                },
-                delivery => match link.flatten(&host, delivery)? {
-                    Outcome::Overview(overview) => Ok(*overview),
-                    _ => Err(Failure::Unknown),
-                },
+            let mut delivery = link.control(&host, Query::Health).await;
+            if matches!(delivery, Err(LinkError::Unsupported)) {
+                delivery = link.control(&host, Query::Overview).await;
+            }
+            if matches!(delivery, Err(LinkError::Unsupported)) {
+                let Reply::Map(map) = link.ask(&host, Request::Map).await? else {
+                    return Err(Failure::Unknown);
+                };
+                return Ok(Overview {
+                    deployment: None,
+                    map: *map,
+                    hosts: BTreeMap::new(),
+                    faulty: BTreeSet::new(),
+                });
+            }
+            match link.flatten(&host, delivery)? {
+                Outcome::Health(overview, faulty) => Ok(Overview { faulty, ..*overview }),
+                Outcome::Overview(overview) => Ok(*overview),
+                _ => Err(Failure::Unknown),
             }
         })
         .await

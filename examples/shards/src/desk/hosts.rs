@@ -8,7 +8,7 @@ use openconsensus::{GroupId, Raft};
 use super::{Desk, State};
 use crate::Shard;
 use crate::control::{
-    DeploymentId, Disk, Evidence, HostHealth, HostState, Outcome, Overview, Query, Running, Sender,
+    DeploymentId, Disk, Evidence, HostHealth, HostState, Outcome, Overview, Process, Query, Running, Sender,
 };
 use crate::directory::{Directory, HOSTS_MAX, Placed};
 use crate::protocol::{Failure, Map, Report};
@@ -24,6 +24,8 @@ const OVERDUE_AFTER: Duration = Duration::from_millis(650);
 #[derive(Debug)]
 pub(super) struct Reported {
     sender: Sender,
+    /// `None` for a host of an earlier release.
+    process: Option<Process>,
     at: Instant,
     disk: Option<Disk>,
     running: Option<BTreeMap<GroupId, Running>>,
@@ -37,7 +39,7 @@ pub(super) struct Reported {
 impl Reported {
     fn new(
         old: Option<Self>,
-        sender: Sender,
+        (sender, process): (Sender, Option<Process>),
         evidence: Evidence,
         directory: &Directory,
         now: Instant,
@@ -47,18 +49,17 @@ impl Reported {
             old.map(|old| (old.running, old.missing, old.stalled)).unwrap_or_default();
         let running = evidence.replicas.or(running);
         let (mut missing, mut stalled) = (BTreeMap::new(), BTreeMap::new());
-        for (group, placed) in &directory.regions {
-            let id = placed.replicas.keys().find(|id| *id % HOSTS_MAX == sender.host);
-            let Some((id, running)) = id.zip(running.as_ref()) else { continue };
-            let (faulty, before) = match running.get(group).filter(|replica| replica.id == *id) {
+        for (group, id) in listed(directory).filter(|(_, id)| id % HOSTS_MAX == sender.host) {
+            let Some(running) = &running else { break };
+            let (faulty, before) = match running.get(&group).filter(|replica| replica.id == id) {
                 None => (&mut missing, &was_missing),
                 Some(replica) if replica.is_stalled => (&mut stalled, &was_stalled),
                 Some(_) => continue,
             };
-            faulty.insert((*group, *id), before.get(&(*group, *id)).copied().unwrap_or(now));
+            faulty.insert((group, id), before.get(&(group, id)).copied().unwrap_or(now));
         }
         let is_wiped = !missing.is_empty() && (is_wiped || running.as_ref().is_some_and(BTreeMap::is_empty));
-        Self { sender, at: now, disk: evidence.disk, running, missing, stalled, is_wiped }
+        Self { sender, process, at: now, disk: evidence.disk, running, missing, stalled, is_wiped }
     }
 
     fn is_full(&self) -> bool {
@@ -90,18 +91,36 @@ impl State {
         self.heard.get(&host).map(|(at, _)| *at).or(self.begun).is_some_and(|at| at + SILENT <= now)
     }
 
+    /// Missing replicas that a new one can replace on the same host: the host stores nothing of the region, and both it and the leader's host
+    /// support that.
+    pub(super) fn rebuildable(&self) -> BTreeSet<(GroupId, u64)> {
+        let process = |replica: u64| self.hosts.get(&(replica % HOSTS_MAX))?.process.as_ref();
+        let missing = self.hosts.values().flat_map(|host| host.missing.keys().copied());
+        let is_rebuildable = |(group, id): &(GroupId, u64)| {
+            process(*id).is_some_and(|process| !process.stopped.contains(group))
+                && self.regions.get(group).is_some_and(|condition| process(condition.leader).is_some())
+        };
+        missing.filter(is_rebuildable).collect()
+    }
+
+    /// The replicas that are unhealthy by their own hosts' evidence.
+    fn faulty(&self, directory: &Directory, now: Instant) -> BTreeSet<(GroupId, u64)> {
+        let is_faulty = |replica: &(GroupId, u64)| {
+            let host = replica.1 % HOSTS_MAX;
+            let has_fault =
+                |host: &Reported| host.missing.contains_key(replica) || host.stalled.contains_key(replica);
+            self.is_down(host, now) || self.hosts.get(&host).is_some_and(has_fault)
+        };
+        listed(directory).filter(is_faulty).collect()
+    }
+
     /// The leaders' reports, with the evidence from the replicas' own hosts added.
     pub(super) fn conditions(&self, directory: &Directory, now: Instant) -> BTreeMap<GroupId, Condition> {
         let mut conditions = self.regions.clone();
-        for (group, placed) in &directory.regions {
-            let Some(condition) = conditions.get_mut(group) else { continue };
-            condition.silent.extend(placed.replicas.keys().filter(|id| {
-                let (host, replica) = (*id % HOSTS_MAX, (*group, **id));
-                let is_faulty = |host: &Reported| {
-                    host.missing.contains_key(&replica) || host.stalled.contains_key(&replica)
-                };
-                self.is_down(host, now) || self.hosts.get(&host).is_some_and(is_faulty)
-            }));
+        for (group, id) in self.faulty(directory, now) {
+            if let Some(condition) = conditions.get_mut(&group) {
+                condition.silent.insert(id);
+            }
         }
         conditions
     }
@@ -120,6 +139,11 @@ impl State {
     }
 }
 
+/// All replicas, with their regions.
+fn listed(directory: &Directory) -> impl Iterator<Item = (GroupId, u64)> {
+    directory.regions.iter().flat_map(|(group, placed)| placed.replicas.keys().map(|id| (*group, *id)))
+}
+
 /// The addresses of the hosts that have replicas.
 fn addresses_in_use(directory: &Directory) -> BTreeMap<u64, String> {
     let hosts: BTreeSet<u64> = directory.regions.values().flat_map(Placed::hosts).collect();
@@ -133,7 +157,7 @@ impl Desk {
         raft: &Raft<Shard>,
         now: Instant,
         deployment: DeploymentId,
-        query: Query,
+        (query, process): (Query, Option<Process>),
     ) -> Result<Outcome, Failure> {
         self.check_leader(raft, now)?;
         if let Query::Join(sender) | Query::Report(sender, ..) = &query
@@ -142,24 +166,35 @@ impl Desk {
             return Ok(Outcome::Duplicate(other));
         }
         match query {
-            Query::Hello(_) => Err(Failure::NotHere),
+            Query::Hello(_) | Query::ProcessReport(..) | Query::Incarnation | Query::Confirm(_) => {
+                Err(Failure::NotHere)
+            }
             Query::Join(_) => Ok(Outcome::Joined(deployment)),
             Query::Report(sender, evidence, report) => {
                 {
                     let (mut state, directory) = self.state_and_directory();
-                    let old = state.hosts.remove(&sender.host);
-                    state.hosts.insert(sender.host, Reported::new(old, sender, evidence, &directory, now));
+                    let (host, old) = (sender.host, state.hosts.remove(&sender.host));
+                    state
+                        .hosts
+                        .insert(host, Reported::new(old, (sender, process), evidence, &directory, now));
                 }
                 let reply = self.take(raft, now, *report).await?;
                 Ok(Outcome::Orders(Box::new(reply), addresses_in_use(&self.directory())))
             }
-            Query::Overview => {
-                let (map, state) = (self.map(now), self.state());
-                let hosts =
-                    map.directory.hosts.keys().map(|host| (*host, state.health(*host, now))).collect();
-                Ok(Outcome::Overview(Box::new(Overview { deployment: Some(deployment), map, hosts })))
+            Query::Overview => Ok(Outcome::Overview(Box::new(self.overview(deployment, now)))),
+            Query::Health => {
+                let overview = self.overview(deployment, now);
+                let faulty = overview.faulty.clone();
+                Ok(Outcome::Health(Box::new(overview), faulty))
             }
         }
+    }
+
+    fn overview(&self, deployment: DeploymentId, now: Instant) -> Overview {
+        let (map, state) = (self.map(now), self.state());
+        let hosts = map.directory.hosts.keys().map(|host| (*host, state.health(*host, now))).collect();
+        let faulty = state.faulty(&map.directory, now);
+        Overview { deployment: Some(deployment), map, hosts, faulty }
     }
 
     pub(super) fn map(&self, now: Instant) -> Map {
@@ -168,8 +203,13 @@ impl Desk {
         Map { directory: directory.clone(), conditions: state.conditions(&directory, now), orders }
     }
 
-    pub(crate) fn lists(&self, host: u64, address: &str) -> bool {
-        self.directory().address(host).is_some_and(|listed| listed == address)
+    pub(crate) fn address(&self, host: u64) -> Option<String> {
+        self.directory().address(host).cloned()
+    }
+
+    /// The incarnation in a host's latest report.
+    pub(crate) fn incarnation(&self, host: u64) -> Option<u64> {
+        Some(self.state().hosts.get(&host)?.process.as_ref()?.incarnation)
     }
 
     /// The address of another host that has the sender's id and may be alive.

@@ -58,7 +58,7 @@ impl Desk {
             }
             Wish::Move(region, from, to) => self.replica(region, from).and_then(|id| {
                 self.check_target(to, now)?;
-                if from != to && self.replica(region, to).is_ok() {
+                if self.replica(region, to).is_ok() {
                     return Err(format!("region {region} already has a replica on host {to}"));
                 }
                 Ok((region, Plan::Replace(id, to)))

@@ -11,6 +11,7 @@ struct World {
     ages: Ages,
     goals: Goals,
     is_exact: bool,
+    rebuildable: BTreeSet<(GroupId, u64)>,
 }
 
 impl World {
@@ -22,6 +23,7 @@ impl World {
             ages: Ages::default(),
             goals: Goals::default(),
             is_exact: false,
+            rebuildable: BTreeSet::new(),
         };
         for host in 1..=hosts {
             let info = HostInfo { address: format!("host-{host}"), zone: host.to_string(), leaves: false };
@@ -41,10 +43,10 @@ impl World {
     }
 
     fn decide(&self, region: GroupId) -> Decision {
-        let Self { directory, regions, ages, goals, is_exact } = self;
+        let Self { directory, regions, ages, goals, is_exact, rebuildable } = self;
         let (directory, regions) = (directory.clone(), regions.clone());
         let known = Known::new(directory, regions, ages.clone(), (*goals, *is_exact));
-        decide(&known, region)
+        decide(&known.with_rebuildable(rebuildable.clone()), region)
     }
 
     fn plan(&self, region: GroupId) -> Option<Plan> {
@@ -65,6 +67,12 @@ impl World {
             }
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Makes a replica of region 1 unhealthy for long enough to be replaced.
+    fn lose(&mut self, id: u64) {
+        self.regions.get_mut(&1).unwrap().silent.insert(id);
+        self.ages.silent_replicas.insert((1, id), Duration::MAX);
     }
 
     fn info(&mut self, host: u64) -> &mut HostInfo {
@@ -363,4 +371,44 @@ fn a_drain_without_a_target_does_not_block_splits() {
     world.region(1, &[1, 2, 3], 65 << 20);
     world.info(3).leaves = true;
     assert_eq!(world.plan(1), Some(Plan::Split(None)));
+}
+
+#[test]
+fn a_lost_replica_is_replaced_before_it_is_removed() {
+    let mut world = World::new(4);
+    world.region(1, &[1, 2, 3], 10);
+    let lost = replica_id(1, 3);
+    world.lose(lost);
+    assert_eq!(world.plan(1), Some(Plan::Replace(lost, 4)));
+    world.rebuildable.insert((1, lost));
+    assert_eq!(world.plan(1), Some(Plan::Replace(lost, 3)));
+    world.info(3).leaves = true;
+    assert_eq!(world.plan(1), Some(Plan::Replace(lost, 4)));
+    world.info(4).leaves = true;
+    assert_eq!(world.plan(1), None, "nothing could replace it");
+}
+
+#[test]
+fn a_replacement_that_cannot_catch_up_is_abandoned() {
+    let mut world = World::new(4);
+    world.region(1, &[1, 2, 3], 10);
+    let (lost, learner) = (replica_id(1, 3), replica_id(2, 4));
+    world.lose(lost);
+    world.directory.regions.get_mut(&1).unwrap().replicas.insert(learner, false);
+    assert_eq!(world.plan(1), Some(Plan::Remove(lost)));
+    world.ages.silent_hosts.insert(4, world.goals.gone_after);
+    assert_eq!(world.plan(1), Some(Plan::Remove(learner)));
+    world.ages.silent_hosts.insert(4, Duration::ZERO);
+    world.lose(learner);
+    assert_eq!(world.plan(1), Some(Plan::Remove(learner)));
+}
+
+#[test]
+fn an_unhealthy_replica_is_no_substitute_for_a_drained_one() {
+    let mut world = World::new(4);
+    world.region(1, &[1, 2, 3, 4], 10);
+    world.info(3).leaves = true;
+    assert_eq!(world.plan(1), Some(Plan::Remove(replica_id(1, 3))));
+    world.regions.get_mut(&1).unwrap().silent.insert(replica_id(1, 4));
+    assert_eq!(world.plan(1), None);
 }

@@ -38,6 +38,8 @@ pub(super) struct Contact {
     pub(super) is_duplicate: bool,
     /// That was so until a report gave up. A host that replaces a dead one is accepted before then.
     is_rejected: bool,
+    /// Why the host has shut down, if another process runs under its id.
+    pub(super) stopped_as_copy: Option<String>,
     /// Addresses of other hosts that they have not confirmed themselves.
     pub(super) hints: BTreeMap<u64, String>,
     /// A deployment that contacted this host before it had an identity, and the sender's address.
@@ -145,6 +147,16 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         query: Query,
     ) -> Result<Outcome, Failure> {
         let Inner { control, desk, info, replicas, runtime, .. } = &*self.inner;
+        let (query, process) = match query {
+            Query::Incarnation => {
+                return Ok(Outcome::Incarnation { host: self.id(), incarnation: self.process().incarnation });
+            }
+            Query::Confirm(wanted) => return Ok(Outcome::Confirmed(self.confirm(wanted).await)),
+            Query::ProcessReport(process, sender, evidence, report) => {
+                (Query::Report(sender, evidence, report), Some(process))
+            }
+            query => (query, None),
+        };
         if let Query::Hello(Some(sender)) | Query::Report(sender, ..) = &query {
             let theirs = theirs.ok_or_else(|| unavailable("the request has no deployment id"))?;
             if own.is_none() {
@@ -153,7 +165,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
         if let Query::Hello(sender) = query {
             if let Some(sender) = sender.filter(|_| own.is_some()) {
-                self.confirm_address(sender.host, sender.address);
+                self.consider_address(sender.host, sender.address).await;
             }
             let (address, peers) = (info.address.clone(), replicas.addresses().all());
             return Ok(Outcome::Hello { deployment: own, host: self.id(), address, peers });
@@ -161,15 +173,29 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let raft = self.directory()?;
         if let Query::Report(sender, ..) = &query {
             desk.check_leader(&raft, runtime.now())?;
+            if let Some(other) = self.other_process(sender, process.as_ref()).await {
+                tracing::warn!(
+                    host = sender.host,
+                    running = other,
+                    rejected = sender.address,
+                    "a host runs twice"
+                );
+                // Hosts of earlier releases know only `Duplicate`, which fails their health check.
+                return Ok(if process.is_some() {
+                    Outcome::AlreadyRunning(other)
+                } else {
+                    Outcome::Duplicate(other)
+                });
+            }
             self.check_address(sender).await?;
         }
-        desk.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, query).await
+        desk.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, (query, process)).await
     }
 
     /// Clients depend on the directory's addresses, so it lists a new one only after the host has responded there.
     async fn check_address(&self, Sender { host, address, .. }: &Sender) -> Result<(), Failure> {
         let Inner { client, desk, .. } = &*self.inner;
-        if *host == self.id() || desk.lists(*host, address) {
+        if *host == self.id() || desk.address(*host).as_ref() == Some(address) {
             return Ok(());
         }
         let cause = match client.transport().control(address, Query::Hello(None)).await {
@@ -183,17 +209,20 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         )))
     }
 
-    /// Waits until the directory has rejected this empty host for the id of a live one, and returns the reason. If it kept running, it
-    /// would take that id at the other host's next restart.
+    /// Waits until the directory has rejected this host for the id of a live one, and returns the reason. If it kept running, it would take
+    /// that id at the other host's next restart.
     pub(crate) async fn rejected_as_duplicate(&self) -> String {
         let Inner { control, runtime, .. } = &*self.inner;
-        while self.deployment().is_none() {
-            if let Contact { is_rejected: true, error: Some(error), .. } = &*lock(&control.contact) {
-                return error.clone();
+        loop {
+            match &*lock(&control.contact) {
+                Contact { stopped_as_copy: Some(reason), .. } => return reason.clone(),
+                Contact { is_rejected: true, error: Some(error), .. } if self.deployment().is_none() => {
+                    return error.clone();
+                }
+                _ => {}
             }
             runtime.sleep_until(runtime.now() + REJECTION_POLL_INTERVAL).await;
         }
-        std::future::pending().await
     }
 
     pub(super) async fn take_report_without_id(&self, report: Report) -> Result<Reply, Failure> {
@@ -241,13 +270,15 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let (link, contact) = (self.inner.client.transport(), &self.inner.control.contact);
         self.adopt_local().await.map_err(unavailable)?;
         loop {
-            let query = if self.deployment().is_some() {
-                Query::Report(self.sender(), evidence.clone(), Box::new(report.clone()))
+            if let Some(reason) = &lock(contact).stopped_as_copy {
+                return Err(unavailable(reason));
+            }
+            let delivery = if self.deployment().is_some() {
+                self.deliver_report(address, report, evidence).await
             } else {
                 self.check_listed(address).await?;
-                Query::Join(self.sender())
+                link.control(address, Query::Join(self.sender())).await
             };
-            let delivery = link.control(address, query).await;
             if matches!(delivery, Err(LinkError::Unsupported)) {
                 return self.report_without_id(address, report).await;
             }
@@ -264,8 +295,27 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                         self.id()
                     )));
                 }
-                Outcome::Hello { .. } | Outcome::Overview(_) => return Err(Failure::Unknown),
+                Outcome::AlreadyRunning(other) => return Err(self.stop_as_copy(&other).await),
+                Outcome::Hello { .. }
+                | Outcome::Overview(_)
+                | Outcome::Incarnation { .. }
+                | Outcome::Health(..)
+                | Outcome::Confirmed(_) => return Err(Failure::Unknown),
             }
+        }
+    }
+
+    /// Names the process, unless the directory's leader is too old for that.
+    async fn deliver_report(&self, address: &str, report: &Report, evidence: &Evidence) -> Delivery<Outcome> {
+        let (link, report) = (self.inner.client.transport(), || Box::new(report.clone()));
+        match link
+            .control(address, Query::ProcessReport(self.process(), self.sender(), evidence.clone(), report()))
+            .await
+        {
+            Err(LinkError::Unsupported) => {
+                link.control(address, Query::Report(self.sender(), evidence.clone(), report())).await
+            }
+            delivery => delivery,
         }
     }
 

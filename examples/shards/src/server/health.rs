@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, GroupId, Index, ProgressName, RoleName, Standing};
+use openconsensus::{AsyncRuntime, GroupId, Index, ProgressName, RoleName};
 
 use super::{Inner, Server, lock};
-use crate::control::{Disk, Evidence, Running};
+use crate::control::{Disk, Evidence, Process, Running};
 use crate::protocol::Transport;
-use crate::region::Region;
 use crate::replicas::Logs;
-use crate::store::View;
 
 #[derive(Default)]
 pub(super) struct Observed {
@@ -21,6 +19,8 @@ pub(super) struct Observed {
     stalled: BTreeSet<(GroupId, u64)>,
     /// Local replicas that had failed at the last sample.
     stopped: BTreeSet<(GroupId, u64)>,
+    /// Regions whose stored replica was not open at the last sample.
+    unopened: BTreeSet<GroupId>,
 }
 
 /// A host's view of itself.
@@ -66,7 +66,10 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 self.update_addresses(&raft, &metrics);
             }
         }
+        let stored = self.inner.replicas.store().read().and_then(|view| view.replicas()).unwrap_or_default();
+        let unopened = stored.into_keys().filter(|group| self.inner.host.get(*group).is_none()).collect();
         let observed = &mut *lock(&self.inner.control.observed);
+        observed.unopened = unopened;
         let stalled = lagging.iter().filter(|(replica, index)| observed.lagging.get(replica) == Some(index));
         observed.stalled = stalled.map(|(replica, _)| *replica).collect();
         (observed.lagging, observed.stopped) = (lagging, stopped);
@@ -76,28 +79,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         lock(&self.inner.control.observed).stalled.contains(&(group, id))
     }
 
-    /// Replicas that may be obsolete, each with the last index at which it may be a member. The directory must know a later membership
-    /// without it, or a merge, to have it deleted.
-    pub(super) fn doubtful(&self, view: &View) -> Vec<(u64, Region, Index)> {
-        let leaderless = lock(&self.inner.leaderless).clone();
-        let doubtful = view.replicas().unwrap_or_default().into_iter().filter_map(|(group, replica)| {
-            let index = match self.inner.host.get(group) {
-                // The quiesced followers of a closed region do not notice that their leader was deleted.
-                Some(raft) if replica.region.is_closed || leaderless.contains(&group) => {
-                    let metrics = raft.metrics().latest();
-                    let has_logged_removal = metrics.standing == Standing::Removed
-                        && !metrics.membership.membership.is_member(replica.id);
-                    metrics.membership.log_id.index.saturating_sub(has_logged_removal.into())
-                }
-                Some(_) => return None,
-                None => {
-                    let applied = view.applied(group).ok()?.membership;
-                    applied.membership.is_member(replica.id).then_some(applied.log_id.index)?
-                }
-            };
-            Some((replica.id, Region { id: group, ..replica.region }, index))
-        });
-        doubtful.collect()
+    pub(super) fn process(&self) -> Process {
+        let observed = lock(&self.inner.control.observed);
+        let stopped =
+            observed.stopped.iter().map(|(group, _)| group).chain(&observed.unopened).copied().collect();
+        Process { incarnation: self.inner.host.identity().incarnation, stopped }
     }
 
     pub(super) fn evidence(&self, lists_replicas: bool) -> Evidence {

@@ -71,8 +71,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         if is_isolated {
             client.learn_directory(vec![address.clone()]);
             lock(&control.contact).hints.extend(peers);
+            self.consider_address(host, address).await;
+        } else {
+            // The directory lists this address.
+            self.confirm_address(host, address);
         }
-        self.confirm_address(host, address);
     }
 
     /// Stores the directory's hosts for the next start, when those in `--join` may be gone.
@@ -88,7 +91,18 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    pub(super) fn confirm_address(&self, host: u64, address: String) {
+    /// Confirms an address that the directory has not checked, unless the host still runs at its previous one.
+    pub(super) async fn consider_address(&self, host: u64, address: String) {
+        if let Some(old) = self.inner.replicas.addresses().get(host).filter(|old| *old != address)
+            && self.still_runs_at(&old, host, &address).await
+        {
+            tracing::warn!(host, old, new = address, "ignoring a second process with the id of a live host");
+            return;
+        }
+        self.confirm_address(host, address);
+    }
+
+    fn confirm_address(&self, host: u64, address: String) {
         if host != self.id() {
             self.inner.replicas.addresses().set(host, address);
         }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::channel::mpsc::Receiver;
 use futures::future::select;
-use openconsensus::{AsyncRuntime, GroupId, MembershipAt, RoleName, Standing};
+use openconsensus::{AsyncRuntime, GroupId, RoleName, Standing};
 
+use super::deletion::has_removed;
 use super::{Inner, Server, lock};
 use crate::directory::Placed;
 use crate::order::Order;
@@ -69,12 +70,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         lock(&self.inner.leaderless).remove(&group);
         let raft = self.inner.host.get(group)?;
         let metrics = raft.metrics().latest();
-        let is_removed = metrics.standing == Standing::Removed;
-        let MembershipAt { log_id, membership } = &metrics.membership;
-        // A new leader can overwrite an uncommitted removal. In that case the directory decides.
-        if is_removed && !membership.is_member(raft.id()) && (1..=metrics.committed).contains(&log_id.index) {
-            self.remove(group, raft.id());
-        }
+        self.delete_if_removed(group, &metrics);
+        let is_removed = metrics.standing == Standing::Removed || has_removed(&metrics.membership, raft.id());
         if metrics.leader.is_none() || is_removed || metrics.fatal.is_some() {
             lock(&self.inner.leaderless).insert(group);
         }
@@ -86,16 +83,6 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let placed = Placed { region, replicas: BTreeMap::new(), members_at: 0 };
         let lagging = metrics.membership.membership.learners().collect();
         Some((placed, Condition { leader: raft.id(), term: metrics.term, lagging, ..Condition::default() }))
-    }
-
-    /// Removes a replica from this host.
-    fn remove(&self, group: GroupId, id: u64) {
-        let host = self.inner.host.clone();
-        self.inner.runtime.spawn(async move {
-            if let Err(error) = host.remove(group, id).await {
-                tracing::error!(group, %error, "a replica cannot be removed");
-            }
-        });
     }
 
     /// There is something that the directory should know at once.
@@ -115,6 +102,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 next_look = begun + LOOK_INTERVAL;
                 self.sample_progress();
                 self.complete_bootstrap();
+                self.delete_abandoned();
             }
             let has_changed =
                 self.look_for_silent(is_due) | self.inner.has_changed.swap(false, Ordering::Relaxed);
@@ -177,7 +165,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         self.remember_directory(directory).await;
         self.has_reported(report);
         self.collect(self.safe_point(collect_before));
-        over.into_iter().for_each(|(group, id)| self.remove(group, id));
+        over.into_iter().for_each(|(group, id)| self.delete(group, id));
         orders.into_iter().for_each(|(group, order)| self.carry_out(group, order));
         wants_all
     }

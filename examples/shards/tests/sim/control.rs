@@ -45,7 +45,7 @@ async fn reshape(world: &World, wish: Wish, regions: usize) {
 }
 
 /// Two replicated regions with one key each.
-async fn two_regions(sim: &Sim, hosts: u64, goals: Goals) -> World {
+pub(crate) async fn two_regions(sim: &Sim, hosts: u64, goals: Goals) -> World {
     let world = World::start(sim, hosts, goals).await;
     until(&world, "replication", is_healthy).await;
     reshape(&world, Wish::Split("m".into()), 2).await;
@@ -56,7 +56,7 @@ async fn two_regions(sim: &Sim, hosts: u64, goals: Goals) -> World {
     world
 }
 
-async fn assert_serves(world: &World) {
+pub(crate) async fn assert_serves(world: &World) {
     let client = world.client();
     for key in KEYS {
         assert_eq!(client.get(key).await, Ok(Some(key.into())));

@@ -9,6 +9,7 @@ mod isolation;
 mod operations;
 mod oracle;
 mod page;
+mod removal;
 mod retries;
 mod snapshots;
 mod stories;

@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use cli_common::new_directory::NewDirectory;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -110,6 +111,12 @@ fn a_deployment_survives_new_addresses_on_all_hosts() {
     until("the metric", || {
         metrics().lines().any(|line| line.starts_with("shards_regions_degraded") && line.ends_with(" 2"))
     });
+    assert!(
+        metrics().lines().any(|line| line.starts_with("shards_directory_degraded") && line.ends_with(" 1"))
+    );
+    assert!(site.ask(&second, "status").unwrap().contains("(the directory) is under-replicated"));
+    site.ask(&second, "removable 2").expect_err("host 1 is down");
+    assert_eq!(site.ask(&second, "removable 1 --wait=60").unwrap(), "host 1 can be taken away now\n");
     assert!(site.ask(&second, "drain 1").unwrap_err().contains("no other host can take"));
     let fourth = site.serve("4 --data-dir 4", Some(&second));
     until("health", || get(&fourth.metrics, "/health").0.contains("200"));
@@ -128,6 +135,8 @@ fn one_survivor_of_three_recovers_the_deployment() {
     drop(first);
     until("the health check to fail", || get(&second.metrics, "/health").0.contains("503"));
     assert!(site.ask(&second, "status").unwrap_err().contains("quorum"));
+    let removable = site.command(&format!("removable 3 --timeout 0.1 --hosts {}", second.address)).output();
+    assert_eq!(removable.unwrap().status.code(), Some(3));
     let recover = |dirs| site.run(&format!("recover {dirs} --data-dir new1 --address 127.0.0.1:1"));
     recover("2").expect_err("host 2 is running");
     drop(second);
@@ -157,6 +166,26 @@ fn a_second_host_with_the_same_id_is_rejected() {
     until("the exit", || twin.process.0.try_wait().unwrap().is_some());
     assert_eq!(twin.process.0.wait().unwrap().code(), Some(5));
     site.assert_has_data(&first);
+
+    let second = site.serve("2 --data-dir 2", Some(&first));
+    let is_listed =
+        |host: &Host| site.list(&first, "status").iter().any(|listed| listed["address"] == *host.address);
+    until("the second host", || is_listed(&second));
+    drop(second);
+    let copy = NewDirectory::create(&site.0.path().join("moved")).unwrap();
+    copy.copy(&site.0.path().join("2"), &["log", "regions.redb"]).unwrap();
+    copy.finish().unwrap();
+    let moved = site.serve("2 --data-dir moved", Some(&first));
+    until("the new address", || is_listed(&moved));
+    let original = site
+        .command(&format!("serve 2 --data-dir 2 --listen 127.0.0.1:0 --join {}", first.address))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    let mut original = Killed(original.unwrap());
+    until("the exit of the original", || original.0.try_wait().unwrap().is_some());
+    assert_eq!(original.0.wait().unwrap().code(), Some(5));
+    until("the moved host", || is_listed(&moved));
 }
 
 #[test]
@@ -180,5 +209,17 @@ fn a_command_that_names_a_wrong_id_says_so() {
         assert_eq!(site.ask(&host, line), Err("shards: region 999 is not known\n".into()), "{line}");
     }
     assert!(site.ask(&host, "move 1 9 1").unwrap_err().contains("no replica on host 9"));
+    assert!(site.ask(&host, "move 1 1 1").unwrap_err().contains("already has a replica on host 1"));
+    let removable = |args: &str| {
+        let output =
+            site.command(&format!("removable {args} --json --hosts {}", host.address)).output().unwrap();
+        (output.status.code(), serde_json::from_slice::<Value>(&output.stdout).unwrap())
+    };
+    assert_eq!(removable("9 --wait").1["blockers"][0]["reason"], "host 9 is not known");
+    let (code, only) = removable("1 --wait=0.001");
+    assert_eq!(
+        (code, &only["removable"], &only["blockers"][1]["region"]),
+        (Some(1), &false.into(), &1.into())
+    );
     assert!(site.ask(&host, "merge 0").unwrap_err().contains("directory"));
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::GroupId;
-use shards::directory::{DIRECTORY, Directory, Placed};
+use shards::directory::{DIRECTORY, Directory, HOSTS_MAX, Placed};
 use shards::region::Region;
 use shards::replicas::{MemLogs, Replicas};
 
@@ -68,10 +68,10 @@ fn check_change(before: &Directory, now: &Directory) {
     for placed in now.regions.values().filter(|placed| placed.region.id != DIRECTORY) {
         let Placed { region, replicas, members_at } = placed;
         assert!(region.end.is_empty() || region.start < region.end, "{region}");
-        let hosts: BTreeSet<u64> = placed.hosts().collect();
+        let places: BTreeSet<_> = replicas.iter().map(|(id, votes)| (id % HOSTS_MAX, votes)).collect();
         assert!(
-            !hosts.is_empty() && hosts.len() == replicas.len(),
-            "each replica is on a host of its own: {placed:?}"
+            !places.is_empty() && places.len() == replicas.len(),
+            "a host has one voter at most, and one learner to replace it: {placed:?}"
         );
         let overlapped = before.regions.values().filter(|old| {
             old.region.id != DIRECTORY && old.region.id != region.id && old.region.overlaps(region)

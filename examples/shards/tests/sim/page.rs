@@ -46,6 +46,7 @@ async fn the_page_shows_the_hosts_and_regions_of_a_store() {
     assert_eq!(store["hosts"][0]["id"], 7, "{store}");
     assert_eq!(store["regions"][0]["hosts"], serde_json::json!([7]), "{store}");
     assert!(store["regions"][0]["doing"].is_null(), "there is no other host for a replica: {store}");
+    assert_eq!(store["regions"][0]["state"], "under-replicated", "{store}");
     let (status, page) = get(address, "/");
     assert!(status.ends_with("200 OK") && page.contains("store.json"), "{status}");
     assert!(get(address, "/elsewhere").0.contains("404"));

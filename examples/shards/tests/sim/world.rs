@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use openconsensus::{AsyncRuntime, BoxFuture, Config};
+use openconsensus::{AsyncRuntime, BoxFuture, Config, Host};
 use openconsensus_tests::sim_runtime::{Sim, SimHosts, SimOptions, SimRuntime};
 use shards::Shard;
 use shards::client::Client;
@@ -206,6 +206,23 @@ impl World {
         for (group, raft) in replicas {
             // Tells the harness, which would otherwise reopen the replica.
             self.hosts.host(host).remove(group, raft.id()).await.unwrap();
+        }
+    }
+
+    /// Copies the disk of `host`. The returned function starts a second process on the copy, which advertises the given address. Raft
+    /// messages for `host` still reach the first process, and so do requests if the address is taken.
+    pub(crate) fn copy(&self, host: u64) -> impl AsyncFnOnce(&str) -> SimServer {
+        let (disk, logs) = lock(&self.disks)[&host].clone();
+        let replicas = Replicas::new(Store::simulated(disk.after_power_loss()).unwrap(), logs.copy());
+        let config = self.hosts.host(host).nodes()[0].1.config();
+        async move |at| {
+            let (runtime, network) = (self.hosts.world().clone(), self.hosts.network().node(host));
+            let copy = Host::start(host, config, runtime.clone(), network, replicas.clone()).await.unwrap();
+            let info = HostInfo { address: at.into(), zone: String::new(), leaves: false };
+            let transport = (runtime.clone(), self.links.clone());
+            let server = Server::start(copy, info, replicas, transport, vec![address(1)], self.goals);
+            lock(&self.links.servers).entry(at.into()).or_insert((server.clone(), runtime));
+            server
         }
     }
 
