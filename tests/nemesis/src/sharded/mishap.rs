@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use shards::grpc::Grpc;
 use shards::protocol::Wish;
@@ -12,7 +12,7 @@ use super::{Sharded, map, wish};
 use crate::Error;
 use crate::link::LinkState;
 use crate::processes::CLIENTS;
-use crate::target::{POLL_INTERVAL, Target};
+use crate::target::POLL_INTERVAL;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mishap {
@@ -52,7 +52,7 @@ impl Sharded {
                 self.processes.set_links(&[CLIENTS], &hosts[..2], cut);
             }
             Mishap::LoseDisk => {
-                self.wait_healthy("three healthy replicas of every region", timeout).await?;
+                self.wait_removable(victim, timeout).await?;
                 self.processes.kill(victim).await?;
                 wipe(self.processes.data(victim))
                     .map_err(|error| format!("cannot wipe host {victim}: {error}"))?;
@@ -67,6 +67,21 @@ impl Sharded {
             }
         }
         Ok(())
+    }
+
+    /// Waits as an operator does before rebuilding a host.
+    async fn wait_removable(&mut self, host: u64, timeout: Duration) -> Result<(), Error> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            self.processes.check_running()?;
+            match self.client.removal_blockers(host).await {
+                Ok(blockers) if blockers.is_empty() => return Ok(()),
+                other if deadline <= Instant::now() => {
+                    return Err(format!("host {host} is not removable: {other:?}"));
+                }
+                _ => tokio::time::sleep(POLL_INTERVAL).await, // paces the polling
+            }
+        }
     }
 
     /// Creates a deployment whose region and replica ids collide with those under test.
