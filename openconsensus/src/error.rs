@@ -1,6 +1,7 @@
 //! Errors: one flat enum per call, a variant per different reaction of the caller.
 
 mod change;
+mod compare;
 mod join;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use crate::type_config::TypeConfig;
 
 pub(crate) use change::check_member;
 pub use change::{ChangeMembershipError, TransferError};
+pub use compare::CompareError;
 pub use join::JoinError;
 
 /// The node has stopped and must be restarted. Every later call returns the same value.

@@ -5,7 +5,7 @@
 //!
 //! ```
 //! # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>) {
-//! // Every second, until the node stops. Or call `MetricsExporter::record` on each scrape.
+//! // Every second, until the node stops. Or call `MetricsExporter::record_latest` on each scrape.
 //! let exporting = openconsensus::export::export(&raft, std::time::Duration::from_secs(1));
 //! # exporting.await;
 //! # }
@@ -15,12 +15,13 @@ mod out;
 mod series;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics_facade::with_recorder;
 
 use crate::metrics::{PeerMetrics, RaftMetrics};
-use crate::raft::Raft;
+use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
 use crate::type_config::TypeConfig;
 
@@ -37,9 +38,7 @@ pub fn export<C: TypeConfig>(
     async move {
         let mut exporter = MetricsExporter::new();
         loop {
-            let metrics = watch.latest();
-            exporter.record(&metrics);
-            if metrics.fatal.is_some() {
+            if exporter.record_latest(&watch).fatal.is_some() {
                 return;
             }
             clock.sleep_until(clock.now() + interval).await;
@@ -54,6 +53,7 @@ pub fn export<C: TypeConfig>(
 pub struct MetricsExporter {
     peers: BTreeSet<String>,
     leaders: BTreeSet<String>,
+    has_diverged: Option<bool>,
 }
 
 impl Default for MetricsExporter {
@@ -67,13 +67,22 @@ impl MetricsExporter {
     /// Describes all series to the recorder that is installed.
     pub fn new() -> Self {
         with_recorder(|recorder| SERIES.iter().for_each(|series| series.describe(recorder)));
-        Self { peers: BTreeSet::new(), leaders: BTreeSet::new() }
+        Self { peers: BTreeSet::new(), leaders: BTreeSet::new(), has_diverged: None }
     }
 
-    /// Records `metrics`.
+    /// Records the latest metrics of a node, and returns them.
+    pub fn record_latest<C: TypeConfig>(&mut self, watch: &MetricsWatch<C>) -> Arc<RaftMetrics<C>> {
+        let metrics = watch.latest();
+        self.has_diverged = watch.has_diverged();
+        self.record(&metrics);
+        metrics
+    }
+
+    /// Records `metrics`. They lack [`has_diverged`](MetricsWatch::has_diverged), so prefer [`record_latest`](Self::record_latest).
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
         let node = metrics.id.to_string();
         let out = Out { node: &node };
+        out.gauge("openconsensus_replica_diverged", &[], self.has_diverged.map_or(f64::NAN, flag));
         // All fields by name: one that is added must be exported, or it must be said here why not.
         let RaftMetrics {
             id: _,

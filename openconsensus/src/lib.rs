@@ -34,6 +34,7 @@
 
 mod clock;
 mod codec;
+mod compare;
 mod config;
 #[doc(hidden)]
 pub mod driver;
@@ -72,6 +73,7 @@ pub use codec::PostcardCodec;
 pub use codec::{CodecError, CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
+pub use compare::{Comparison, NoDigest, StateDigest};
 pub use config::{Config, Tuning, ValidConfig};
 pub use driver::repair::{
     LatestLog, latest_log, recover_cluster, recover_cluster_with, restore_cluster, restore_cluster_with,
@@ -79,9 +81,9 @@ pub use driver::repair::{
 pub use entries::{EncodedEntries, Entries};
 pub use entry::{Entry, HardState, Index, LogId, LogTime, Payload, Stamp, Term};
 pub use error::{
-    ChangeMembershipError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, LeaderHint,
-    OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError, WaitError,
-    WriteError,
+    ChangeMembershipError, CompareError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError,
+    LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,
+    WaitError, WriteError,
 };
 pub use first_term::RepairOptions;
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
@@ -89,8 +91,8 @@ pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipien
 pub use leadership::LeadershipEvent;
 pub use membership::{Membership, MembershipAt, MembershipChange};
 pub use message::{
-    AppendResult, Between, Body, Condition, InstallSnapshot, InstallSnapshotResponse, Message,
-    ReceivedSnapshot, Rest, SnapshotMeta, SnapshotPart, TransferAnswer, TransferRefusal, VoteKind,
+    AppendResult, Between, Body, Compare, Condition, DigestStatus, InstallSnapshot, InstallSnapshotResponse,
+    Message, ReceivedSnapshot, Rest, SnapshotMeta, SnapshotPart, TransferAnswer, TransferRefusal, VoteKind,
     WriteAnswer,
 };
 pub use metrics::{

@@ -3,6 +3,7 @@
 //! Messages, including responses, are one-way and may be lost, duplicated or reordered. Each carries its sender's term.
 //! Responses carry their request's id, and stale ones are dropped.
 
+mod compare;
 pub(crate) mod host;
 mod rest;
 mod snapshot;
@@ -15,6 +16,7 @@ use crate::identity::{Introduction, Recipient};
 use crate::membership::MembershipChange;
 use crate::type_config::TypeConfig;
 
+pub use compare::{Compare, DigestStatus};
 pub use rest::{Between, Rest};
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
 pub use write::{Condition, WriteAnswer};
@@ -204,6 +206,8 @@ pub enum Body<C: TypeConfig> {
     },
     /// A quiescence message or host heartbeat.
     Rest(Rest),
+    /// A message of a replica comparison.
+    Compare(Box<Compare>),
 }
 
 /// The status of a forwarded leadership transfer.
@@ -360,7 +364,8 @@ impl<C: TypeConfig> Body<C> {
             | Self::IdentityRequest { .. }
             | Self::IdentityResponse { .. }
             | Self::Removed { .. }
-            | Self::Rest(_) => false,
+            | Self::Rest(_)
+            | Self::Compare(_) => false,
         }
     }
 }
@@ -410,7 +415,8 @@ impl<C: TypeConfig> Message<C> {
             | Body::TransferResponse { .. }
             | Body::IdentityRequest { .. }
             | Body::IdentityResponse { .. }
-            | Body::Rest(Rest::Over | Rest::Beat { .. }) => true,
+            | Body::Rest(Rest::Over | Rest::Beat { .. })
+            | Body::Compare(_) => true,
         };
         are_possible(&[self.term]) && is_in_reach(own, self.term) && is_body_possible
     }
@@ -428,7 +434,12 @@ impl<C: TypeConfig> Message<C> {
     /// Whether it may be large. A transport should let other messages overtake it, and preserve order within each
     /// class.
     pub fn is_bulk(&self) -> bool {
-        matches!(self.body, Body::Append { .. } | Body::WriteRequest { .. } | Body::ChangeRequest { .. })
+        match &self.body {
+            Body::Append { .. } | Body::WriteRequest { .. } | Body::ChangeRequest { .. } => true,
+            // It is small, but the appends that follow it must not overtake it.
+            Body::Compare(message) => matches!(**message, Compare::Request { .. }),
+            _ => false,
+        }
     }
 
     /// What limits in bytes count for a message besides its entries.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::codec::{CommandGuard, EntryCodec};
+use crate::compare::StateDigest;
 use crate::entries::Entries;
 use crate::entry::{HardState, Index, LogId, LogTime, Payload, Stamp};
 use crate::membership::MembershipAt;
@@ -416,6 +417,17 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     ///
     /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later.
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>>;
+
+    /// Captures a consistent view of the state, which must be cheap, and returns a future that computes its digest concurrently with
+    /// `apply`. Called for [`Raft::compare_replicas`](crate::Raft::compare_replicas).
+    ///
+    /// Equal states must have equal digests, however they came about. Omit the session rows, and anything that is local to the node.
+    /// The future may be dropped, and its error does not stop the node.
+    ///
+    /// The default returns [`Unsupported`](io::ErrorKind::Unsupported). A wrapper must forward it.
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
+    }
 
     /// Opens the latest built or installed snapshot. Called at start and whenever a peer needs one. The stream must
     /// stay readable after a newer snapshot replaces it.

@@ -23,7 +23,7 @@ pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use snapshot::outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
 pub(crate) use start::{Workers, start_alone};
-pub(crate) use state::item::{Item, Reader, Recall, Request, SchemaQuery, Schemas};
+pub(crate) use state::item::{CompareCall, Item, Reader, Recall, Request, SchemaQuery, Schemas};
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::shared::Shared;
 pub(crate) use state::task::panic_text;

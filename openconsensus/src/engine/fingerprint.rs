@@ -243,6 +243,7 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
             Self::IdentityResponse { question, who } => to.value((question, who)),
             Self::Removed { campaign, membership } => to.value((campaign, membership)),
             Self::Rest(rest) => to.value(rest),
+            Self::Compare(message) => to.value(message),
         }
     }
 }

@@ -6,6 +6,7 @@
 //! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, as with etcd/raft or
 //! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
 
+mod aside;
 mod collect;
 mod deprecated;
 pub mod driving;
@@ -404,7 +405,7 @@ impl<C: TypeConfig> Engine<C> {
         self.next_number
     }
 
-    fn leader_hint(&self) -> Option<LeaderHint<C>> {
+    pub(crate) fn leader_hint(&self) -> Option<LeaderHint<C>> {
         let id = self.leader()?;
         Some(LeaderHint { id, node: self.log.membership().node(id).cloned() })
     }

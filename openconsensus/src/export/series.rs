@@ -80,6 +80,11 @@ pub const SERIES: &[Series] = &[
     gauge("openconsensus_leader", &["leader"], "1 for the current leader, 0 for former leaders"),
     gauge("openconsensus_term", &[], "The term"),
     gauge("openconsensus_condition", &["condition"], "1 while the node is in this condition, else 0"),
+    gauge(
+        "openconsensus_replica_diverged",
+        &[],
+        "1 if the latest replica comparison found this node diverged; NaN before the first",
+    ),
     gauge("openconsensus_members", &["kind"], "Voters and learners in the effective membership"),
     gauge("openconsensus_log_index", &["position"], "Log index of each position"),
     gauge("openconsensus_log_bytes", &["part"], "Log size, in total and after the snapshot"),

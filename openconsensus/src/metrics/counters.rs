@@ -110,6 +110,7 @@ pub struct MessageCounters {
 impl MessageCounters {
     /// Counts a message that is as large as `bytes`. The caller may know its size already.
     pub(crate) fn count<C: TypeConfig>(&mut self, message: &Message<C>, bytes: u64) {
+        self.bytes += bytes;
         let kind = match &message.body {
             Body::VoteRequest { .. } => &mut self.vote_requests,
             Body::VoteResponse { .. } => &mut self.vote_responses,
@@ -135,9 +136,9 @@ impl MessageCounters {
             Body::IdentityRequest { .. } => &mut self.identity_requests,
             Body::IdentityResponse { .. } => &mut self.identity_responses,
             Body::Rest(_) => &mut self.rests,
+            Body::Compare(_) => return,
         };
         *kind += 1;
-        self.bytes += bytes;
     }
 
     /// The counts of messages by the name of their kind.

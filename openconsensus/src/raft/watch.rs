@@ -2,23 +2,28 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use crate::driver::Shared;
 use crate::metrics::{Histograms, RaftMetrics};
-use crate::sync::{Latest, Watch};
+use crate::sync::{Latest, Watch, lock};
 use crate::type_config::TypeConfig;
 
 /// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node alive.
 pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<RaftMetrics<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
+    has_diverged: Arc<Mutex<Option<bool>>>,
 }
 
 impl<C: TypeConfig> MetricsWatch<C> {
     /// A watch that has seen nothing yet.
     pub(crate) fn new(shared: &Shared<C>) -> Self {
-        Self { watch: Watch::new(shared.watch.clone()), host_histograms: shared.host_histograms.clone() }
+        Self {
+            watch: Watch::new(shared.watch.clone()),
+            host_histograms: shared.host_histograms.clone(),
+            has_diverged: shared.has_diverged.clone(),
+        }
     }
 
     fn with_histograms(&self, mut metrics: Arc<RaftMetrics<C>>) -> Arc<RaftMetrics<C>> {
@@ -31,6 +36,12 @@ impl<C: TypeConfig> MetricsWatch<C> {
     /// Returns the latest metrics, without marking them as seen for [`changed`](Self::changed).
     pub fn latest(&self) -> Arc<RaftMetrics<C>> {
         self.with_histograms(self.watch.source.latest())
+    }
+
+    /// Whether this node was among the [diverged](crate::Comparison::diverged) ones when it was last
+    /// [compared](crate::Raft::compare_replicas). `None` if no comparison has shown that either way since the node started.
+    pub fn has_diverged(&self) -> Option<bool> {
+        *lock(&self.has_diverged)
     }
 
     /// Waits for metrics that this method has not yet returned, and returns the latest. The first call returns at once.
@@ -46,7 +57,11 @@ impl<C: TypeConfig> MetricsWatch<C> {
 
 impl<C: TypeConfig> Clone for MetricsWatch<C> {
     fn clone(&self) -> Self {
-        Self { watch: self.watch.clone(), host_histograms: self.host_histograms.clone() }
+        Self {
+            watch: self.watch.clone(),
+            host_histograms: self.host_histograms.clone(),
+            has_diverged: self.has_diverged.clone(),
+        }
     }
 }
 

@@ -55,7 +55,7 @@ impl<C: TypeConfig> Replica<C> {
         }
         let reads = (!round.items.is_empty()).then(|| self.accept_items(round));
         for message in messages {
-            self.engine.step(now, message);
+            self.receive(now, message);
         }
         // After the messages, one of which may be the leader's heartbeat.
         if is_due {
@@ -68,6 +68,16 @@ impl<C: TypeConfig> Replica<C> {
             self.submit_reads(now, reads);
         }
         Ok(())
+    }
+
+    #[inline]
+    fn receive(&mut self, now: Instant, input: Input<C>) {
+        match input {
+            Input::Receive { from, message } if message.body.is_of_comparison() => {
+                self.on_compare_message(now, from, message);
+            }
+            input => self.engine.step(now, input),
+        }
     }
 
     /// Starts queued calls of idle stores, and executes the effects of those that complete at once.
@@ -121,7 +131,7 @@ impl<C: TypeConfig> Replica<C> {
                 }
                 Item::Receive { from, messages, counted } => {
                     for message in messages {
-                        self.engine.step(now, Input::Receive { from, message });
+                        self.receive(now, Input::Receive { from, message });
                     }
                     drop(counted);
                 }
@@ -134,6 +144,7 @@ impl<C: TypeConfig> Replica<C> {
                 }
                 Item::Schemas(query) => self.query_schemas(round, *query),
                 Item::SchemaReport(report) => self.on_schema_report(now, *report),
+                Item::Compare(call) => self.on_compare_call(*call),
                 Item::Superseded { entry } => self.pending.superseded(entry),
                 Item::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
                 Item::Recall(recall) => self.machine.push(Work::Recall(recall)),

@@ -1,5 +1,6 @@
 //! One node as its worker sees it: an engine, its stores and its waiting clients. It has no task and runs only during a visit.
 
+mod compare;
 mod effects;
 mod inputs;
 mod peers;
@@ -33,6 +34,7 @@ use crate::error::Fatal;
 use crate::sync::{Reasons, TaskGuard};
 use crate::type_config::{GroupId, TypeConfig};
 
+use compare::Comparisons;
 use peers::Peers;
 use publish::Publisher;
 use requests::Requests;
@@ -57,6 +59,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     stages: Stages,
     publisher: Publisher<C>,
     peers: Peers<C>,
+    comparisons: Option<Box<Comparisons<C>>>,
     /// The next timeout of the engine or of a client.
     timeout: Option<Instant>,
     /// The count of clock jumps that the engine has been told of. `None` before the first visit.
@@ -114,6 +117,7 @@ impl<C: TypeConfig> Replica<C> {
             stages: Stages::default(),
             publisher: Publisher::new(now, &engine, shared.watch.is_wanted()),
             peers: Peers::new(engine.membership_at().clone()),
+            comparisons: None,
             timeout: Some(now),
             clock_jumps: None,
             has_deferred: false,
@@ -156,6 +160,7 @@ impl<C: TypeConfig> Replica<C> {
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
         self.take_inputs(round, reasons, is_due, messages)?;
         self.start_schema_checks(round);
+        let comparison_deadline = self.tend_comparisons(round.now);
         self.execute_effects(round);
         let mut passes = 0;
         while self.log.can_start() || self.machine.can_start() {
@@ -189,7 +194,7 @@ impl<C: TypeConfig> Replica<C> {
         self.requests.release_replies();
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
         self.timeout = earliest(self.engine.next_deadline(), clients);
-        Ok(earliest(self.timeout, self.publisher.next_deadline()))
+        Ok(earliest(self.timeout, earliest(self.publisher.next_deadline(), comparison_deadline)))
     }
 
     /// Late in a slow round, the engine would also fire the timers that queued messages are about to reset. So the timeout waits for

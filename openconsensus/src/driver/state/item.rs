@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use futures::channel::oneshot;
 
+use crate::compare::Comparison;
 use crate::engine::{Input, Reply};
 use crate::entry::{Index, LogId};
-use crate::error::{ReadError, WriteError};
+use crate::error::{CompareError, ReadError, WriteError};
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
@@ -45,6 +46,8 @@ pub(crate) enum Item<C: TypeConfig> {
     SchemaReport(Box<SchemaReport<C>>),
     /// The handle wants the responses of earlier session writes.
     Recall(Recall<C>),
+    /// A caller wants the replicas compared.
+    Compare(Box<CompareCall<C>>),
     /// Something for the engine.
     Input(Box<Input<C>>),
 }
@@ -94,6 +97,13 @@ pub(crate) enum SchemaReport<C: TypeConfig> {
         newcomers: Schemas<C>,
         members: Schemas<C>,
     },
+}
+
+/// A call of `compare_replicas`.
+pub(crate) struct CompareCall<C: TypeConfig> {
+    /// `None` for a timeout that never ends.
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) reply: oneshot::Sender<Result<Comparison<C>, CompareError<C>>>,
 }
 
 /// The first response of a session write, or `None` if it was never applied.

@@ -70,6 +70,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// Messages that the worker has not seen.
     pub(crate) received: Arc<Backlog>,
     pub(crate) watch: Arc<Latest<RaftMetrics<C>>>,
+    /// The verdict of the latest replica comparison that had one for this node.
+    pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
     pub(crate) leadership: Arc<Latest<Leadership>>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The snapshot that is being installed, so that its transfer can go on after a break.
@@ -122,6 +124,7 @@ impl<C: TypeConfig> Shared<C> {
             command_bytes_max: config.command_bytes_max.into(),
             config: RwLock::new(config),
             watch,
+            has_diverged: Arc::default(),
             leadership: Latest::new(Leadership::default()),
             clock,
             confirmed: Mutex::new(None),

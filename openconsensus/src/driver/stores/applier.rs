@@ -22,7 +22,7 @@ use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
 use crate::entry::{Index, LogId};
 use crate::error::{Fatal, WriteError};
-use crate::message::InstallSnapshot;
+use crate::message::{DigestStatus, InstallSnapshot};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::schema::rules;
 use crate::session::Sessions;
@@ -31,6 +31,7 @@ use crate::sync::{TaskGuard, lock};
 use crate::type_config::TypeConfig;
 
 use super::catch_up;
+use super::digest::Capture;
 
 /// Committed entries, and the clients that wait for them.
 pub(crate) struct Committed<C: TypeConfig> {
@@ -57,6 +58,8 @@ pub(crate) enum Work<C: TypeConfig> {
     /// Hand out the current snapshot.
     OpenSnapshot(SnapshotReader<C>),
     Recall(Recall<C>),
+    /// Begin to compute a digest, if the state is at the requested index.
+    Digest(Capture),
 }
 
 /// The end of a call, which returns the state machine.
@@ -73,6 +76,8 @@ pub(super) type Call<C> = BoxFuture<'static, Done<C>>;
 /// An [`Applier`] without its type parameters.
 pub(super) trait AnyApplier<C: TypeConfig>: MaybeSend {
     fn may_block(&self) -> bool;
+
+    fn applied(&self) -> Index;
 
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
@@ -101,6 +106,10 @@ where
 {
     fn may_block(&self) -> bool {
         self.state_machine.apply_may_block()
+    }
+
+    fn applied(&self) -> Index {
+        self.applied.last_applied.index
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
@@ -156,6 +165,15 @@ where
                     _ => Ok(None),
                 };
                 drop(reply.send(writes.into_iter().map(recall).collect()));
+                Ok(())
+            }
+            Work::Digest(capture) => {
+                if capture.index != self.applied.last_applied.index {
+                    drop(capture.reply.send(DigestStatus::Missed));
+                } else if !capture.reply.is_canceled() {
+                    let digest = self.state_machine.state_digest();
+                    spawn(&self.runtime, &self.shared, capture.complete(digest).map(Ok));
+                }
                 Ok(())
             }
             Work::OpenSnapshot(reader) => {

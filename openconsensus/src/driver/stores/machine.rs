@@ -17,6 +17,7 @@ use crate::storage::{RaftLogReader, RaftStateMachine};
 use crate::type_config::TypeConfig;
 
 use super::applier::{AnyApplier, Applier, Call, Committed, Done, Work};
+use super::digest::Capture;
 use super::fifo::Fifo;
 use super::offload::Offload;
 
@@ -41,6 +42,8 @@ pub(crate) struct Machine<C: TypeConfig> {
     /// Runs all other calls. An idle node has none.
     offload: Option<Offload<Done<C>>>,
     queued: Fifo<Queued<C>>,
+    /// Goes before all queued calls once the state has reached its index. No batch crosses that index.
+    capture: Option<Box<Capture>>,
     /// [`RaftStateMachine::failed`].
     failed: BoxFuture<'static, io::Error>,
 }
@@ -56,6 +59,7 @@ impl<C: TypeConfig> Machine<C> {
             inline: None,
             offload: None,
             queued: Fifo::new(),
+            capture: None,
             failed,
         }
     }
@@ -68,13 +72,21 @@ impl<C: TypeConfig> Machine<C> {
         self.queued.push_back(Queued::Work(Box::new(work)));
     }
 
+    /// Replaces any capture that has not begun.
+    pub(crate) fn capture(&mut self, capture: Capture) {
+        self.capture = Some(Box::new(capture));
+    }
+
     /// When the call in flight began.
     pub(crate) fn busy_since(&self) -> Option<Instant> {
         self.in_flight
     }
 
     pub(crate) fn can_start(&self) -> bool {
-        self.applier.is_some() && !self.queued.is_empty()
+        self.applier.as_ref().is_some_and(|applier| {
+            !self.queued.is_empty()
+                || self.capture.as_ref().is_some_and(|capture| capture.index <= applier.applied())
+        })
     }
 
     /// Starts the next call, which may complete at once. Requires [`can_start`](Self::can_start).
@@ -82,9 +94,14 @@ impl<C: TypeConfig> Machine<C> {
         &mut self,
         waker: &Waker,
         now: Instant,
-        entries_max: u64,
+        mut entries_max: u64,
     ) -> Result<Option<Applied>, Box<Fatal>> {
         let applier = self.applier.take().expect("no call is in flight");
+        if let Some(capture) = self.capture.take_if(|capture| capture.index <= applier.applied()) {
+            self.queued.push_front(Queued::Work(Box::new(Work::Digest(*capture))));
+        } else if let Some(capture) = &self.capture {
+            entries_max = entries_max.min(capture.index - applier.applied());
+        }
         let next = self.queued.pop_front().expect("a call is queued");
         // Entries that are not in memory need the log reader, which may block too.
         let is_in_memory = matches!(&next, Queued::Entries(committed) if !committed.apply.entries.is_empty());

@@ -2,6 +2,7 @@
 
 pub(super) mod applier;
 pub(super) mod catch_up;
+pub(super) mod digest;
 mod fifo;
 pub(super) mod log;
 pub(super) mod machine;

@@ -118,7 +118,10 @@ impl<C: TypeConfig> Engine<C> {
             | Body::TransferRequest { .. }
             | Body::TransferResponse { .. }
             | Body::Rest(_) => self.log.membership().is_member(from),
-            Body::Removed { .. } | Body::IdentityRequest { .. } | Body::IdentityResponse { .. } => false,
+            Body::Removed { .. }
+            | Body::IdentityRequest { .. }
+            | Body::IdentityResponse { .. }
+            | Body::Compare(_) => false,
         }
     }
 
@@ -146,7 +149,8 @@ impl<C: TypeConfig> Engine<C> {
             | Body::IdentityRequest { .. }
             | Body::IdentityResponse { .. }
             | Body::Removed { .. }
-            | Body::Rest(_) => {}
+            | Body::Rest(_)
+            | Body::Compare(_) => {}
         }
     }
 
@@ -156,7 +160,8 @@ impl<C: TypeConfig> Engine<C> {
             Body::VoteRequest { .. }
             | Body::Removed { .. }
             | Body::IdentityRequest { .. }
-            | Body::IdentityResponse { .. } => {}
+            | Body::IdentityResponse { .. }
+            | Body::Compare(_) => {}
             Body::VoteResponse { kind, campaign, granted } => {
                 self.on_vote_response(now, from, kind, campaign, granted);
             }

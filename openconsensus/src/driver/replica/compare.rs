@@ -1,0 +1,235 @@
+//! Replica comparison: serves the leader's requests for a digest and, on the leader, the callers of `compare_replicas`.
+//!
+//! The state is volatile and belongs to one term. It affects no Raft rule, and wakes no quiesced group.
+
+mod coordinator;
+
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+
+use crate::driver::state::item::CompareCall;
+use crate::driver::stores::digest::Capture;
+use crate::entry::{Index, Term};
+use crate::error::CompareError;
+use crate::message::{Body, Compare, DigestStatus, Message};
+use crate::sync::lock;
+use crate::type_config::TypeConfig;
+
+use super::{Replica, earliest};
+use coordinator::{Coordinator, Outgoing};
+
+/// What a node keeps from its first comparison on.
+#[derive(Default)]
+pub(super) struct Comparisons<C: TypeConfig> {
+    term: Term,
+    /// The latest request of this term's leader, or 0.
+    number: u64,
+    job: Option<Job<C>>,
+    /// On the leader: the latest request that it has sent, and the comparison in progress with its callers.
+    last_sent: u64,
+    coordinator: Option<Coordinator<C>>,
+    calls: Vec<CompareCall<C>>,
+}
+
+/// This node's work on the latest request.
+struct Job<C: TypeConfig> {
+    leader: C::NodeId,
+    index: Index,
+    status: DigestStatus,
+    /// Present while the status is pending. Dropping it releases the captured state.
+    result: Option<oneshot::Receiver<DigestStatus>>,
+    /// Unless the leader polls again, it has given up by then.
+    expires: Instant,
+}
+
+impl<C: TypeConfig> Replica<C> {
+    /// The state of the current term. What belongs to an earlier one ends.
+    fn comparisons(&mut self) -> &mut Comparisons<C> {
+        let (term, state) = (self.engine.term(), self.comparisons.get_or_insert_default());
+        if state.term != term {
+            **state = Comparisons { term, calls: std::mem::take(&mut state.calls), ..Comparisons::default() };
+        }
+        state
+    }
+
+    pub(super) fn on_compare_call(&mut self, call: CompareCall<C>) {
+        let state = self.comparisons();
+        state.calls.retain(|call| !call.reply.is_canceled());
+        if state.calls.is_empty() {
+            // The new caller must not get the result of an abandoned comparison.
+            state.coordinator = None;
+        }
+        state.calls.push(call);
+    }
+
+    #[cold]
+    pub(super) fn on_compare_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
+        if self.engine.accepts_aside(from, &message) {
+            self.on_compare_body(now, from, message.body);
+        }
+    }
+
+    fn on_compare_body(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
+        let expires = now + Duration::from_millis(self.engine.config().tuning.read_timeout_ms);
+        let message = if let Body::Compare(message) = body { Some(*message) } else { None };
+        let state = self.comparisons();
+        match message {
+            Some(Compare::Status { number, schema, status }) => {
+                let Some(coordinator) = &mut state.coordinator else { return };
+                if let Some(lacking) = coordinator.on_status(now, from, (number, schema, status)) {
+                    self.send_compare(now, from, Body::Compare(Box::new(lacking)));
+                }
+                return;
+            }
+            Some(Compare::Request { number, index }) if state.number < number => {
+                let (reply, result) = oneshot::channel();
+                state.number = number;
+                state.job = Some(Job {
+                    leader: from,
+                    index,
+                    status: DigestStatus::Pending,
+                    result: Some(result),
+                    expires,
+                });
+                self.machine.capture(Capture { index, reply });
+            }
+            Some(Compare::Verdict { number, has_diverged }) if state.number == number => {
+                self.record_verdict(has_diverged);
+            }
+            // A poll, a duplicate, or a message that a later one has overtaken.
+            Some(Compare::Request { .. } | Compare::Verdict { .. }) | None => {
+                state.job.iter_mut().for_each(|job| job.expires = expires);
+            }
+        }
+        self.send_status(now, from);
+    }
+
+    fn record_verdict(&mut self, has_diverged: bool) {
+        let Some(job) = &mut self.comparisons().job else { return };
+        let (index, before) = (job.index, std::mem::replace(&mut job.status, DigestStatus::Recorded));
+        *lock(&self.shared.has_diverged) = Some(has_diverged);
+        if has_diverged && before != DigestStatus::Recorded {
+            tracing::error!(name: "raft.diverged", node = %self.shared.id, index, "the state of this node differs from that of other replicas");
+        }
+    }
+
+    fn send_status(&mut self, now: Instant, to: C::NodeId) {
+        let state = self.comparisons();
+        let status = state.job.as_ref().map_or(DigestStatus::Pending, |job| job.status.clone());
+        let status = Compare::Status { number: state.number, schema: C::SCHEMA.newest(), status };
+        self.send_compare(now, to, Body::Compare(Box::new(status)));
+    }
+
+    fn send_compare(&mut self, now: Instant, to: C::NodeId, body: Body<C>) {
+        if to == self.shared.id {
+            self.on_compare_body(now, to, body);
+        } else {
+            self.engine.send_aside(to, body);
+        }
+    }
+
+    /// Runs in every visit, and returns when the next one is due.
+    #[inline]
+    pub(super) fn tend_comparisons(&mut self, now: Instant) -> Option<Instant> {
+        if !self.comparisons.as_ref()?.is_active() {
+            return None;
+        }
+        self.advance_comparisons(now);
+        self.comparisons().next_deadline()
+    }
+
+    #[cold]
+    fn advance_comparisons(&mut self, now: Instant) {
+        self.tend_job(now);
+        // The leader's messages to itself are delivered at once, and may allow the next step.
+        loop {
+            let out = self.coordinate(now);
+            if out.is_empty() {
+                break;
+            }
+            out.into_iter().for_each(|(to, body)| self.send_compare(now, to, body));
+        }
+    }
+
+    fn tend_job(&mut self, now: Instant) {
+        let waker = self.waker.clone();
+        let Some(job) = &mut self.comparisons().job else { return };
+        let Some(result) = &mut job.result else { return };
+        job.status = match result.poll_unpin(&mut Context::from_waker(&waker)) {
+            Poll::Ready(Ok(status)) => status,
+            Poll::Pending if now < job.expires => return,
+            Poll::Pending | Poll::Ready(Err(_)) => {
+                // The leader may be gone, so it learns of this only if it polls again.
+                (job.status, job.result) = (DigestStatus::Missed, None);
+                return;
+            }
+        };
+        job.result = None;
+        let leader = job.leader;
+        self.send_status(now, leader);
+    }
+
+    /// Advances the leader's comparison, responds to callers, and returns the messages to send.
+    fn coordinate(&mut self, now: Instant) -> Outgoing<C> {
+        let mut out = Vec::new();
+        self.comparisons();
+        let (engine, Some(state)) = (&self.engine, self.comparisons.as_deref_mut()) else { return out };
+        if engine.leading_term().is_none() {
+            state.fail(&CompareError::NotLeader { leader: engine.leader_hint() });
+            return out;
+        }
+        state.calls.retain(|call| !call.reply.is_canceled());
+        if state.calls.is_empty() && !state.coordinator.as_ref().is_some_and(Coordinator::is_concluded) {
+            state.coordinator = None;
+            return out;
+        }
+        let begin =
+            || Coordinator::new(now, self.shared.id, engine.membership(), engine.config(), state.last_sent);
+        let coordinator = state.coordinator.get_or_insert_with(begin);
+        if coordinator.is_unsupported() {
+            state.fail(&CompareError::Unsupported);
+            return out;
+        }
+        coordinator.advance(now, engine.last().index, &mut out);
+        state.last_sent = coordinator.number;
+        let is_due = |call: &CompareCall<C>| call.deadline.is_some_and(|deadline| deadline <= now);
+        if state.calls.iter().all(is_due) {
+            coordinator.conclude(now, &mut out);
+        }
+        let is_done = coordinator.is_done(now);
+        // The leader records its own verdict first.
+        if out.is_empty() {
+            for call in state.calls.extract_if(.., |call| is_done || is_due(call)) {
+                drop(call.reply.send(Ok(coordinator.comparison(now))));
+            }
+            state.coordinator.take_if(|_| is_done);
+        }
+        out
+    }
+}
+
+impl<C: TypeConfig> Comparisons<C> {
+    fn fail(&mut self, error: &CompareError<C>) {
+        self.coordinator = None;
+        self.calls.drain(..).for_each(|call| drop(call.reply.send(Err(error.clone()))));
+    }
+
+    fn is_active(&self) -> bool {
+        self.coordinator.is_some() || !self.calls.is_empty() || self.running_job().is_some()
+    }
+
+    fn running_job(&self) -> Option<&Job<C>> {
+        self.job.as_ref().filter(|job| job.result.is_some())
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let own = earliest(
+            self.running_job().map(|job| job.expires),
+            self.coordinator.as_ref().map(|coordinator| coordinator.next_poll),
+        );
+        self.calls.iter().map(|call| call.deadline).fold(own, earliest)
+    }
+}

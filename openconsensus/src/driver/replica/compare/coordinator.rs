@@ -1,0 +1,283 @@
+//! The leader's side of one comparison, without I/O.
+//!
+//! 1. It polls the members, and waits up to an election timeout for their responses.
+//! 2. It asks them for a digest at its last index. No member can have applied a later entry, and the request precedes the appends of
+//!    later entries. If a member misses the index all the same, the leader asks all members again with a new one.
+//! 3. It sends each member its verdict.
+//!
+//! Only the polls repeat. Every other message follows a member's status, which makes up for lost messages, and proves that the member
+//! can decode it. The leader is a member like any other.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::compare::{Comparison, NoDigest};
+use crate::config::ValidConfig;
+use crate::entry::Index;
+use crate::membership::Membership;
+use crate::message::{Body, Compare, DigestStatus};
+use crate::type_config::TypeConfig;
+
+/// How many indexes one comparison tries.
+const ATTEMPTS_MAX: u32 = 5;
+
+pub(super) type Outgoing<C> = Vec<(<C as TypeConfig>::NodeId, Body<C>)>;
+
+pub(super) struct Coordinator<C: TypeConfig> {
+    id: C::NodeId,
+    membership: Membership<C>,
+    members: BTreeMap<C::NodeId, Member>,
+    /// The number and index of the current request. Before the first attempt, the number is that of an earlier comparison.
+    pub(super) number: u64,
+    index: Index,
+    attempts: u32,
+    /// Set in step 3.
+    result: Option<Comparison<C>>,
+    /// The end of step 1.
+    first_attempt: Instant,
+    pub(super) next_poll: Instant,
+    poll_interval: Duration,
+    silence_max: Duration,
+}
+
+struct Member {
+    /// When it last responded, or the comparison began.
+    heard: Instant,
+    /// The newest schema version that it supports. `None` until it has responded.
+    schema: Option<u32>,
+    status: DigestStatus,
+}
+
+impl<C: TypeConfig> Coordinator<C> {
+    pub(super) fn new(
+        now: Instant,
+        id: C::NodeId,
+        membership: &Membership<C>,
+        config: &ValidConfig,
+        number: u64,
+    ) -> Self {
+        let member =
+            |id: &C::NodeId| (*id, Member { heard: now, schema: None, status: DigestStatus::Pending });
+        Self {
+            id,
+            members: membership.nodes().keys().map(member).collect(),
+            membership: membership.clone(),
+            number,
+            index: 0,
+            attempts: 0,
+            result: None,
+            first_attempt: now + Duration::from_millis(config.election_timeout_ms_max()),
+            next_poll: now,
+            poll_interval: Duration::from_millis(config.heartbeat_interval_ms()),
+            silence_max: Duration::from_millis(config.tuning.read_timeout_ms),
+        }
+    }
+
+    /// Takes a member's status, and returns what the member lacks.
+    pub(super) fn on_status(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        (number, schema, status): (u64, u32, DigestStatus),
+    ) -> Option<Compare> {
+        let member = self.members.get_mut(&from)?;
+        (member.heard, member.schema) = (now, Some(schema));
+        if let Some(result) = &self.result {
+            // A member that has restarted no longer knows the request, and takes no verdict.
+            if number < self.number || status == DigestStatus::Recorded {
+                member.status = DigestStatus::Recorded;
+                return None;
+            }
+            return Some(Compare::Verdict { number: self.number, has_diverged: result.verdict(from)? });
+        }
+        if self.attempts == 0 || member.status != DigestStatus::Pending {
+            return None;
+        }
+        if number < self.number {
+            return Some(Compare::Request { number: self.number, index: self.index });
+        }
+        member.status = status;
+        None
+    }
+
+    /// Moves on as far as it can. `last` is the leader's last index.
+    pub(super) fn advance(&mut self, now: Instant, last: Index, out: &mut Outgoing<C>) {
+        if self.result.is_none() {
+            if self.needs_attempt(now) {
+                self.attempt(now, last, out);
+            } else if 0 < self.attempts && self.awaited(now).next().is_none() {
+                self.conclude(now, out);
+            }
+        }
+        if self.next_poll <= now {
+            self.next_poll = now + self.poll_interval;
+            // Also the members that have finished, so that they keep the request for a later attempt or the verdict.
+            out.extend(self.members.keys().map(|id| (*id, Body::COMPARISON_POLL)));
+        }
+    }
+
+    fn needs_attempt(&self, now: Instant) -> bool {
+        if self.attempts == 0 {
+            return self.first_attempt <= now || self.members.values().all(|member| member.schema.is_some());
+        }
+        self.attempts < ATTEMPTS_MAX
+            && self.members.values().any(|member| member.status == DigestStatus::Missed)
+            // Another attempt might not finish in time, and must not hide a difference.
+            && self.comparison(now).diverged().is_empty()
+    }
+
+    fn attempt(&mut self, now: Instant, index: Index, out: &mut Outgoing<C>) {
+        (self.number, self.index, self.attempts) = (self.number + 1, index, self.attempts + 1);
+        for (id, member) in &mut self.members {
+            member.status = DigestStatus::Pending;
+            if member.schema.is_some() && now < member.heard + self.silence_max {
+                out.push((*id, Body::Compare(Box::new(Compare::Request { number: self.number, index }))));
+            }
+        }
+    }
+
+    /// Ends step 2 with the digests that have arrived.
+    pub(super) fn conclude(&mut self, now: Instant, out: &mut Outgoing<C>) {
+        if self.result.is_some() {
+            return;
+        }
+        let result = self.comparison(now);
+        for id in self.members.keys() {
+            if let Some(has_diverged) = result.verdict(*id) {
+                out.push((
+                    *id,
+                    Body::Compare(Box::new(Compare::Verdict { number: self.number, has_diverged })),
+                ));
+            }
+        }
+        if result.diverged().is_empty() {
+            tracing::info!(name: "raft.compare", node = %self.id, %result, "compared the replicas");
+        } else {
+            tracing::error!(name: "raft.compare", node = %self.id, %result, "the replicas have diverged");
+        }
+        self.result = Some(result);
+    }
+
+    /// The responsive members whose digest, or in step 3 whose acknowledgement, is outstanding.
+    fn awaited(&self, now: Instant) -> impl Iterator<Item = &Member> {
+        let is_outstanding = |id: C::NodeId, member: &Member| match &self.result {
+            None => member.status == DigestStatus::Pending,
+            Some(result) => member.status != DigestStatus::Recorded && result.verdict(id).is_some(),
+        };
+        let responsive = self.members.iter().filter(move |(_, member)| now < member.heard + self.silence_max);
+        responsive.filter(move |(id, member)| is_outstanding(**id, member)).map(|(_, member)| member)
+    }
+
+    pub(super) fn is_concluded(&self) -> bool {
+        self.result.is_some()
+    }
+
+    pub(super) fn is_done(&self, now: Instant) -> bool {
+        self.is_concluded() && self.awaited(now).next().is_none()
+    }
+
+    /// Whether the leader's own state machine has no digests.
+    pub(super) fn is_unsupported(&self) -> bool {
+        self.members.get(&self.id).is_some_and(|own| own.status == DigestStatus::Unsupported)
+    }
+
+    /// The result so far.
+    pub(super) fn comparison(&self, now: Instant) -> Comparison<C> {
+        if let Some(result) = &self.result {
+            return result.clone();
+        }
+        let own = self.members.get(&self.id).map(|own| &own.status);
+        let digest = |member: &Member| match (&member.status, member.schema) {
+            (_, None) => Err(NoDigest::Unreachable),
+            (status @ DigestStatus::Done(_), Some(newest))
+                if newest != C::SCHEMA.newest() && own != Some(status) =>
+            {
+                Err(NoDigest::OtherSchema { newest })
+            }
+            (DigestStatus::Done(digest), _) => Ok(*digest),
+            (DigestStatus::Missed, _) => Err(NoDigest::Missed),
+            (DigestStatus::Unsupported, _) => Err(NoDigest::Unsupported),
+            (DigestStatus::Failed(error), _) => Err(NoDigest::Failed(error.clone())),
+            _ if member.heard + self.silence_max <= now => Err(NoDigest::Unreachable),
+            (DigestStatus::Pending | DigestStatus::Recorded, _) => Err(NoDigest::TimedOut),
+        };
+        let digests = self.members.iter().map(|(id, member)| (*id, digest(member))).collect();
+        Comparison::new(self.index, digests, &self.membership)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compare::StateDigest;
+    use crate::config::Config;
+    use crate::testing::{U64, start};
+
+    fn done(bits: u128) -> DigestStatus {
+        DigestStatus::Done(StateDigest::from_bits(bits))
+    }
+
+    /// Nodes 1 to 3 vote, and `responsive` have responded to the first poll.
+    fn coordinator(now: Instant, responsive: &[u64]) -> Coordinator<U64> {
+        let membership = Membership::of_voters([(1, ()), (2, ()), (3, ())].into());
+        let mut coordinator =
+            Coordinator::new(now, 1, &membership, &Config::default().validate().unwrap(), 0);
+        for id in responsive {
+            assert_eq!(coordinator.on_status(now, *id, (0, 1, DigestStatus::Pending)), None);
+        }
+        coordinator
+    }
+
+    fn sent(coordinator: &mut Coordinator<U64>, now: Instant, last: Index) -> Vec<(u64, Compare)> {
+        let mut out = Vec::new();
+        coordinator.advance(now, last, &mut out);
+        let new = |(id, body)| if let Body::Compare(message) = body { Some((id, *message)) } else { None };
+        out.into_iter().filter_map(new).collect()
+    }
+
+    #[test]
+    fn a_member_that_never_responds_gets_only_polls() {
+        let (now, mut receivers) = (start(), Vec::new());
+        let mut coordinator = coordinator(now, &[1, 2]);
+        for second in 0..10 {
+            let now = now + Duration::from_secs(second);
+            receivers.extend(sent(&mut coordinator, now, 7).into_iter().map(|(id, _)| id));
+            for id in [1, 2] {
+                coordinator.on_status(now, id, (coordinator.number, 1, done(5)));
+            }
+        }
+        assert_eq!(receivers, [1, 2, 1, 2], "a request and a verdict each");
+        assert_eq!(coordinator.comparison(now).digests[&3], Err(NoDigest::Unreachable));
+    }
+
+    #[test]
+    fn a_missed_index_is_retried_and_digests_of_different_attempts_never_meet() {
+        let now = start();
+        let mut coordinator = coordinator(now, &[1, 2, 3]);
+        for number in 1..=u64::from(ATTEMPTS_MAX) {
+            let request = Compare::Request { number, index: 10 * number };
+            assert_eq!(sent(&mut coordinator, now, 10 * number), [1, 2, 3].map(|id| (id, request.clone())));
+            assert_eq!(coordinator.on_status(now, 2, (number - 1, 1, done(99))), Some(request));
+            coordinator.on_status(now, 1, (number, 1, done(number.into())));
+            coordinator.on_status(now, 2, (number, 1, done(number.into())));
+            coordinator.on_status(now, 3, (number, 1, DigestStatus::Missed));
+        }
+        assert_eq!(sent(&mut coordinator, now, 99).len(), 2, "two verdicts");
+        let result = coordinator.comparison(now);
+        assert_eq!((result.index, &result.digests[&3]), (50, &Err(NoDigest::Missed)));
+        assert!(result.diverged().is_empty() && !result.is_consistent());
+    }
+
+    #[test]
+    fn a_digest_of_another_schema_version_counts_only_if_it_equals_the_leaders() {
+        let now = start();
+        let mut coordinator = coordinator(now, &[1, 2, 3]);
+        sent(&mut coordinator, now, 7);
+        for (id, schema, digest) in [(1, 1, 5), (2, 2, 5), (3, 2, 6)] {
+            coordinator.on_status(now, id, (1, schema, done(digest)));
+        }
+        let result = coordinator.comparison(now);
+        assert_eq!(result.majority, Some(StateDigest::from_bits(5)));
+        assert_eq!(result.digests[&3], Err(NoDigest::OtherSchema { newest: 2 }));
+    }
+}

@@ -1,0 +1,72 @@
+//! The messages of a replica comparison.
+
+use crate::compare::StateDigest;
+use crate::entry::Index;
+use crate::type_config::TypeConfig;
+
+use super::Body;
+
+/// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the engine ignores it.
+///
+/// Earlier releases cannot decode these messages. So the leader polls each member with a [`Body::ReadResponse`] whose id is
+/// `u64::MAX`, which they ignore, and sends these only to a member that has responded with a `Status`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub enum Compare {
+    /// The leader asks for a digest of the state at `index`. It replaces any request with a lower number.
+    Request {
+        /// Numbers the requests of one leader, from 1.
+        number: u64,
+        /// The last entry that the state must contain.
+        index: Index,
+    },
+    /// A member's response to a poll, a request or a verdict.
+    Status {
+        /// Its latest request of the current term, or 0.
+        number: u64,
+        /// The newest schema version that it supports.
+        schema: u32,
+        /// How far that request has come.
+        status: DigestStatus,
+    },
+    /// The leader reports the result, for the member's metrics.
+    Verdict {
+        /// As in the request.
+        number: u64,
+        /// Whether the member's state has diverged.
+        has_diverged: bool,
+    },
+}
+
+/// The progress of a [`Compare::Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub enum DigestStatus {
+    /// The member is applying entries up to the index, or computing the digest.
+    Pending,
+    /// The digest.
+    Done(StateDigest),
+    /// The member's state was already past the index.
+    Missed,
+    /// Its state machine has no digests.
+    Unsupported,
+    /// Its state machine returned this error.
+    Failed(String),
+    /// It has recorded the verdict.
+    Recorded,
+}
+
+/// No read has this id: the engine's ids have 63 bits.
+const POLL: u64 = u64::MAX;
+
+impl<C: TypeConfig> Body<C> {
+    /// Asks a member for its [`Compare::Status`].
+    pub(crate) const COMPARISON_POLL: Self = Self::ReadResponse { read: POLL, index: 0 };
+
+    #[inline]
+    pub(crate) fn is_of_comparison(&self) -> bool {
+        matches!(self, Self::Compare(_) | Self::ReadResponse { read: POLL, .. })
+    }
+}

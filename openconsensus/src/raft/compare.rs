@@ -1,0 +1,34 @@
+//! Compares the states of the replicas.
+
+use std::time::Duration;
+
+use futures::channel::oneshot;
+
+use crate::compare::Comparison;
+use crate::driver::{CompareCall, Item};
+use crate::error::CompareError;
+use crate::type_config::TypeConfig;
+
+use super::Raft;
+
+impl<C: TypeConfig> Raft<C> {
+    /// Checks that all members have the same state. Call it on the leader.
+    ///
+    /// Every member captures its state at the leader's last index, and computes a
+    /// [digest](crate::RaftStateMachine::state_digest) of it while writes continue. Each then shows the result in
+    /// [`has_diverged`](crate::MetricsWatch::has_diverged). A member that is down, or has not finished within `timeout`, is reported
+    /// as not compared. See [the guide](crate::guide::comparing).
+    ///
+    /// Concurrent calls share one comparison. It ends when the last of them is cancelled.
+    ///
+    /// # Errors
+    ///
+    /// See [`CompareError`]. Replicas that differ are no error: check [`Comparison::diverged`].
+    #[doc(alias("consistency_check", "hashkv", "checksum"))]
+    pub async fn compare_replicas(&self, timeout: Duration) -> Result<Comparison<C>, CompareError<C>> {
+        let (reply, comparison) = oneshot::channel();
+        let deadline = self.shared().clock.now().checked_add(timeout);
+        self.push(Item::Compare(Box::new(CompareCall { deadline, reply })))?;
+        comparison.await.unwrap_or_else(|_| Err(self.shared().reason().into()))
+    }
+}
