@@ -46,7 +46,7 @@
 //!
 //! | key | example | if absent |
 //! | --- | --- | --- |
-//! | `openconsensus-wire` | `6-7`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
+//! | `openconsensus-wire` | `6-8`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
 //! | `openconsensus-schema` | `orders/1-2`: see [`Schema`](openconsensus::Schema) | undeclared, version 1 |
 //! | `openconsensus-keepalive-ms` | `2000`: the caller asks for empty responses at this interval | none are sent |
 //!

@@ -1,6 +1,7 @@
 //! What a message of the algorithm is in the schema, and back.
 
 mod change;
+mod extension;
 mod rest;
 mod snapshot;
 
@@ -149,6 +150,7 @@ fn encode_body<C: TypeConfig, K: EntryCodec<C>>(body: &Body<C>) -> Result<raft_m
         &Body::IdentityRequest { question } => Proto::IdentityRequest(proto::IdentityRequest { question }),
         &Body::IdentityResponse { question, who } => Proto::IdentityResponse(introduction(question, who)),
         &Body::Rest(rest) => Proto::Rest(rest::encode(rest)),
+        Body::Compare(message) => Proto::ChangeRequest(extension::encode(message)?),
         // It has no place here, or none in the schema.
         other => change::encode::<C, K>(other)?,
     })
@@ -205,6 +207,7 @@ fn decode_body<C: TypeConfig, K: EntryCodec<C>>(body: raft_message::Body) -> Res
             let answer = answer.ok_or_else(|| missing("the response to a write"))?;
             Body::WriteResponse { number, answer: decode_write(answer) }
         }
+        Proto::ChangeRequest(request) if extension::is_envelope(&request) => extension::decode(request)?,
         Proto::ChangeRequest(request) => change::decode_request::<C, K>(request)?,
         Proto::ChangeResponse(response) => change::decode_response::<C, K>(response)?,
         Proto::TimeoutNow(proto::TimeoutNow {}) => Body::TimeoutNow,

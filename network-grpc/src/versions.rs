@@ -9,8 +9,9 @@ use tonic::metadata::MetadataMap;
 /// The wire version in a [`Hello`](crate::proto::Hello): the oldest of [`WIRE_VERSIONS`].
 pub const WIRE_VERSION: u32 = 6;
 
-/// The wire versions that this crate speaks. Two peers use the newest that both support. Version 7 adds the handshake metadata.
-pub const WIRE_VERSIONS: RangeInclusive<u32> = WIRE_VERSION..=7;
+/// The wire versions that this crate speaks. Two peers use the newest that both support. Version 7 adds the handshake metadata,
+/// and version 8 the messages of `extension.proto`.
+pub const WIRE_VERSIONS: RangeInclusive<u32> = WIRE_VERSION..=8;
 
 const WIRE_KEY: &str = "openconsensus-wire";
 const SCHEMA_KEY: &str = "openconsensus-schema";
@@ -79,15 +80,15 @@ mod tests {
     }
 
     #[test]
-    fn the_announcement_of_wire_version_7_is_stable() {
+    fn the_announcement_of_wire_version_8_is_stable() {
         let mut metadata = MetadataMap::new();
         announce(&ORDERS, &mut metadata);
-        assert_eq!(metadata.into_headers(), announcement("6-7", "orders/1-2").into_headers());
+        assert_eq!(metadata.into_headers(), announcement("6-8", "orders/1-2").into_headers());
     }
 
     #[test]
     fn peers_use_the_newest_wire_version_that_both_speak() {
-        for (range, expected) in [("6-7", 7), ("7-9", 7), ("4-6", 6)] {
+        for (range, expected) in [("6-7", 7), ("7-9", 8), ("4-6", 6)] {
             let negotiated = negotiate(&ORDERS, &announcement(range, "orders/2-3"), 0).unwrap();
             assert_eq!((negotiated.wire_version, negotiated.peer_schema.newest()), (expected, 3));
         }
@@ -98,7 +99,7 @@ mod tests {
     #[test]
     fn a_rejection_names_the_versions_of_both_sides() {
         for (wire, schema, expected) in [
-            ("8-9", "orders/1-2", "wire version 8 to 9, this node speaks wire version 6 to 7"),
+            ("9-10", "orders/1-2", "wire version 9 to 10, this node speaks wire version 6 to 8"),
             ("3-5", "orders/1-2", "wire version 3 to 5"),
             ("7-6", "orders/1-2", "wire version 7 to 6"),
             ("seven", "orders/1-2", "not a range"),

@@ -32,6 +32,12 @@ fn generate() -> Result<Files, Box<dyn Error>> {
     }
     Ok(vec![
         compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
+        compile(
+            "network-grpc/proto",
+            "openconsensus/v1/extension.proto",
+            "openconsensus.extension.v1.rs",
+            builder(),
+        )?,
         compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
         describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
