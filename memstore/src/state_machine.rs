@@ -9,13 +9,16 @@ use bytes::Bytes;
 use futures::{StreamExt, future, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, PostcardCodec, RaftStateMachine, SessionRow, Sessions, Snapshot,
-    SnapshotMeta, snapshot_stream,
+    SnapshotMeta, StateDigest, snapshot_stream,
 };
 use rpds::RedBlackTreeMapSync;
 
 use crate::kv::{self, Kv, KvMap, Response};
 use crate::reader::{KvReader, KvView};
 use crate::snapshot::{self, Decoder};
+
+/// A digest yields to other tasks after this many pairs.
+const PAIRS_PER_POLL: u64 = 256;
 
 /// An in-memory key-value state machine.
 ///
@@ -213,6 +216,20 @@ impl RaftStateMachine<Kv> for MemStateMachine {
                 disk.snapshot = Some(snapshot);
             }
             Ok(meta)
+        })
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let pairs = self.reader.view().pairs;
+        Box::pin(async move {
+            let mut digest = StateDigest::default();
+            for (count, (key, value)) in (1_u64..).zip(pairs.iter()) {
+                digest.add_row(&[key.as_bytes(), value]);
+                if count.is_multiple_of(PAIRS_PER_POLL) {
+                    yield_now().await;
+                }
+            }
+            Ok(digest)
         })
     }
 

@@ -12,7 +12,7 @@ use std::{fmt, io};
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
-    Snapshot, SnapshotMeta,
+    Snapshot, SnapshotMeta, StateDigest,
 };
 use openconsensus_store_common::worker::{Worker, run_aside};
 use openconsensus_store_common::{About, Identity, OpenError};
@@ -24,6 +24,7 @@ use crate::options::Options;
 use crate::reader::StateReader;
 
 pub(crate) use checked::Checked;
+use content::SnapshotJob;
 use state::State;
 
 /// A durable state machine that runs an [`Application`] on a fjall database and a directory of snapshots. See the crate documentation
@@ -130,8 +131,19 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
         let begun = handle.call(|state| state.begin_snapshot());
         Box::pin(async move {
             let build = begun.await??;
-            let built = run_aside("fjall snapshot", name, move |is_wanted| build.run(is_wanted))?.await?;
+            let built =
+                run_aside("fjall snapshot", name, move |is_wanted| build.run(is_wanted, SnapshotJob::write))?
+                    .await?;
             handle.call_if_wanted(move |state| state.publish(built)).await?
+        })
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let begun = self.worker.handle().call(|state| Ok(state.begin_digest()));
+        let name = self.path.display().to_string();
+        Box::pin(async move {
+            let view = begun.await?;
+            run_aside("fjall digest", name, move |is_wanted| view.run(is_wanted, content::digest))?.await
         })
     }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, PostcardCodec, RaftStateMachine,
-    Sessions, Snapshot, SnapshotMeta,
+    Sessions, Snapshot, SnapshotMeta, StateDigest,
 };
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::{Worker, run_aside};
@@ -213,6 +213,15 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
             let built = run_aside("redb snapshot", name, move |is_wanted| view.write(is_wanted))?.await?;
             // Until here nothing was changed but an unfinished file, which goes when it is dropped.
             handle.call_if_wanted(move |state| state.publish(built)).await?
+        })
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let shown = self.worker.handle().call(|state| state.show());
+        let (digest, name) = (self.worker.handle().read(|state| state.digest()), self.name.clone());
+        Box::pin(async move {
+            shown.await?;
+            run_aside("redb digest", name, digest.await?)?.await
         })
     }
 

@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSend, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+    StateDigest,
 };
 use openconsensus_store_common::worker::{Worker, run_aside};
 use openconsensus_store_state::SendConfig;
@@ -75,6 +76,15 @@ where
             let built = started.await?.await?;
             worker.call_if_wanted(move |store| store.publish(built)).await
         })
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let name = self.name.clone();
+        let started = self.worker.handle().read(move |store| {
+            let state = store.clone_state()?;
+            run_aside("state digest", name, move |is_wanted| state.digest(is_wanted))
+        });
+        Box::pin(async move { started.await?.await })
     }
 
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {

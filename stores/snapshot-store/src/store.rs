@@ -86,16 +86,19 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
         Ok(responses)
     }
 
+    pub(crate) fn clone_state(&self) -> io::Result<Deep<S>> {
+        let entries = self.applied.last_applied.index.saturating_sub(self.covered);
+        catch_panic(|| self.reader.read(|state| Deep::clone_of(state, entries)))
+            .map_err(|panic| io::Error::other(format!("cannot clone the state: {panic}")))??
+            .map_err(|cause| does_not_survive::<S>(&cause))
+    }
+
     /// Clones the state, and returns the work of writing it out, for another thread.
     pub(crate) fn capture(
         &self,
     ) -> io::Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<Built<C>> + Send + use<S, C>> {
         let (file, codec) = (self.folder.unfinished()?, self.codec);
-        let entries = self.applied.last_applied.index.saturating_sub(self.covered);
-        let state = catch_panic(|| self.reader.read(|state| Deep::clone_of(state, entries)))
-            .map_err(|panic| io::Error::other(format!("cannot clone the state: {panic}")))??
-            .map_err(|cause| does_not_survive::<S>(&cause))?;
-        let contents = Contents { state, sessions: self.sessions.clone() };
+        let contents = Contents { state: self.clone_state()?, sessions: self.sessions.clone() };
         let header = Header { cluster: self.cluster.clone(), applied: self.applied.clone() };
         Ok(move |is_wanted: &dyn Fn() -> bool| {
             Built::write(file, header, codec, |output| contents.write::<C>(output, is_wanted))

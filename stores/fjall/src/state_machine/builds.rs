@@ -1,29 +1,24 @@
-//! Lets a closing state machine end its snapshot builds, whose views would keep the directory locked.
+//! Lets a closing state machine end its snapshot builds and digests, whose views would keep the directory locked.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use openconsensus_store_state::SendConfig;
-use openconsensus_store_state::snapshot::Built;
+/// The jobs of one kind that have begun. Dropping it cancels them, and waits for those that are running.
+pub(super) struct Builds<J>(Vec<Weak<Build<J>>>);
 
-use super::content::SnapshotJob;
-
-/// The builds that have begun. Dropping it cancels them, and waits for those that are running.
-pub(super) struct Builds<C: SendConfig>(Vec<Weak<Build<C>>>);
-
-pub(super) struct Build<C: SendConfig> {
+pub(super) struct Build<J> {
     /// Locked while it runs.
-    job: Mutex<Option<SnapshotJob<C>>>,
+    job: Mutex<Option<J>>,
     is_cancelled: AtomicBool,
 }
 
-impl<C: SendConfig> Builds<C> {
+impl<J> Builds<J> {
     pub(super) fn new() -> Self {
         Self(Vec::new())
     }
 
-    pub(super) fn add(&mut self, job: SnapshotJob<C>) -> Arc<Build<C>> {
+    pub(super) fn add(&mut self, job: J) -> Arc<Build<J>> {
         let build = Arc::new(Build { job: Mutex::new(Some(job)), is_cancelled: AtomicBool::new(false) });
         self.0.retain(|build| 0 < build.strong_count());
         self.0.push(Arc::downgrade(&build));
@@ -31,7 +26,7 @@ impl<C: SendConfig> Builds<C> {
     }
 }
 
-impl<C: SendConfig> Drop for Builds<C> {
+impl<J> Drop for Builds<J> {
     fn drop(&mut self) {
         for build in self.0.iter().filter_map(Weak::upgrade) {
             build.is_cancelled.store(true, Ordering::Relaxed);
@@ -40,10 +35,14 @@ impl<C: SendConfig> Drop for Builds<C> {
     }
 }
 
-impl<C: SendConfig> Build<C> {
-    pub(super) fn run(&self, is_wanted: &dyn Fn() -> bool) -> io::Result<Built<C>> {
+impl<J> Build<J> {
+    pub(super) fn run<R>(
+        &self,
+        is_wanted: &dyn Fn() -> bool,
+        work: impl FnOnce(J, &dyn Fn() -> bool) -> io::Result<R>,
+    ) -> io::Result<R> {
         let mut slot = self.job.lock().unwrap_or_else(PoisonError::into_inner);
         let job = slot.take().ok_or_else(|| io::Error::other("the state machine is closed"))?;
-        job.write(&|| is_wanted() && !self.is_cancelled.load(Ordering::Relaxed))
+        work(job, &|| is_wanted() && !self.is_cancelled.load(Ordering::Relaxed))
     }
 }

@@ -3,9 +3,11 @@
 use std::io::{self, Read};
 
 use fjall::Slice;
-use openconsensus::{AppliedState, Sessions};
+use openconsensus::{AppliedState, Sessions, StateDigest};
 use openconsensus_store_common::invalid_data;
-use openconsensus_store_state::snapshot::content::{BYTES, SESSION_KEY, TableReader, TableWriter};
+use openconsensus_store_state::snapshot::content::{
+    BYTES, SESSION_KEY, TableDigest, TableReader, TableWriter,
+};
 use openconsensus_store_state::snapshot::{Built, Header, Unfinished};
 use openconsensus_store_state::{Codec, SendConfig, unsupported};
 
@@ -26,6 +28,17 @@ pub(super) fn load_sessions<C: SendConfig>(tables: &Tables, codec: &Codec<C>) ->
             (*key).try_into().map_err(|_| invalid_data("the key of a session row is not 24 bytes long"))?;
         Ok((key, value.to_vec().into()))
     }))
+}
+
+pub(super) fn digest(tables: Tables, is_wanted: &dyn Fn() -> bool) -> io::Result<StateDigest> {
+    let mut digest = TableDigest::new(is_wanted);
+    for &table in tables.layers.declared.iter() {
+        for row in tables.iter(table)? {
+            let (key, value) = row?;
+            digest.pair(table.name(), &key, &value)?;
+        }
+    }
+    Ok(digest.finish())
 }
 
 fn key_type(table: Table) -> &'static str {

@@ -34,7 +34,8 @@ type Attempt<T> = io::Result<io::Result<T>>;
 pub(super) struct State<C: SendConfig, A> {
     application: A,
     applied: AppliedState<C>,
-    builds: Builds<C>,
+    builds: Builds<SnapshotJob<C>>,
+    digests: Builds<Tables>,
     tree: Tree,
     reader: StateReader<C>,
     directory: Arc<Directory>,
@@ -56,6 +57,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             application,
             applied,
             builds: Builds::new(),
+            digests: Builds::new(),
             tree,
             reader,
             directory,
@@ -125,7 +127,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     }
 
     /// Captures the state. It also begins the flush that [`publish`](Self::publish) needs, so that `apply` need not wait for it then.
-    pub(super) fn begin_snapshot(&mut self) -> Attempt<Arc<Build<C>>> {
+    pub(super) fn begin_snapshot(&mut self) -> Attempt<Arc<Build<SnapshotJob<C>>>> {
         let room = self.folder.check_room(self.tree.layers().active.bytes());
         let unfinished = match room.and_then(|()| self.folder.unfinished()) {
             Ok(unfinished) => unfinished,
@@ -136,6 +138,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             snapshot::Header { cluster: self.header.identity.cluster.clone(), applied: self.applied.clone() };
         let job = SnapshotJob { tables: self.tables(), header, codec: self.codec, unfinished };
         Ok(Ok(self.builds.add(job)))
+    }
+
+    pub(super) fn begin_digest(&mut self) -> Arc<Build<Tables>> {
+        self.digests.add(self.tables())
     }
 
     /// Makes a snapshot that was built the current one, unless there is a later one.

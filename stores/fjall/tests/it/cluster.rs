@@ -98,6 +98,8 @@ async fn a_cluster_catches_up_by_snapshot_restarts_and_is_restored_from_a_backup
     cluster.assert_all_have(&expected).await;
     let generations = names(&dir.path().join(format!("{away}/state.fjall")));
     assert!(generations.iter().any(|name| name.parse().is_ok_and(|number: u64| 1 < number)), "no install");
+    let comparison = cluster.leader().await.compare_replicas(std::time::Duration::MAX).await.unwrap();
+    assert!(comparison.is_consistent(), "{comparison}");
 
     for id in 1..=3 {
         cluster.stop(id).await;

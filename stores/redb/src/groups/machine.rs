@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, SessionRow, Sessions, Snapshot,
-    SnapshotMeta,
+    SnapshotMeta, StateDigest,
 };
 use openconsensus_store_state::{BoxError, SendConfig, misuse};
 
@@ -16,9 +16,9 @@ use super::writer::Work;
 use crate::application::Transaction;
 use crate::reader::StateReader;
 use crate::scope::Scope;
-use crate::state_machine::half_way;
 use crate::state_machine::records::get_applied;
 use crate::state_machine::tables::read_sessions;
+use crate::state_machine::{content, half_way};
 
 /// The state machine of one group in [`RedbGroups`](crate::RedbGroups). It owns no thread and no file.
 pub struct GroupStateMachine<C: SendConfig> {
@@ -130,6 +130,14 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         let (store, replica, view) = (self.store.clone(), self.replica.clone(), self.store.states.read());
         Box::pin(async move { on_pool(&store, &replica, |snapshots| snapshots.build(view?)).await })
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let (store, scope) = (self.store.clone(), Scope::Group(self.replica.group));
+        let (view, tables) = (store.states.read(), store.states.tables.clone());
+        Box::pin(async move {
+            store.pool.run(move |is_wanted| content::digest(&tables, &view?, scope, is_wanted)).await
+        })
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<C>>> {

@@ -2,7 +2,8 @@
 
 use std::io::{self, Read, Write};
 
-use openconsensus_store_state::snapshot::content::{TableHead, TableReader, TableWriter};
+use openconsensus::StateDigest;
+use openconsensus_store_state::snapshot::content::{TableDigest, TableHead, TableReader, TableWriter};
 use redb::{ReadTransaction, WriteTransaction};
 
 use crate::application::StateTable;
@@ -24,6 +25,20 @@ pub(crate) fn dump(
         table.dump(transaction, scope, &mut |key, value| writer.pair(key, value))?;
     }
     writer.finish()
+}
+
+/// The digest of all `tables`. Fails soon after `is_wanted` returns false.
+pub(crate) fn digest(
+    tables: &[StateTable],
+    transaction: &ReadTransaction,
+    scope: Scope,
+    is_wanted: &dyn Fn() -> bool,
+) -> io::Result<StateDigest> {
+    let mut digest = TableDigest::new(is_wanted);
+    for table in tables {
+        table.dump(transaction, scope, &mut |key, value| digest.pair(table.name(), key, value))?;
+    }
+    Ok(digest.finish())
 }
 
 /// Replaces what is in `tables` by the content of a snapshot. A table that the snapshot does not have becomes empty. An

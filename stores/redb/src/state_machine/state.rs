@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openconsensus::{AppliedState, ApplyBatch, Sessions, SnapshotMeta};
+use openconsensus::{AppliedState, ApplyBatch, Sessions, SnapshotMeta, StateDigest};
 use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::snapshot::{Built, Current, Folder, Header, Received, SnapshotFrames};
 use openconsensus_store_state::{Codec, SendConfig, misuse};
@@ -189,6 +189,16 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             tables: self.tables.clone(),
             unfinished: self.folder.unfinished()?,
             header,
+        })
+    }
+
+    /// Captures the state after [`show`](Self::show), and returns the work of computing its digest, for another thread.
+    pub(super) fn digest(
+        &self,
+    ) -> io::Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<StateDigest> + Send + use<C, A>> {
+        let (transaction, tables) = (self.database.begin_read().map_err(io_error)?, self.tables.clone());
+        Ok(move |is_wanted: &dyn Fn() -> bool| {
+            content::digest(&tables, &transaction, Scope::Whole, is_wanted)
         })
     }
 

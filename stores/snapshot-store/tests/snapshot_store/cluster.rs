@@ -32,6 +32,8 @@ async fn a_new_node_gets_the_state_and_the_sessions_by_snapshot_and_keeps_them()
     let expected = map(&[("a", "2"), ("large", &large)]);
     assert_eq!(second.state().await, expected);
     assert!(0 < network.traffic().snapshots_answered);
+    let comparison = first.raft.compare_replicas(PATIENCE).await.unwrap();
+    assert!(comparison.is_consistent() && comparison.digests.len() == 2, "{comparison}");
     first.raft.shutdown().await;
     second.raft.shutdown().await;
 

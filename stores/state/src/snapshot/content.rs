@@ -5,6 +5,8 @@
 
 use std::io::{self, Read, Write};
 
+use openconsensus::StateDigest;
+
 use crate::error::{invalid_data, misuse, unsupported};
 
 const END: u8 = 0;
@@ -61,6 +63,37 @@ impl<'a, W: Write> TableWriter<'a, W> {
             .map_err(|_| misuse("a key or value of 4 GiB does not fit into a snapshot"))?;
         self.output.write_all(&len.to_le_bytes())?;
         self.output.write_all(bytes)
+    }
+}
+
+/// Computes the digest of a state's tables. Stores with equal rows get equal digests, whatever empty tables they declare.
+pub struct TableDigest<'a> {
+    digest: StateDigest,
+    is_wanted: &'a dyn Fn() -> bool,
+    pairs: u64,
+}
+
+impl<'a> TableDigest<'a> {
+    /// The digest of no rows. It fails soon after `is_wanted` returns false.
+    pub fn new(is_wanted: &'a dyn Fn() -> bool) -> Self {
+        Self { digest: StateDigest::default(), is_wanted, pairs: 0 }
+    }
+
+    /// Adds a pair of any table. Omits [`SESSIONS`], because equal responses can have different encodings.
+    pub fn pair(&mut self, table: &str, key: &[u8], value: &[u8]) -> io::Result<()> {
+        if self.pairs.is_multiple_of(PAIRS_PER_CHECK) && !(self.is_wanted)() {
+            return Err(io::Error::other("the digest was cancelled"));
+        }
+        self.pairs += 1;
+        if table != SESSIONS {
+            self.digest.add_row(&[table.as_bytes(), key, value]);
+        }
+        Ok(())
+    }
+
+    /// The digest of all pairs.
+    pub fn finish(self) -> StateDigest {
+        self.digest
     }
 }
 

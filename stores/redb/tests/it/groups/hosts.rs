@@ -45,6 +45,9 @@ async fn an_invited_node_gets_a_snapshot_and_a_killed_host_keeps_its_writes_and_
     raft.write(put("late", "value")).await.unwrap();
     eventually("the learner's write", || reader(&groups, 7).get("late").unwrap().ok_or(())).await;
     assert_eq!(name(&groups, 7).unwrap(), "group 7");
+    begin(&first, 8).await;
+    let comparison = raft.compare_replicas(PATIENCE).await.unwrap();
+    assert!(comparison.is_consistent() && comparison.digests.len() == 2, "{comparison}");
     second.remove(7, 2).await.unwrap();
     assert!(groups.reader(7).is_none() && !groups.invited(7, 2));
 
