@@ -38,6 +38,17 @@ tests:
         eval_time: 30s
         exp_samples:
           - { labels: '{alertname="KvMemberReplaced", severity="critical", node="1"}', value: 1 }
+  - name: KvReplicaDiverged
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_replica_diverged{node="1"}', values: 0 1 }
+      - { series: 'openconsensus_replica_diverged{node="2"}', values: NaN 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvReplicaDiverged", severity="critical", node="1"}', value: 1 }
   - name: KvStrangerSpeaks
     interval: 30s
     input_series:

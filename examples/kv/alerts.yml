@@ -29,6 +29,14 @@ groups:
         annotations:
           summary: Node {{ $labels.peer }} has lost its data, or some of it
           description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum, and it does not recover by itself. `kv member replace` puts a new node in its place, under a new id.
+      - alert: KvReplicaDiverged
+        expr: openconsensus_replica_diverged == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: The data of node {{ $labels.node }} differs from that of other nodes
+          description: It may serve wrong values, and would copy them to new nodes as the leader. Stop it, keep its directory, and run `kv member replace`. If a majority of the nodes say so, no copy is known to be right, so back up each node first.
       - alert: KvStrangerSpeaks
         expr: increase(openconsensus_messages_refused_total[5m]) > 0 or increase(kv_calls_refused_total[5m]) > 0
         for: 0s

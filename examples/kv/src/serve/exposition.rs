@@ -50,10 +50,9 @@ impl Exposition {
 
     /// Records when somebody asks, and not before: what is told is never older than the last publication.
     fn render(&self, disk: DiskBytes) -> String {
-        let metrics = self.raft.metrics().latest();
         let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
         let recording = Recording::default();
-        with_local_recorder(&recording, || exporter.record(&metrics));
+        let metrics = with_local_recorder(&recording, || exporter.record_latest(&self.raft.metrics()));
         let mut page = recording.text();
         self.usage.write(metrics.id, disk, &mut page);
         page

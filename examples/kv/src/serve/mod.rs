@@ -1,5 +1,6 @@
 //! `kv serve`: one node, from its files to its port and back.
 
+mod compare;
 mod exposition;
 pub(crate) mod fencing;
 mod files;
@@ -65,9 +66,11 @@ pub async fn run(args: ServeArgs) -> Result<Exit> {
     let node = Node::start(&plan).await?;
     announce(&plan, &node);
     let fencing = targets.fence(ClusterGuard::for_node(&node.raft), plan.tls.clone());
+    let comparing = compare::every(plan.compare_interval, node.raft.clone());
     tokio::select! {
         exit = node.run_until(&plan, signals) => exit,
         never = fencing => match never {},
+        never = comparing => match never {},
     }
 }
 

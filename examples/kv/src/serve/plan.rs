@@ -3,6 +3,7 @@
 use std::io;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use openconsensus::Config;
@@ -69,6 +70,9 @@ pub struct ServeArgs {
     /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--insecure`
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     dashboard: Option<String>,
+    /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state
+    #[arg(long, default_value_t = 3600, value_name = "SECONDS")]
+    compare_interval_seconds: u64,
     /// Print the line that begins with `ready` as JSON
     #[arg(long)]
     json: bool,
@@ -169,6 +173,7 @@ pub(super) struct Plan {
     pub(super) insecure: bool,
     pub(super) metrics: Option<String>,
     pub(super) dashboard: Option<String>,
+    pub(super) compare_interval: Duration,
     pub(super) json: bool,
 }
 
@@ -189,6 +194,7 @@ impl Plan {
             peer_via,
             metrics,
             dashboard,
+            compare_interval_seconds,
             json,
             threads: _,
             config,
@@ -231,6 +237,7 @@ impl Plan {
             insecure,
             metrics,
             dashboard,
+            compare_interval: Duration::from_secs(compare_interval_seconds),
             json,
         })
     }

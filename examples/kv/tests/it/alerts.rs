@@ -179,6 +179,23 @@ rules_fire! {
         cluster.nodes[one].start(&[]);
         watch.until_it_fires();
     };
+    a_replica_with_other_data_is_noticed: "KvReplicaDiverged" => |rule| {
+        let mut cluster = cluster(&["--compare-interval-seconds", "1"]);
+        let (leader, [one, other]) = cluster.roles();
+        cluster.nodes[one].terminate();
+        let database = redb::Database::open(cluster.nodes[one].dir.join("state.redb")).unwrap();
+        let transaction = database.begin_write().unwrap();
+        let pairs = redb::TableDefinition::<&str, &[u8]>::new("kv");
+        transaction.open_table(pairs).unwrap().insert("never written", &[1][..]).unwrap();
+        transaction.commit().unwrap();
+        drop(database);
+        cluster.nodes[one].start(&[]);
+        let mut watch = Watch::new(rule, &[&cluster.nodes[leader], &cluster.nodes[other]]);
+        let healthy = std::mem::replace(&mut watch.nodes, vec![metrics_address(&cluster.nodes[one])]);
+        watch.until_it_fires();
+        watch.nodes = healthy;
+        watch.expect(INACTIVE).unwrap();
+    };
     messages_for_another_node_are_noticed: "KvStrangerSpeaks" => |rule| {
         let mut cluster = cluster(&[]);
         let (_, [one, _]) = cluster.roles();
