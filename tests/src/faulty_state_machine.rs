@@ -4,7 +4,7 @@ use std::io;
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSync, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
-    TypeConfig,
+    StateDigest, TypeConfig,
 };
 
 use crate::store_faults::StoreFaults;
@@ -60,6 +60,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
             faults.after_write(number, "snapshot").await?;
             Ok(meta)
         })
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        self.inner.state_digest()
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<C>>> {

@@ -19,6 +19,7 @@ mod cancel;
 mod client;
 mod clock;
 mod cluster;
+mod comparing;
 mod coverage;
 mod disturb;
 mod executor;

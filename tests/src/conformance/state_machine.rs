@@ -2,6 +2,7 @@
 
 mod applying;
 mod crashing;
+mod digests;
 mod image;
 mod installing;
 mod snapshots;
@@ -124,6 +125,7 @@ checks! {
     ];
     applying::two_instances_do_the_same: [
         "`apply` is deterministic: no clock, randomness or hash map order.",
+        "If there are digests, `state_digest` captures a consistent view, and equal states have equal digests.",
     ];
     applying::a_restart_finds_state_and_applied_state_of_one_moment: [
         "A state machine may be persistent or volatile.",

@@ -93,7 +93,10 @@ impl KvCampaign {
         }
         let workload = KvWorkload::start(&cluster, self.workload, KvReader::get);
         let rude = RudeClients::start(&cluster);
-        cluster.disturb(self.disturbances, self.duration).await;
+        futures::join!(
+            cluster.disturb(self.disturbances, self.duration),
+            cluster.keep_comparing(self.duration)
+        );
         // They may ask for more than a slow disk can do, and others then wait their turn for long.
         drop(rude);
         cluster.repair().await;
@@ -110,6 +113,8 @@ impl KvCampaign {
         drop(rude);
         let history = workload.stop().await;
         cluster.converge().await;
+        let comparison = cluster.compare_replicas().await.expect("the state machine has digests");
+        assert!(comparison.is_consistent(), "the cluster has converged, but {comparison}");
         if !self.disturbances.membership {
             let membership = &cluster.metrics(cluster.leader().await).membership.membership;
             let voters = membership.voters().len() as u64;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use openconsensus::{BoxFuture, Raft, StartError, TypeConfig};
 
 use super::application::SimApplication;
+use super::comparing::NOT_DETERMINISTIC;
 use super::group::SimGroup;
 use super::hosts::{SimHosts, lock};
 use super::options::SimOptions;
@@ -109,7 +110,12 @@ impl<A: SimApplication> SimCluster<A> {
         let members = self.group.converge().await;
         let state = self.state(members[0]);
         for id in &members[1..] {
-            assert_eq!(self.state(*id), state, "the states of nodes {} and {id} differ", members[0]);
+            assert_eq!(
+                self.state(*id),
+                state,
+                "the states of nodes {} and {id} differ: {NOT_DETERMINISTIC}",
+                members[0]
+            );
         }
     }
 }

@@ -178,7 +178,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     }
 
     /// Waits until all is well: a leader, every member with the same log, all of it applied; every
-    /// request answered; and that it stays so. Nobody may write meanwhile. Returns the members.
+    /// request answered; and that it stays so. Then it [compares the replicas](Self::compare_replicas). No client may write
+    /// meanwhile. Returns the members.
     ///
     /// # Panics
     ///
@@ -204,6 +205,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             assert_eq!(now.last, last, "node {id} has new entries, and nobody has written: {now:?}");
         }
         self.check();
+        self.compare_replicas().await;
         members
     }
 

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, Config, Counters, Fatal, Index, LeadershipEvent, LeadershipWatch,
     LogId, MaybeSync, Membership, MetricsWatch, Payload, RaftMetrics, RaftStateMachine, RoleName,
-    SessionWrite, Sessions, Snapshot, SnapshotMeta, Stamp, Term, TypeConfig, WriteError,
+    SessionWrite, Sessions, Snapshot, SnapshotMeta, Stamp, StateDigest, Term, TypeConfig, WriteError,
 };
 
+use super::comparing::NOT_DETERMINISTIC;
 use super::coverage::Coverage;
 use super::uses::InUse;
 
@@ -265,12 +266,17 @@ impl Oracle {
             return;
         };
         let is_same_response = first.response.is_none() || response.is_none() || first.response == response;
-        if first.at == at && first.entry == entry && is_same_response {
+        let is_same_entry = first.at == at && first.entry == entry;
+        if is_same_entry && is_same_response {
             return;
         }
         let second = Applied { node, at, entry, response };
         let other = first.node;
-        let violation = format!("nodes {other} and {node} differ at index {index}: {first:?}, {second:?}");
+        let mut violation =
+            format!("nodes {other} and {node} differ at index {index}: {first:?}, {second:?}");
+        if is_same_entry {
+            violation += &format!("; one command had two responses, so {NOT_DETERMINISTIC}");
+        }
         seen.violations.push(violation);
     }
 
@@ -363,6 +369,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         self.inner.build_snapshot()
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        self.inner.state_digest()
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<C>>> {

@@ -12,7 +12,7 @@ use futures::executor::block_on;
 use futures::{StreamExt, future, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, LogTime, PostcardCodec, RaftStateMachine, SessionRow, Sessions,
-    Snapshot, SnapshotMeta, snapshot_stream,
+    Snapshot, SnapshotMeta, StateDigest, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv, KvMap, Response, apply_command};
 use openconsensus_tests::conformance::{KvSamples, Samples, StateMachineFactory, check_state_machine};
@@ -70,6 +70,10 @@ enum Fault {
     DamageNotSeen,
     /// A damaged snapshot of the same state is not replaced.
     DamageKept,
+    /// A digest reads the state when its future is first polled.
+    DigestTakenLate,
+    /// A digest omits all pairs.
+    DigestOfNothing,
 }
 
 /// Values by their keys.
@@ -341,6 +345,18 @@ impl RaftStateMachine<Kv> for Broken {
         })
     }
 
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let (fault, disk) = (self.fault, self.disk.clone());
+        let view = disk.lock().stored.pairs.clone();
+        Box::pin(async move {
+            match fault {
+                Fault::DigestTakenLate => StateDigest::of(&disk.lock().stored.pairs),
+                Fault::DigestOfNothing => Ok(StateDigest::default()),
+                _ => StateDigest::of(&view),
+            }
+        })
+    }
+
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
         let (fault, disk) = (self.fault, self.disk.clone());
         let Some((meta, bytes)) = self.disk.lock().stored.snapshot.clone() else { return Ok(None) };
@@ -419,6 +435,8 @@ fn state_machines_that_apply_wrongly_are_caught() {
     is_caught(Fault::SessionsForgotten, "what_it_stores_of_sessions_is_part_of_its_state");
     is_caught(Fault::SessionsGrow, "what_it_stores_of_sessions_is_part_of_its_state");
     is_caught(Fault::InstancesDiffer, "two_instances_do_the_same");
+    is_caught(Fault::DigestTakenLate, "two_instances_do_the_same");
+    is_caught(Fault::DigestOfNothing, "two_instances_do_the_same");
     is_caught(Fault::FailureInvented, "who_works_does_not_say_that_it_has_failed");
 }
 

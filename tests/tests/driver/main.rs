@@ -1,6 +1,7 @@
 //! The real driver in simulations: the executor itself, whole clusters on it, and mistakes that they must find.
 
 mod churn;
+mod comparing;
 mod example;
 mod executor;
 mod leases;

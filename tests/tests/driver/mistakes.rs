@@ -205,7 +205,7 @@ fn a_state_machine_that_answers_for_itself_is_found_out() {
     let panic = found("a state machine that depends on its node", |sim| {
         sim.run(keep_writing(sim, Mistake::AnswersForItself, Disturbances::none()));
     });
-    assert!(panic.contains("differ at index"), "{panic}");
+    assert!(panic.contains("differ at index") && panic.contains("`apply` is not deterministic"), "{panic}");
 }
 
 #[test]

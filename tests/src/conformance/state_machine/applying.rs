@@ -5,6 +5,7 @@ use futures::FutureExt;
 use openconsensus::{AppliedState, RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
+use super::digests::digests_follow_the_contents;
 use super::story::{LENGTH, Story};
 use super::subject::Subject;
 use crate::conformance::verdict::{Flaw, holds, same, seeded, seeds, skip, works};
@@ -84,7 +85,8 @@ where
     let image = other.build().await?;
     let mut third = Subject::new(factory, &story).await?;
     third.install(&image, 5000).await?;
-    third.check("an instance that installed the snapshot of one that had installed a snapshot").await
+    third.check("an instance that installed the snapshot of one that had installed a snapshot").await?;
+    digests_follow_the_contents(factory, &story).await
 }
 
 pub(super) async fn a_restart_finds_state_and_applied_state_of_one_moment<C, F>(

@@ -1,0 +1,292 @@
+//! Replica comparison, in virtual time.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{join, join_all};
+use openconsensus::{
+    AppliedState, ApplyBatch, AsyncRuntime, BoxFuture, CompareError, Comparison, Entry, NoDigest, Payload,
+    RaftStateMachine, Snapshot, SnapshotMeta, StateDigest,
+};
+use openconsensus_memstore::kv::{Command, Kv, Response};
+use openconsensus_memstore::{KvReader, MemGroups, MemLog, MemStateMachine};
+use openconsensus_tests::sim_runtime::{
+    KvApplication, Sim, SimApplication, SimCluster, SimHosts, SimOptions, run_seed,
+};
+use openconsensus_tests::{LinkFaults, StateKind, put};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A put of the key "skew" stores a wrong value on the nodes that its value lists, and the key "digest" makes their digest misbehave.
+struct Skewed {
+    stores: KvApplication,
+    /// Digests in progress, on all nodes.
+    views: Arc<AtomicU64>,
+}
+
+struct SkewedMachine {
+    machine: MemStateMachine,
+    id: u64,
+    views: Arc<AtomicU64>,
+}
+
+struct View(Arc<AtomicU64>);
+
+impl Drop for View {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl SimApplication for Skewed {
+    type Types = Kv;
+    type Log = MemLog<Kv>;
+    type Machine = SkewedMachine;
+    type Reader = KvReader;
+    type State = ();
+
+    fn open(&self, id: u64) -> (MemLog<Kv>, SkewedMachine, KvReader) {
+        let (log, machine, reader) = self.stores.open(id);
+        (log, SkewedMachine { machine, id, views: self.views.clone() }, reader)
+    }
+
+    fn state(&self, _: &KvReader) {}
+
+    fn address(&self, id: u64) -> String {
+        self.stores.address(id)
+    }
+}
+
+impl RaftStateMachine<Kv> for SkewedMachine {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
+        self.machine.applied_state().await
+    }
+
+    async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
+        let skew = |entry: &Entry<Kv>| match entry.payload.command() {
+            Some(Command::Put { key, value }) if key == "skew" && value.contains(&(b'0' + self.id as u8)) => {
+                Entry { payload: Payload::Command(put("skew", self.id.to_string() + "!")), ..*entry }
+            }
+            _ => entry.clone(),
+        };
+        let entries: Vec<_> = batch.entries().iter().map(skew).collect();
+        let before = self.machine.applied_state().await?;
+        let mut responses = self.machine.apply(ApplyBatch::new(&before, entries.into())).await?;
+        responses.fill(Response::Batch(0));
+        Ok(responses)
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {
+        self.machine.build_snapshot()
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        let orders = String::from_utf8(self.machine.reader().get("digest").unwrap_or_default()).unwrap();
+        let is = |order: &str| orders.contains(&format!("{order} {}", self.id));
+        let (hangs, fails, panics, lacks) = (is("hang"), is("fail"), is("panic"), is("lack"));
+        self.views.fetch_add(1, Ordering::Relaxed);
+        let (digest, view) = (self.machine.state_digest(), View(self.views.clone()));
+        Box::pin(async move {
+            let _view = view;
+            assert!(!panics, "a bug");
+            match () {
+                () if hangs => std::future::pending().await,
+                () if fails => Err(io::Error::other("a bad sector")),
+                () if lacks => Err(io::ErrorKind::Unsupported.into()),
+                () => digest.await,
+            }
+        })
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
+        self.machine.current_snapshot().await
+    }
+
+    async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
+        self.machine.install_snapshot(snapshot).await
+    }
+}
+
+/// Node 1 leads.
+async fn cluster(sim: &Sim, voters: u64) -> SimCluster<Skewed> {
+    let app = Skewed { stores: KvApplication::new(StateKind::Persistent), views: Arc::default() };
+    let mut options = SimOptions::default();
+    // A snapshot from the leader would replace a diverged state.
+    options.config.snapshot_after_entries = None;
+    let cluster = SimCluster::of_voters(sim, voters, options, app).await;
+    assert_eq!(cluster.leader().await, 1);
+    cluster
+}
+
+async fn compare_after(cluster: &SimCluster<Skewed>, key: &str, value: &str) -> Comparison<Kv> {
+    cluster.raft(1).write(put(key, value)).await.unwrap();
+    cluster.raft(1).compare_replicas(Duration::from_secs(3)).await.unwrap()
+}
+
+fn flags(cluster: &SimCluster<Skewed>) -> Vec<Option<bool>> {
+    cluster.running().into_iter().map(|id| cluster.raft(id).metrics().has_diverged()).collect()
+}
+
+#[test]
+fn diverged_nodes_are_named_and_flagged_until_they_agree_again() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (cluster, yes, no) = (cluster(&sim, 3).await, Some(true), Some(false));
+        assert_eq!(flags(&cluster), [None; 3]);
+        for (skewed, diverged, expected) in [
+            ("3", &[3][..], [no, no, yes]),
+            ("1", &[1], [yes, no, no]),
+            ("23", &[1, 2, 3], [yes; 3]),
+            ("", &[], [no; 3]),
+        ] {
+            let comparison = compare_after(&cluster, "skew", skewed).await;
+            assert_eq!(Vec::from_iter(comparison.diverged()), diverged, "{comparison}");
+            assert_eq!((comparison.majority.is_some(), flags(&cluster)), (skewed != "23", expected.into()));
+        }
+        let error = cluster.raft(2).compare_replicas(MINUTE).await.unwrap_err();
+        assert!(matches!(error, CompareError::NotLeader { leader: Some(hint) } if hint.id == 1));
+    });
+}
+
+#[test]
+fn a_learner_that_copies_a_diverged_leader_does_not_outvote_the_voters() {
+    let sim = Sim::new(2);
+    sim.run(async {
+        let cluster = cluster(&sim, 3).await;
+        let leader = cluster.raft(1);
+        leader.write(put("skew", "1")).await.unwrap();
+        leader.purge_log(leader.snapshot().await.unwrap().last.index).await.unwrap();
+        for id in [4, 5] {
+            cluster.start(id).await;
+            leader.add_learner(id, format!("node-{id}"), Some(MINUTE)).await.unwrap();
+        }
+        assert_eq!(compare_after(&cluster, "any", "").await.diverged(), BTreeSet::from([1, 4, 5]));
+    });
+}
+
+#[test]
+fn replicas_are_compared_beside_writes_over_a_lossy_network() {
+    for seed in 1..=3 {
+        let sim = Sim::new(seed);
+        sim.run(async {
+            let cluster = cluster(&sim, 3).await;
+            cluster.raft(1).write(put("skew", "2")).await.unwrap();
+            cluster.network().set_faults(LinkFaults::rough());
+            let writer = cluster.clone();
+            sim.world().spawn(async move {
+                for number in 0.. {
+                    let write = |client| writer.write(put(format!("{client}"), format!("{number}")));
+                    join_all((0..4).map(write)).await;
+                }
+            });
+            let mut indexes = BTreeSet::new();
+            while indexes.len() < 5 {
+                assert!(sim.elapsed() < MINUTE, "only {indexes:?} were compared");
+                if let Ok(comparison) = cluster.raft(cluster.leader().await).compare_replicas(MINUTE).await
+                    && comparison.digests.values().all(Result::is_ok)
+                {
+                    assert_eq!(comparison.diverged(), BTreeSet::from([2]));
+                    indexes.insert(comparison.index);
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn members_without_a_digest_are_reported_with_the_cause_and_keep_running() {
+    let sim = Sim::new(3);
+    sim.run(async {
+        let cluster = cluster(&sim, 7).await;
+        cluster.kill(7);
+        let comparison = compare_after(&cluster, "digest", "hang 3, fail 4, panic 5, lack 6").await;
+        let causes: Vec<_> = comparison.digests.values().filter_map(|digest| digest.clone().err()).collect();
+        let [fails, panics] = ["a bad sector", "panicked: a bug"].map(|text| NoDigest::Failed(text.into()));
+        assert_eq!(causes, [NoDigest::TimedOut, fails, panics, NoDigest::Unsupported, NoDigest::Unreachable]);
+        assert!(comparison.diverged().is_empty() && !comparison.is_consistent());
+        assert_eq!(flags(&cluster), [None; 6]);
+
+        let began = sim.elapsed();
+        assert_eq!(compare_after(&cluster, "digest", "").await.digests.values().flatten().count(), 6);
+        assert!(sim.elapsed() - began < Duration::from_secs(1), "a dead member took the whole timeout");
+
+        cluster.raft(1).write(put("digest", "lack 1")).await.unwrap();
+        assert_eq!(cluster.raft(1).compare_replicas(Duration::MAX).await, Err(CompareError::Unsupported));
+    });
+}
+
+#[test]
+fn an_abandoned_comparison_releases_its_views() {
+    let sim = Sim::new(4);
+    sim.run(async {
+        let cluster = cluster(&sim, 3).await;
+        let views = |count| {
+            let views = cluster.app().views.clone();
+            cluster.until(MINUTE, "the views", move || (views.load(Ordering::Relaxed) == count).then_some(()))
+        };
+        let leader = cluster.raft(1);
+        leader.write(put("digest", "hang 1, hang 2, hang 3")).await.unwrap();
+        let mut calls = join_all((0..10).map(|_| leader.compare_replicas(MINUTE)));
+        assert!((&mut calls).now_or_never().is_none());
+        views(3).await;
+        drop(calls);
+        views(0).await;
+
+        let deposed = views(3).then(|()| leader.transfer_leadership(Some(2)));
+        let (comparison, transfer) = join(leader.compare_replicas(MINUTE), deposed).await;
+        assert!(matches!(comparison, Err(CompareError::NotLeader { .. })), "{comparison:?} {transfer:?}");
+        views(0).await;
+
+        let leader = cluster.raft(cluster.leader().await);
+        let (comparison, ()) =
+            join(leader.compare_replicas(MINUTE), views(3).then(|()| leader.shutdown())).await;
+        assert!(matches!(comparison, Err(CompareError::Fatal(_))));
+        views(0).await;
+    });
+}
+
+#[test]
+fn the_simulation_names_a_non_deterministic_apply_that_no_response_shows() {
+    let failure = run_seed(5, |sim| {
+        sim.run(async {
+            let cluster = cluster(sim, 3).await;
+            cluster.raft(1).write(put("skew", "2")).await.unwrap();
+            cluster.converge().await;
+        });
+    });
+    let panic = failure.unwrap_err().panic;
+    assert!(panic.contains("node 2 differs") && panic.contains("`apply` is not deterministic"), "{panic}");
+}
+
+#[test]
+fn quiesced_groups_of_a_host_are_compared_without_waking() {
+    let sim = Sim::new(6);
+    sim.run(async {
+        let addresses = (1..=3).map(|host| (host, format!("host-{host}"))).collect();
+        let disks = [(); 4].map(|()| MemGroups::new());
+        let hosts: SimHosts<Kv, MemGroups> =
+            SimHosts::start_all(&sim, SimOptions::default(), addresses, move |host| {
+                disks[host as usize].clone()
+            })
+            .await;
+        let mut digests = Vec::new();
+        for id in [1, 2] {
+            let group = hosts.begin(id, &[1, 2, 3]).await;
+            let leader = group.raft(group.leader().await);
+            leader.write(put("group", id.to_string())).await.unwrap();
+            hosts.rest().await;
+            let comparison = leader.compare_replicas(MINUTE).await.unwrap();
+            assert!(comparison.is_consistent(), "{comparison}");
+            digests.push(comparison.majority);
+            let heartbeats = group.metrics(leader.id()).counters.sent.heartbeats;
+            leader.compare_replicas(MINUTE).await.unwrap();
+            sim.world().let_pass(Duration::from_secs(2)).await;
+            assert_eq!(group.metrics(leader.id()).counters.sent.heartbeats, heartbeats);
+        }
+        assert_ne!(digests[0], digests[1]);
+    });
+}
