@@ -17,6 +17,14 @@ pub use digest::StateDigest;
 ///
 /// `Display` gives a one-line summary that names the nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>"
+    ))
+)]
 #[non_exhaustive]
 pub struct Comparison<C: TypeConfig> {
     /// The last entry that the compared states contain.
@@ -89,6 +97,7 @@ impl<C: TypeConfig> fmt::Display for Comparison<C> {
 
 /// Why a member is missing from a [`Comparison`]. It says nothing about that member's state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum NoDigest {
     /// It did not respond within [`read_timeout_ms`](crate::Tuning::read_timeout_ms).

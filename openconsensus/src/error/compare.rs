@@ -6,6 +6,14 @@ use super::{Fatal, LeaderHint, hint};
 
 /// An error from [`Raft::compare_replicas`](crate::Raft::compare_replicas).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
+    ))
+)]
 #[non_exhaustive]
 pub enum CompareError<C: TypeConfig> {
     /// This node is not the leader, or lost leadership during the comparison. Retry on `leader`, or shortly.

@@ -79,12 +79,17 @@ where
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
-        let name = self.name.clone();
+        // The check that `run_aside` provides cannot pass to the thread with the large stack.
+        let (name, interest) = (self.name.clone(), Arc::new(()));
+        let wanted = Arc::downgrade(&interest);
         let started = self.worker.handle().read(move |store| {
             let state = store.clone_state()?;
-            run_aside("state digest", name, move |is_wanted| state.digest(is_wanted))
+            run_aside("state digest", name, move |_| state.digest(&|| 0 < wanted.strong_count()))
         });
-        Box::pin(async move { started.await?.await })
+        Box::pin(async move {
+            let _interest = interest;
+            started.await?.await
+        })
     }
 
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {
