@@ -24,9 +24,6 @@ mod removed;
 #[cfg(test)]
 #[cfg(all(feature = "msgpack", feature = "postcard"))]
 mod tests;
-#[cfg(test)]
-#[cfg(feature = "msgpack")]
-mod type_changes;
 
 use std::fmt::Display;
 use std::io;

@@ -1,5 +1,7 @@
 //! Property tests of both serde codecs, and their golden bytes.
 
+mod type_changes;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;

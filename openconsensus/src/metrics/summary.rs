@@ -50,12 +50,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::identity::mixed;
 
     #[test]
     fn a_deserialized_histogram_has_the_same_summary() {
         for count in [0, 1, 2, 9, 10, 11, 150, 999, 1000, 5000] {
-            let (mut rng, mut histogram) = (fastrand::Rng::with_seed(count), Histogram::default());
-            (0..count).for_each(|_| histogram.record(rng.u64(..) >> rng.u32(20..64)));
+            let mut histogram = Histogram::default();
+            (0..count).for_each(|n| histogram.record(mixed(n) >> (20 + n % 44)));
             let read: Histogram = serde_json::from_value(json!(histogram)).unwrap();
             assert_eq!(json!(read), json!(histogram));
         }

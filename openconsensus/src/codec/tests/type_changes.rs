@@ -9,7 +9,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny, MapAccess,
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::*;
+use crate::codec::*;
 use crate::schema::Schema;
 
 /// A type, described at run time.
