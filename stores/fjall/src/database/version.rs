@@ -9,14 +9,14 @@ use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Slice, Tree};
 
 use crate::keys::Span;
 
-type Found = lsm_tree::Result<Option<InternalValue>>;
+type Find = dyn Fn(&[u8]) -> lsm_tree::Result<Option<InternalValue>> + Send + Sync;
 type Scan = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 
 /// Holds its files. A compacted file is deleted with the last version or scan that has it.
 ///
 /// The tree does not export the types of its versions, so closures own them.
 pub(super) struct Version {
-    find: Box<dyn Fn(&[u8]) -> Found + Send + Sync>,
+    find: Box<Find>,
     scan: Box<dyn Fn(&Span) -> Scan + Send + Sync>,
 }
 
