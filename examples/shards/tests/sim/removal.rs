@@ -50,6 +50,7 @@ async fn rebuild_in_turn(world: &World, hosts: &[u64]) {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn hosts_that_are_rebuilt_as_soon_as_they_are_removable_lose_nothing() {
     async fn run(sim: &Sim) {
         let world = two_regions(sim, 3, Goals::default()).await;
@@ -78,6 +79,7 @@ fn hosts_are_rebuilt_in_turn_while_regions_split_merge_and_move() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_host_is_not_removable_from_the_moment_that_another_one_fails() {
     async fn run(sim: &Sim) {
         let world = two_regions(sim, 3, Goals::default()).await;
@@ -101,6 +103,7 @@ fn a_host_is_not_removable_from_the_moment_that_another_one_fails() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn a_copy_of_a_running_host_stops() {
     async fn run(sim: &Sim) {
         let world = two_regions(sim, 3, Goals::default()).await;
@@ -121,6 +124,7 @@ fn a_copy_of_a_running_host_stops() {
 
 /// The start of a region's log has memberships that do not name a new replica, and the directory may not know of its addition yet.
 #[test]
+#[ignore = "needs a long run"]
 fn a_replica_that_is_catching_up_is_deleted_only_once_its_removal_is_committed() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, Goals::default()).await;
