@@ -110,12 +110,12 @@ impl<C: AnyApp> Node for Raft<C> {
 
     fn initialize(self: Arc<Self>, voters: Vec<u64>) -> BoxFuture<'static, Outcome> {
         let nodes = voters.into_iter().map(|id| (id, ())).collect();
-        async move { outcome(Raft::initialize(&self, nodes).await) }.boxed()
+        async move { outcome(Self::initialize(&self, nodes).await) }.boxed()
     }
 
     fn write(self: Arc<Self>, commands: Vec<Command>) -> BoxFuture<'static, Vec<Outcome>> {
         if let [command] = commands[..] {
-            return async move { vec![outcome(Raft::write(&self, command).await)] }.boxed();
+            return async move { vec![outcome(Self::write(&self, command).await)] }.boxed();
         }
         self.write_stream(commands).map(outcome).collect().boxed()
     }

@@ -19,6 +19,8 @@ use super::stores::Disk;
 
 const GROUP: u64 = 7;
 
+type Process = (SimRuntime, Arc<dyn Node>);
+
 pub(super) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -32,7 +34,7 @@ pub(super) struct Cluster {
     links: Arc<Mutex<Links>>,
     oracle: Arc<Mutex<Oracle>>,
     disks: RefCell<BTreeMap<u64, Disk>>,
-    running: RefCell<BTreeMap<u64, (SimRuntime, Arc<dyn Node>)>>,
+    running: RefCell<BTreeMap<u64, Process>>,
     calls: Cell<u64>,
 }
 
