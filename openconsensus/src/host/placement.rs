@@ -144,6 +144,9 @@ impl<C: TypeConfig> Host<C> {
                 outcome?;
             }
         }
+        if self.has_stopped() {
+            return Err(AnyError::error("the host has stopped"));
+        }
         self.remove(group, id).await.map_err(AnyError::error)
     }
 }

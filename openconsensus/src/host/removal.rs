@@ -25,14 +25,15 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// # Errors
     ///
-    /// The stores could not be deleted: retry. Or the host was shut down, and another may be using them: call
-    /// [`Groups::remove`](crate::Groups::remove) yourself.
+    /// The stores could not be deleted, or a [`shutdown`](Self::shutdown) interrupted the call. Retry. After a shutdown it deletes
+    /// the stores too, so no other host may be using them.
     pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
         self.remove_stored(group, Some(id)).await
     }
 
     /// Without an `id`, it only waits for other calls, and finishes a deletion that has begun.
     pub(super) async fn remove_stored(&self, group: GroupId, id: Option<C::NodeId>) -> io::Result<()> {
+        let follows_shutdown = id.is_some() && self.has_stopped() && self.get(group).is_none();
         let held = self.inner.hold(group).await;
         let is_meant = match lock(&self.inner.stored).get(&group) {
             Some(Stored::Node(present)) => id == Some(*present),
@@ -43,8 +44,8 @@ impl<C: TypeConfig> Host<C> {
             return Ok(());
         }
         let stopped = || io::Error::other(format!("cannot remove group {group}: the host has stopped"));
-        // Checked under the hold, which any later shutdown waits for.
-        if self.has_stopped() {
+        // Checked under the hold, which any later shutdown waits for. After an earlier one, the next host may have the stores.
+        if self.has_stopped() && !follows_shutdown {
             return Err(stopped());
         }
         let (reply, deleted) = oneshot::channel();

@@ -69,13 +69,14 @@ fn a_cancelled_shutdown_stops_every_node() {
 }
 
 #[test]
-fn a_host_that_was_shut_down_leaves_the_stores_to_the_next_one() {
+fn a_host_that_was_shut_down_deletes_stores_only_on_request() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[1]).await;
         let host = fleet.host(1);
         host.shutdown().await;
-        host.remove(1, 1).await.unwrap_err();
         assert!(host.drain(1, TIMEOUT, |_, _| None).await.contains_key(&1));
         assert!(fleet.replica(1, 1).is_some());
+        host.remove(1, 1).await.unwrap();
+        assert!(fleet.replica(1, 1).is_none());
     });
 }
