@@ -213,7 +213,7 @@ impl Desk {
     }
 
     /// The address of another host that has the sender's id and may be alive.
-    fn duplicate_of(&self, sender: &Sender, now: Instant) -> Option<String> {
+    pub(crate) fn duplicate_of(&self, sender: &Sender, now: Instant) -> Option<String> {
         let state = self.state();
         let other = &state.hosts.get(&sender.host).filter(|other| now < other.at + SILENT)?.sender;
         (other.store != sender.store && other.address != sender.address).then(|| other.address.clone())

@@ -17,6 +17,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// The listed address of the sender's host, if another process with its id responds there.
     pub(super) async fn other_process(&self, sender: &Sender, process: Option<&Process>) -> Option<String> {
+        // That host has another store. It may be an empty one that took the id, so the sender's replicas must keep running.
+        if self.inner.desk.duplicate_of(sender, self.inner.runtime.now()).is_some() {
+            return None;
+        }
         let listed = self.inner.desk.address(sender.host)?;
         if listed != sender.address {
             return self.still_runs_at(&listed, sender.host, &sender.address).await.then_some(listed);
