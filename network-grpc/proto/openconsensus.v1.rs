@@ -471,7 +471,7 @@ pub mod change_request {
     )]
     #[repr(i32)]
     pub enum Kind {
-        /// Never sent.
+        /// No change: `nodes` holds an `Extension` of extension.proto.
         Unspecified = 0,
         AddLearners = 1,
         Promote = 2,
