@@ -64,7 +64,7 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     new.as_file().set_permissions(old.permissions())?;
     new.as_file().sync_all()?;
     new.persist(&path)?;
-    Ok(())
+    openconsensus_store_common::files::sync_dir(&path.with_file_name(""))
 }
 
 struct Summary {
