@@ -13,6 +13,8 @@ use crate::state::{State, Types};
 
 /// The first value of an encoded state.
 const VERSION: u32 = 1;
+/// Replaces [`VERSION`] in a state that needs a supplement. MessagePack encodes either as one byte.
+const SUPPLEMENTED_VERSION: u8 = 2;
 /// The depth that [`check_round_trip`] allows: that of a command.
 const PLAIN_LEVELS_MAX: u32 = 128;
 
@@ -85,6 +87,9 @@ impl Encoded {
             .and_then(|()| options.encode(&C::SCHEMA.newest(), &mut bytes))
             .and_then(|()| options.encode_exact(state, &mut bytes))
             .map_err(|error| format!("it cannot be encoded: {error}"))?;
+        if !supplement.is_empty() {
+            bytes[0] = SUPPLEMENTED_VERSION;
+        }
         Ok(Self { bytes, supplement })
     }
 
@@ -92,9 +97,9 @@ impl Encoded {
         let mut bytes = &self.bytes[..];
         let mut number = || rmp_serde::from_read::<_, u32>(&mut bytes).map_err(CodecError::new);
         let (version, writer) = (number()?, number()?);
-        if version != VERSION {
+        if !(VERSION..=SUPPLEMENTED_VERSION.into()).contains(&version) {
             return Err(CodecError(format!(
-                "its encoding has version {version}, and this program reads {VERSION}"
+                "its encoding has version {version}, and this program reads up to {SUPPLEMENTED_VERSION}"
             )));
         }
         options.unknown_fields = if writer < S::FIELDS_REMOVED_IN {
