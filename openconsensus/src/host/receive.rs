@@ -13,7 +13,7 @@ impl<C: TypeConfig> Host<C> {
     /// Delivers messages from another host, in order. The network must have checked the sender and the target host.
     /// Messages of another [deployment](crate::HostOptions::deployment) are dropped.
     ///
-    /// Applies backpressure like [`Raft::receive`]. A group with a stalled store does not delay the others.
+    /// Applies backpressure like [`Raft::receive`](crate::Raft::receive). A group with a stalled store does not delay the others.
     pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
         self.screen(from, &mut messages);
         messages.retain(|message| {
@@ -62,7 +62,7 @@ impl<C: TypeConfig> Host<C> {
         }
     }
 
-    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`]. One of another deployment is not installed.
+    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). One of another deployment is not installed.
     ///
     /// # Errors
     ///
@@ -79,7 +79,7 @@ impl<C: TypeConfig> Host<C> {
         raft.receive_snapshot(request, data).await
     }
 
-    /// Calls [`Raft::report_unreachable`] for `host` on all nodes that are not quiesced. For a few seconds, heartbeats also
+    /// Calls [`Raft::report_unreachable`](crate::Raft::report_unreachable) for `host` on all nodes that are not quiesced. For a few seconds, heartbeats also
     /// take that host's inbound route, in case it has moved.
     pub fn report_unreachable(&self, host: C::NodeId) {
         lock(&self.inner.common.monitor).report_unreachable(host);
