@@ -100,7 +100,7 @@ impl<C: TypeConfig> fmt::Display for Comparison<C> {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum NoDigest {
-    /// It did not respond within [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
+    /// It never responded, or not for [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     #[error("it does not respond: it is down, unreachable, or runs a release that cannot compare replicas")]
     Unreachable,
     /// It was still applying entries or computing its digest.

@@ -188,7 +188,7 @@ impl<C: TypeConfig> Coordinator<C> {
         }
         let own = self.members.get(&self.id).map(|own| &own.status);
         let digest = |member: &Member| match (&member.status, member.schema) {
-            (_, None) => Err(NoDigest::Unreachable),
+            (_, None) if self.first_attempt <= now => Err(NoDigest::Unreachable),
             (status @ DigestStatus::Done(_), Some(newest))
                 if newest != C::SCHEMA.newest() && own != Some(status) =>
             {
@@ -248,6 +248,13 @@ mod tests {
         }
         assert_eq!(receivers, [1, 2, 1, 2], "a request and a verdict each");
         assert_eq!(coordinator.comparison(now).digests[&3], Err(NoDigest::Unreachable));
+    }
+
+    #[test]
+    fn a_very_short_timeout_blames_no_member_for_its_silence() {
+        let now = start();
+        let digests = coordinator(now, &[]).comparison(now + Duration::from_millis(1)).digests;
+        assert!(digests.values().all(|digest| *digest == Err(NoDigest::TimedOut)), "{digests:?}");
     }
 
     #[test]
