@@ -291,7 +291,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 Outcome::Duplicate(other) => {
                     lock(contact).is_duplicate = true;
                     return Err(unavailable(format!(
-                        "host {} already runs at {other}: use another id",
+                        "host {} already runs at {other}, with another data directory: use another id for a new host, and never start \
+                         the old directory of a rebuilt one",
                         self.id()
                     )));
                 }
