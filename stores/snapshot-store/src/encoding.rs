@@ -110,7 +110,12 @@ impl Encoded {
         } else {
             UnknownFields::Reject
         };
-        options.decode_exact(bytes, &self.supplement)
+        options.decode_exact(bytes, &self.supplement).map_err(|CodecError(mut error)| {
+            if error.starts_with("missing field") {
+                error += " (a renamed field needs `serde(alias)`, and a new one `serde(default)`)";
+            }
+            CodecError(error)
+        })
     }
 
     fn read_back<S: State, C: TypeConfig>(&self, options: MessagePackOptions) -> Result<S, String> {

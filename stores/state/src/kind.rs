@@ -1,6 +1,7 @@
 //! Tells the data directories of the stores apart.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use openconsensus_store_common::{About, OpenError, files};
 
@@ -29,7 +30,7 @@ impl StoreKind {
         }
     }
 
-    /// Checks that `dir` belongs to no other kind of store.
+    /// Checks that `dir` belongs to no other kind of store. Warns if it has no store, but a subdirectory has.
     ///
     /// # Errors
     ///
@@ -45,6 +46,35 @@ impl StoreKind {
                 return Err(About(dir).foreign(format!("it holds {content}")));
             }
         }
+        if let Some(inner) = self.store_below(dir) {
+            // Nested stores work, so this is no error.
+            tracing::warn!(
+                dir = %dir.display(), inner = %inner.display(),
+                "creating an empty store in the parent of another; check that this is the intended data directory"
+            );
+        }
         Ok(())
+    }
+
+    /// A subdirectory that has a store of this kind, if `dir` itself has none.
+    fn store_below(self, dir: &Path) -> Option<PathBuf> {
+        let has_store = |dir: &Path| dir.join(self.marker()).exists();
+        let entries = fs::read_dir(dir).ok().filter(|_| !has_store(dir))?;
+        entries.flatten().map(|entry| entry.path()).find(|inner| has_store(inner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parent_of_a_data_directory_is_recognised_until_it_has_a_store() {
+        let (parent, kind) = (tempfile::tempdir().unwrap(), StoreKind::Fjall);
+        let inner = parent.path().join("1");
+        fs::create_dir_all(inner.join(kind.marker())).unwrap();
+        assert_eq!((kind.store_below(parent.path()), kind.store_below(&inner)), (Some(inner), None));
+        fs::create_dir(parent.path().join(kind.marker())).unwrap();
+        assert_eq!(kind.store_below(parent.path()), None);
     }
 }

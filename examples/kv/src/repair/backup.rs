@@ -95,6 +95,9 @@ fn describe(path: &Path) -> Result<String> {
 }
 
 fn open(path: &Path) -> Result<Backup<Kv>> {
+    if let Err(error) = path.metadata() {
+        return Err(Failure::refused(format!("cannot read {}: {error}", path.display())));
+    }
     Backup::open(path)
         .map_err(|error| Failure::refused(format!("{} is not a valid backup: {error}", path.display())))
 }

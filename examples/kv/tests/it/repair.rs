@@ -53,6 +53,7 @@ fn a_backup_is_restored_as_a_new_cluster_with_other_members() {
     assert_eq!(second.kv(&["get", "a"]).ok(), "1\n");
     assert_eq!(cluster.kv(&["get", "a"]).ok(), "later\n");
 
+    kv(&["restore", &format!("{path}.missing"), "--check"]).fails(5, "cannot read");
     let mut bytes = fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
