@@ -5,8 +5,6 @@ mod broken_network;
 mod broken_state_machine;
 mod memstore;
 mod networks;
-#[cfg(target_os = "linux")]
-mod power_loss;
 mod requests;
 
 /// Lets other futures of the same task run.

@@ -9,6 +9,5 @@ mod liveness;
 mod lost_disks;
 mod many_groups;
 mod mistakes;
-mod schemas;
 mod sessions;
 mod times;

@@ -111,7 +111,7 @@ fn messages(output: &Path) -> io::Result<String> {
 
 /// The compiled shim. It gets its name atomically, because other test processes may be loading it.
 static SHIM: LazyLock<PathBuf> = LazyLock::new(|| {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance/power_loss/shim.c");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/power_loss/shim.c");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (built, library) = (dir.path().join("shim.so"), dir.path().with_file_name("power-loss.so"));
     let status = Command::new("cc").args(["-shared", "-fPIC", "-pthread", source, "-o"]).arg(&built).status();

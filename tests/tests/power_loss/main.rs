@@ -6,6 +6,8 @@
 //! `POWER_LOSS_SEED` changes the sample of crash points. `POWER_LOSS_EFFORT=points` kills the first process at every point, and
 //! `POWER_LOSS_EFFORT=pairs` also cuts the power of the second one at every point.
 
+#![cfg(target_os = "linux")]
+
 mod content;
 mod directories;
 mod disk;
@@ -58,7 +60,7 @@ macro_rules! scenario_tests {
     ($name:ident, $scenario:ty) => {
         mod $name {
             use super::*;
-            use crate::power_loss::{Effort, assert_survives};
+            use crate::{Effort, assert_survives};
 
             #[test]
             fn a_power_loss_after_a_kill_loses_nothing() {
@@ -87,7 +89,7 @@ fn assert_survives<S: Scenario>(effort: Effort) {
     if let Err(error) = explore::<S>(effort, seed) {
         panic!(
             "{error}\n\nRepeat it with:\n  POWER_LOSS_EFFORT={asked} POWER_LOSS_SEED={seed} cargo test -p openconsensus-tests \
-             --test conformance -- --include-ignored {}\n",
+             --test power_loss -- --include-ignored {}\n",
             process::test_name()
         );
     }

@@ -40,7 +40,7 @@ pub(super) struct Cluster {
 
 /// Runs `test` on plain nodes with odd seeds, and on hosts with even ones. Then it consults the oracle.
 pub(super) fn simulate(seeds: u64, test: impl AsyncFn(&Cluster)) {
-    for_seeds("cargo test -p openconsensus-tests --test driver schemas", seeds, |sim| {
+    for_seeds("cargo test -p openconsensus-tests --test mixed_builds", seeds, |sim| {
         let cluster = Cluster::new(sim);
         sim.run(test(&cluster));
         cluster.oracle().check();
