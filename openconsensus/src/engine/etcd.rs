@@ -76,6 +76,7 @@
 //! | [`Input::ForceCampaign`] | an election against a live leader, without pre-votes | not available |
 //! | [`Input::ClockJumped`] | ends leases that cannot be trusted any more | not available: `ReadOnlyLeaseBased` trusts the clock |
 //! | [`Body::Rest`], [`Input::Wake`], [`Input::LeaderLives`], [`Input::HostSilent`], [`Input::HostDown`], [`Input::HostUp`] | Multi-Raft: idle groups quiesce, and host heartbeats replace theirs | the application |
+//! | [`Body::Compare`] | compares the states of replicas; the engine ignores it | the application, as in etcd's corruption check |
 //! | [`Body::Removed`] | tells a node that it was removed | the application |
 //! | [`Body::IdentityRequest`], [`Body::IdentityResponse`] | checks a node's store and cluster ids before it joins | the application |
 //!
