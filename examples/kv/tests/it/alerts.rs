@@ -189,7 +189,7 @@ rules_fire! {
         transaction.open_table(pairs).unwrap().insert("never written", &[1][..]).unwrap();
         transaction.commit().unwrap();
         drop(database);
-        cluster.nodes[one].start(&[]);
+        cluster.nodes[one].start(&METRICS);
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader], &cluster.nodes[other]]);
         let healthy = std::mem::replace(&mut watch.nodes, vec![metrics_address(&cluster.nodes[one])]);
         watch.until_it_fires();
