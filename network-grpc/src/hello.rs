@@ -173,7 +173,7 @@ mod tests {
     fn a_hello_that_does_not_fit_is_refused_with_both_values() {
         type Spoil = fn(&mut proto::Hello);
         let wrong: [(Spoil, [&str; 2]); 5] = [
-            (|hello| hello.wire_version = 8, ["wire version 8", "wire version 6"]),
+            (|hello| hello.wire_version = 9, ["wire version 9", "wire version 6"]),
             (|hello| hello.cluster = "bills".into(), ["cluster \"bills\"", "cluster \"orders\""]),
             (|hello| hello.recipient_id = "3".into(), ["reach node 3", "this is node 2"]),
             (|hello| hello.codec = "other".into(), ["\"other\"", "\"postcard/2\""]),
