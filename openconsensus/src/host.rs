@@ -101,7 +101,7 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// # Errors
     ///
-    /// `config` is invalid, the stores or the network [belong to another host](StartError::WrongId), or [`Groups::load`] fails.
+    /// `config` is invalid, the stores [belong to another host](StartError::WrongId), or [`Groups::load`] fails.
     pub async fn start<R, N, G>(
         id: C::NodeId,
         config: Config,
@@ -139,7 +139,6 @@ impl<C: TypeConfig> Host<C> {
         let failed =
             |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
         let listed = groups.load().await.map_err(failed)?;
-        crate::owner::check_network(id, network.owner().as_ref())?;
         crate::owner::check_host::<C>(id, listed.iter().map(|(_, node)| *node))?;
         crate::owner::warn_of_mismatches(id, &[("stores", groups.owner()), ("network", network.owner())]);
         let mut stored: BTreeMap<_, _> =

@@ -9,7 +9,7 @@ use crate::type_config::TypeConfig;
 
 /// The cluster name and node id that a store or network was created with. A node or host compares them when it starts.
 ///
-/// It fails with [`StartError::WrongId`] if the network has another id, unless the node is its cluster's only member. Other differences
+/// A node fails with [`StartError::WrongId`] if it has peers and its network has another id. Other differences
 /// log the warning `raft.owner_mismatch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
@@ -24,10 +24,18 @@ impl Owner {
     }
 }
 
-/// Rejects a network that presents itself under another id: peers would reject its messages, or attribute them to another node.
-pub(crate) fn check_network(id: impl fmt::Display, network: Option<&Owner>) -> Result<(), StartError> {
+/// Rejects a network that presents itself under another id: peers would reject its messages, or attribute them to another node. A
+/// node without peers does not use its network.
+pub(crate) fn check_network<C: TypeConfig>(
+    id: C::NodeId,
+    network: Option<&Owner>,
+    membership: &Membership<C>,
+) -> Result<(), StartError> {
+    let has_peers = membership.nodes().keys().any(|member| *member != id);
     match network {
-        Some(Owner { node, .. }) if *node != id.to_string() => {
+        Some(Owner { node, .. })
+            if has_peers && [id, C::host(id)].iter().all(|own| *node != own.to_string()) =>
+        {
             Err(StartError::WrongId(format!("node {id} was given the network of node {node}")))
         }
         _ => Ok(()),

@@ -1,6 +1,8 @@
 //! The network and its node are each given an id.
 
-use openconsensus::{Config, Host, Raft, StartError, TokioRuntime};
+use openconsensus::{
+    Config, Entry, Host, LogId, Membership, Payload, Raft, RaftLogStorage, StartError, TokioRuntime,
+};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
 use openconsensus_network_grpc::GrpcNetwork;
@@ -8,7 +10,7 @@ use openconsensus_network_grpc::GrpcNetwork;
 use crate::common::config;
 
 #[tokio::test]
-async fn only_a_sole_member_starts_on_the_network_of_another_node() {
+async fn only_a_node_without_peers_starts_on_the_network_of_another_node() {
     let network = |id| GrpcNetwork::<Kv>::new(config(), id).unwrap();
     let log = MemLog::new();
     let start = |id| {
@@ -21,13 +23,18 @@ async fn only_a_sole_member_starts_on_the_network_of_another_node() {
             MemStateMachine::volatile(&KvDisk::new()),
         )
     };
-    let error = start(2).await.unwrap_err();
-    assert!(error.to_string().contains("node 1 was given the network of node 2"), "{error}");
-    let host = Host::start(1, Config::default(), TokioRuntime, network(2), MemGroups::default()).await;
-    assert!(matches!(host, Err(StartError::WrongId(_))), "{host:?}");
-
-    let raft = start(1).await.unwrap();
+    Host::start(1, Config::default(), TokioRuntime, network(2), MemGroups::default()).await.unwrap();
+    let raft = start(2).await.unwrap();
     raft.initialize([(1, "127.0.0.1:1".into())].into()).await.unwrap();
+    raft.wait(crate::common::DEADLINE).leader().await.unwrap();
     raft.shutdown().await;
-    start(2).await.unwrap().wait(crate::common::DEADLINE).leader().await.unwrap();
+    start(2).await.unwrap().shutdown().await;
+
+    let last = log.clone().load().await.unwrap().last;
+    let pair = Membership::of_voters([1, 2].map(|id| (id, "127.0.0.1:1".to_owned())).into());
+    let entry = Entry::new(LogId::new(last.term, last.index + 1), Payload::Membership(pair));
+    log.clone().append(vec![entry].into(), 0).await.unwrap();
+    let error = start(2).await.unwrap_err();
+    assert!(matches!(error, StartError::WrongId(_)), "{error}");
+    assert!(error.to_string().contains("node 1 was given the network of node 2"), "{error}");
 }

@@ -132,12 +132,9 @@ async fn start<C: TypeConfig>(
         recover(id, &runtime, read_bytes_max, state, &mut log, &mut state_machine).await?;
     let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
     owner::check_store(id, recovered.hard_state.store, membership)?;
-    // A host checks its network and stores once for all its nodes.
+    owner::check_network(id, network.owner().as_ref(), membership)?;
+    // A host warns once for all its nodes.
     if place.is_none() {
-        // A cluster's only member does not use its network.
-        if !membership.nodes().keys().eq([&id]) {
-            owner::check_network(id, network.owner().as_ref())?;
-        }
         let parts =
             [("log", log.owner()), ("state machine", state_machine.owner()), ("network", network.owner())];
         owner::warn_of_mismatches(id, &parts);
