@@ -82,7 +82,7 @@ impl MetricsExporter {
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
         let node = metrics.id.to_string();
         let out = Out { node: &node };
-        out.gauge("openconsensus_replica_diverged", &[], self.has_diverged.map_or(f64::NAN, flag));
+        out.divergence(self.has_diverged);
         // All fields by name: one that is added must be exported, or it must be said here why not.
         let RaftMetrics {
             id: _,
@@ -140,8 +140,7 @@ impl MetricsExporter {
         out.log_bytes(&[("all", *log_bytes), ("since_snapshot", *log_bytes_since_snapshot)]);
         out.gauge("openconsensus_tail_bytes", &[], *tail_bytes as f64);
         out.snapshot(*snapshot_bytes, *snapshot_age_ms);
-        out.gauge("openconsensus_quorum_contact_seconds", &[], seconds(*quorum_contact_ms));
-        out.gauge("openconsensus_leader_contact_seconds", &[], seconds(*leader_contact_ms));
+        out.contacts(*quorum_contact_ms, *leader_contact_ms);
         out.gauge("openconsensus_lease_seconds", &[], seconds(*lease_ms));
         out.conditions(metrics);
         out.members(&membership.membership);

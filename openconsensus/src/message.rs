@@ -7,6 +7,7 @@ mod compare;
 pub(crate) mod host;
 mod rest;
 mod snapshot;
+mod transfer;
 mod write;
 
 use crate::entries::Entries;
@@ -19,6 +20,7 @@ use crate::type_config::TypeConfig;
 pub use compare::{Compare, DigestStatus};
 pub use rest::{Between, Rest};
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
+pub use transfer::{TransferAnswer, TransferRefusal};
 pub use write::{Condition, WriteAnswer};
 
 /// One message. Its sender and receiver are known to the network that carries it.
@@ -208,80 +210,6 @@ pub enum Body<C: TypeConfig> {
     Rest(Rest),
     /// A message of a replica comparison.
     Compare(Box<Compare>),
-}
-
-/// The status of a forwarded leadership transfer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(
-    feature = "serde",
-    serde(bound(
-        serialize = "C::NodeId: serde::Serialize",
-        deserialize = "C::NodeId: serde::Deserialize<'de>"
-    ))
-)]
-pub enum TransferAnswer<C: TypeConfig> {
-    /// It is in progress.
-    Begun {
-        /// The target.
-        target: C::NodeId,
-    },
-    /// There is nothing to do: the node that was named leads.
-    Leads {
-        /// The node.
-        leader: C::NodeId,
-    },
-    /// It was rejected or failed, and the leader is unchanged.
-    Refused(TransferRefusal<C>),
-}
-
-/// Why a leadership transfer was rejected or failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(
-    feature = "serde",
-    serde(bound(
-        serialize = "C::NodeId: serde::Serialize",
-        deserialize = "C::NodeId: serde::Deserialize<'de>"
-    ))
-)]
-pub enum TransferRefusal<C: TypeConfig> {
-    /// Another transfer is in progress.
-    InProgress {
-        /// Its target.
-        target: C::NodeId,
-    },
-    /// The target is not a voter, or a pending change takes its vote away.
-    NotAVoter {
-        /// The target.
-        target: C::NodeId,
-    },
-    /// There is no other voter.
-    NoTarget,
-    /// The target has not responded for the maximum election timeout.
-    NotActive {
-        /// The target.
-        target: C::NodeId,
-    },
-    /// The target lags too far.
-    TooFarBehind {
-        /// The target.
-        target: C::NodeId,
-        /// How many entries would have to be sent, a snapshot not counted.
-        behind: u64,
-        /// The allowed lag.
-        limit: u64,
-    },
-    /// The target did not take over in time.
-    TimedOut {
-        /// The target.
-        target: C::NodeId,
-    },
-    /// The target cannot campaign.
-    Declined {
-        /// The target.
-        target: C::NodeId,
-    },
 }
 
 /// The kind of a vote request.

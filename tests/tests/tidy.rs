@@ -350,8 +350,8 @@ fn engine_and_driver_are_deterministic() {
                 );
             }
         }
-        // The codecs' property tests must cover hash maps, whose order varies. The map of groups has no seed.
-        if ["codec/tests.rs", "codec/tests/type_changes.rs", "worker/group_map.rs"]
+        // The tests of codecs and digests must cover hash maps, whose order varies. The map of groups has no seed.
+        if ["codec/tests.rs", "codec/tests/type_changes.rs", "serialized/tests.rs", "worker/group_map.rs"]
             .iter()
             .any(|file| source.path.ends_with(file))
         {

@@ -77,6 +77,15 @@ impl Out<'_> {
         self.gauge("openconsensus_snapshot_age_seconds", &[], seconds(age_ms));
     }
 
+    pub(super) fn contacts(&self, quorum_ms: Option<u64>, leader_ms: Option<u64>) {
+        self.gauge("openconsensus_quorum_contact_seconds", &[], seconds(quorum_ms));
+        self.gauge("openconsensus_leader_contact_seconds", &[], seconds(leader_ms));
+    }
+
+    pub(super) fn divergence(&self, has_diverged: Option<bool>) {
+        self.gauge("openconsensus_replica_diverged", &[], has_diverged.map_or(f64::NAN, flag));
+    }
+
     pub(super) fn log_bytes(&self, parts: &[(&str, u64)]) {
         for (part, bytes) in parts {
             self.gauge("openconsensus_log_bytes", &[("part", part)], *bytes as f64);

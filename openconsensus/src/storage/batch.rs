@@ -1,0 +1,160 @@
+//! `ApplyBatch`: the input of a state machine's `apply`.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::codec::EntryCodec;
+use crate::entries::Entries;
+use crate::entry::{LogId, Payload, Stamp};
+use crate::membership::MembershipAt;
+use crate::session::{Judged, SessionRow, Sessions};
+use crate::type_config::TypeConfig;
+
+use super::AppliedState;
+
+/// Consecutive committed entries, and the metadata to store with their effects.
+#[derive(Clone, Debug)]
+pub struct ApplyBatch<C: TypeConfig> {
+    entries: Entries<C>,
+    commands: usize,
+    /// The highest schema version among the commands.
+    schema_version: u32,
+    /// The version in use before the batch.
+    pub(crate) schema_version_before: u32,
+    applied_state: AppliedState<C>,
+    /// What becomes of commands in sessions, if there are any.
+    judged: Option<Arc<Judged<C>>>,
+}
+
+impl<C: TypeConfig> ApplyBatch<C> {
+    /// Creates a batch of `entries` that follows `before`, without sessions.
+    ///
+    /// # Panics
+    ///
+    /// If `entries` do not follow `before.last_applied`, or a command belongs to a session.
+    pub fn new(before: &AppliedState<C>, entries: Entries<C>) -> Self {
+        Self::begin(before, entries, None)
+            .unwrap_or_else(|id| panic!("the command of entry {id} belongs to a session"))
+    }
+
+    /// Like [`new`](Self::new), but deduplicates against `sessions`, which must be as of `before`. After applying the
+    /// batch, pass the responses to [`Sessions::outcomes`].
+    ///
+    /// # Panics
+    ///
+    /// If `entries` do not follow `before.last_applied`.
+    pub fn in_sessions(before: &AppliedState<C>, entries: Entries<C>, sessions: &mut Sessions<C>) -> Self {
+        Self::begin(before, entries, Some(sessions)).expect("there are sessions")
+    }
+
+    /// An error names a command that belongs to a session where there are none.
+    pub(crate) fn begin(
+        before: &AppliedState<C>,
+        entries: Entries<C>,
+        sessions: Option<&mut Sessions<C>>,
+    ) -> Result<Self, LogId> {
+        let mut applied_state = before.clone();
+        if let Some(first) = entries.first() {
+            let expected = before.last_applied.index + 1;
+            assert!(
+                first.index == expected,
+                "entry {first} cannot be applied: the next one is at {expected}"
+            );
+        }
+        applied_state.last_applied = entries.last().unwrap_or(before.last_applied);
+        applied_state.time = before.time.max(entries.time());
+        let mut commands = 0;
+        let mut in_session = None;
+        let mut schema_version = 1;
+        for entry in entries.iter() {
+            schema_version = entry.payload.command().map_or(1, C::command_version).max(schema_version);
+            match &entry.payload {
+                Payload::Command(_) => commands += 1,
+                Payload::Blank => {}
+                Payload::Membership(membership) => {
+                    applied_state.membership =
+                        MembershipAt { log_id: entry.log_id, membership: membership.clone() };
+                }
+                Payload::InSession(_) => {
+                    commands += 1;
+                    in_session = Some(entry.log_id);
+                }
+            }
+        }
+        let schema_version_before = sessions.as_deref().map_or(1, Sessions::schema_version);
+        let judged = match (in_session, sessions) {
+            (None, None) => None,
+            (None, Some(sessions)) if schema_version <= sessions.schema_version() => None,
+            (_, Some(sessions)) => Some(Arc::new(sessions.judge(&entries, schema_version))),
+            (Some(id), None) => return Err(id),
+        };
+        commands -= judged.as_ref().map_or(0, |judged| judged.skipped.len());
+        Ok(Self { entries, commands, schema_version, schema_version_before, applied_state, judged })
+    }
+
+    /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session
+    /// writes.
+    ///
+    /// Batch boundaries differ between nodes, so use each command's timestamp, never the batch's.
+    pub fn commands(&self) -> impl ExactSizeIterator<Item = (Stamp, &C::Command)> {
+        let mut skipped = self.judged.as_ref().map_or(&[][..], |judged| &judged.skipped);
+        let mut entries = self.entries.iter();
+        (0..self.commands).map(move |_| {
+            loop {
+                let entry = entries.next().expect("the commands were counted");
+                match (entry.payload.command(), skipped) {
+                    (Some(_), [(index, _), rest @ ..]) if *index == entry.log_id.index => skipped = rest,
+                    (Some(command), _) => break (entry.stamp(), command),
+                    (None, _) => {}
+                }
+            }
+        })
+    }
+
+    /// The number of [`commands`](Self::commands).
+    pub fn commands_len(&self) -> usize {
+        self.commands
+    }
+
+    /// All entries, including those without a command.
+    pub fn entries(&self) -> &Entries<C> {
+        &self.entries
+    }
+
+    /// The applied state to store atomically with the batch's effects.
+    pub fn applied_state(&self) -> &AppliedState<C> {
+        &self.applied_state
+    }
+
+    /// The changes to the session table, given the `responses` to the commands. Store them in order, atomically with the
+    /// batch's effects. Call it for every batch: one row records the schema version in use. A removed key may be absent.
+    ///
+    /// # Errors
+    ///
+    /// None at present. A response that the codec cannot read back is marked as not stored.
+    pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
+        Ok(self.judged.as_ref().map_or_else(Vec::new, |judged| judged.rows::<K>(responses)))
+    }
+
+    /// Whether a command belongs to a session.
+    pub(crate) fn has_sessions(&self) -> bool {
+        self.judged.is_some()
+    }
+
+    pub(crate) fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    pub(crate) fn judged(&self) -> Option<&Judged<C>> {
+        self.judged.as_deref()
+    }
+
+    /// Moves `before` to the end of this batch. Shared memberships are cloned only when they change.
+    pub(crate) fn advance(&self, before: &mut AppliedState<C>) {
+        let AppliedState { last_applied, time, membership } = &self.applied_state;
+        (before.last_applied, before.time) = (*last_applied, *time);
+        if before.membership.log_id != membership.log_id {
+            before.membership = membership.clone();
+        }
+    }
+}
