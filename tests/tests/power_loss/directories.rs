@@ -31,7 +31,9 @@ impl Scenario for Migration {
     fn prepare(root: &Path) -> io::Result<()> {
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../stores/migrate/golden/format-1.tar.gz");
         ensure(
-            Command::new("tar").args(["-xzf", archive, GOLDEN]).current_dir(root).status()?.success(),
+            super::process::spawn(Command::new("tar").args(["-xzf", archive, GOLDEN]).current_dir(root))?
+                .wait()?
+                .success(),
             "tar failed",
         )
     }

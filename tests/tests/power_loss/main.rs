@@ -178,7 +178,7 @@ fn lose_power_later<S: Scenario>(
 fn lose_power<S: Scenario>(point: &Point, loss: Loss) -> io::Result<()> {
     let root = temporary()?;
     point.disk.lose_power(loss, root.path())?;
-    S::check(root.path(), &point.acknowledged)
+    process::without_spawning(|| S::check(root.path(), &point.acknowledged))
         .map_err(|error| io::Error::other(format!("power loss ({loss:?}) {}:\n{error}", describe(point))))
 }
 

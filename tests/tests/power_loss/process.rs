@@ -43,6 +43,20 @@ pub(super) struct Point {
     pub(super) next_fsync: Option<PathBuf>,
 }
 
+/// A new process shares the file locks of all tests until it executes its program. A store that was closed meanwhile would stay locked,
+/// so no process starts while a test has a store open.
+static SPAWNING: std::sync::RwLock<()> = std::sync::RwLock::new(());
+
+pub(super) fn spawn(command: &mut Command) -> io::Result<std::process::Child> {
+    let _exclusive = SPAWNING.write();
+    command.spawn()
+}
+
+pub(super) fn without_spawning<T>(use_stores: impl FnOnce() -> T) -> T {
+    let _shared = SPAWNING.read();
+    use_stores()
+}
+
 /// The directory to work in, if this process is the child.
 pub(super) fn child_root() -> Option<PathBuf> {
     std::env::var_os(ROOT).map(PathBuf::from)
@@ -53,12 +67,13 @@ pub(super) fn record(disk: Disk, mut acknowledged: Acknowledged, scratch: &Path)
     let (root, output) = (tempfile::tempdir_in(scratch)?, tempfile::NamedTempFile::new()?);
     let mut mounted = disk.mount(root.path())?;
     let writer = File::options().append(true).open(&output)?;
-    let mut child = Command::new(std::env::current_exe()?)
+    let mut command = Command::new(std::env::current_exe()?);
+    command
         .args([test_name().as_str(), "--exact", "--include-ignored", "--nocapture"])
         .envs([(ROOT, root.path()), ("LD_PRELOAD", &SHIM)])
         .stdout(writer.try_clone()?)
-        .stderr(writer)
-        .spawn()?;
+        .stderr(writer);
+    let mut child = spawn(&mut command)?;
     let (pid, mut points, mut unread) = (Pid::from_child(&child), Vec::new(), File::open(&output)?);
     let until_stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
     while waitid(WaitId::Pid(pid), until_stopped)?.is_some_and(|status| status.stopped()) {
@@ -114,7 +129,8 @@ static SHIM: LazyLock<PathBuf> = LazyLock::new(|| {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/power_loss/shim.c");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (built, library) = (dir.path().join("shim.so"), dir.path().with_file_name("power-loss.so"));
-    let status = Command::new("cc").args(["-shared", "-fPIC", "-pthread", source, "-o"]).arg(&built).status();
+    let status = spawn(Command::new("cc").args(["-shared", "-fPIC", "-pthread", source, "-o"]).arg(&built))
+        .and_then(|mut child| child.wait());
     assert!(status.expect("the C compiler `cc` is needed").success());
     fs::rename(built, &library).unwrap();
     library
