@@ -95,6 +95,8 @@ async fn call_repeatedly(cluster: SimCluster<KvApplication>, raft: Raft<Kv>, num
             let numbers = SessionNumbers::new(raft.new_session());
             let write = numbers.begin().name();
             oracle.attempted(&shown_in_session(&write, &command));
+            // Each set of clients counts from 1, so a `Session` of another set may write an equal command.
+            oracle.attempted(&shown_in_any_session(&format!("{command:?}")));
             cancel_and_repeat(world, || raft.write_in_session(write, command.clone()).map(drop)).await;
         }
         4 => {
