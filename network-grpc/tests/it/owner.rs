@@ -30,10 +30,11 @@ async fn only_a_node_without_peers_starts_on_the_network_of_another_node() {
     raft.shutdown().await;
     start(2).await.unwrap().shutdown().await;
 
-    let last = log.clone().load().await.unwrap().last;
+    let mut writer = log.clone();
+    let last = writer.load().await.unwrap().last;
     let pair = Membership::of_voters([1, 2].map(|id| (id, "127.0.0.1:1".to_owned())).into());
     let entry = Entry::new(LogId::new(last.term, last.index + 1), Payload::Membership(pair));
-    log.clone().append(vec![entry].into(), 0).await.unwrap();
+    writer.append(vec![entry].into(), 0).await.unwrap();
     let error = start(2).await.unwrap_err();
     assert!(matches!(error, StartError::WrongId(_)), "{error}");
     assert!(error.to_string().contains("node 1 was given the network of node 2"), "{error}");
