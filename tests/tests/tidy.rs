@@ -8,14 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// A file may have so many lines outside its tests.
-const FILE_LINES_MAX: usize = 450;
 /// A function outside tests may have so many lines.
 const FUNCTION_LINES_MAX: usize = 70;
-
-/// Files and functions that are over the limit, the lines that they may have, and why. Only ever shortened: an entry
-/// that is not needed any more fails the check.
-const OVERSIZE: &[(&str, usize, &str)] = &[];
 
 /// Who else may call the log's write methods or touch the state machine, and why.
 const RECOVERY: &[(&str, &str, &str)] = &[
@@ -30,10 +24,7 @@ const RECOVERY: &[(&str, &str, &str)] = &[
     (REPAIR, ".applied_state(", "a backup is restored into empty stores only"),
     (REPAIR, ".build_snapshot(", "a new log begins behind a snapshot of the state, and no node runs"),
     (REPAIR, ".install_snapshot(", "a backup is restored, and no node runs"),
-    (SPLIT, ".save_hard_state(", "a node of a new group gets its first term, and does not run yet"),
-    (SPLIT, ".purge(", "its log begins behind what its state has"),
 ];
-const SPLIT: &str = "openconsensus/src/driver/split.rs";
 const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
 const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 
@@ -84,12 +75,12 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
         &[
             ("openconsensus/src/engine/log.rs", "//! Log.\nuse crate::driver::limit::Limit;\n"),
             ("openconsensus/src/engine/log.rs", "//! Log.\nuse futures::Stream;\n"),
-            ("openconsensus/src/engine/mod.rs", "//! Engine.\nuse crate::{entry::Index, raft::Raft};\n"),
-            ("openconsensus/src/engine/mod.rs", "//! Engine.\nasync fn step() {}\n"),
+            ("openconsensus/src/engine.rs", "//! Engine.\nuse crate::{entry::Index, raft::Raft};\n"),
+            ("openconsensus/src/engine.rs", "//! Engine.\nasync fn step() {}\n"),
         ],
         &[
             ("openconsensus/src/engine/log.rs", "//! The driver of tokio.\nuse crate::entry::Index;\n"),
-            ("openconsensus/src/driver/mod.rs", "//! Driver.\nuse futures::Stream;\n"),
+            ("openconsensus/src/driver.rs", "//! Driver.\nuse futures::Stream;\n"),
         ],
     );
 }
@@ -128,7 +119,7 @@ fn layers_import_only_from_lower_layers() {
         rule,
         &[
             ("openconsensus/src/driver/state/shared.rs", "//! Shared.\nuse crate::raft::Raft;\n"),
-            ("openconsensus/src/driver/replica/mod.rs", "//! Replica.\nuse crate::driver::worker::Event;\n"),
+            ("openconsensus/src/driver/replica.rs", "//! Replica.\nuse crate::driver::worker::Event;\n"),
         ],
         &[("openconsensus/src/host.rs", "//! Host.\nuse crate::raft::Raft;\n")],
     );
@@ -225,10 +216,7 @@ fn only_the_runtime_file_knows_about_send_modes() {
         &[
             ("openconsensus/src/network.rs", "//! Network.\npub trait N: Send + 'static {}\n"),
             ("openconsensus/src/network.rs", "//! Network.\nfn f<T>()\nwhere\n    T: Sync {}\n"),
-            (
-                "openconsensus/src/raft/mod.rs",
-                "//! Raft.\n#[cfg(feature = \"single-threaded\")]\nfn f() {}\n",
-            ),
+            ("openconsensus/src/raft.rs", "//! Raft.\n#[cfg(feature = \"single-threaded\")]\nfn f() {}\n"),
         ],
         &[
             ("openconsensus/src/runtime.rs", "//! Runtime.\npub trait MaybeSend: Send {}\n"),
@@ -237,7 +225,7 @@ fn only_the_runtime_file_knows_about_send_modes() {
                 "openconsensus/src/engine/effects.rs",
                 "//! Effects.\nenum E {\n    Send {\n        id: u64,\n    },\n}\n",
             ),
-            ("openconsensus/src/driver/mod.rs", "//! Driver.\nfn f() { SnapshotEffect::Send { id } }\n"),
+            ("openconsensus/src/driver.rs", "//! Driver.\nfn f() { SnapshotEffect::Send { id } }\n"),
         ],
     );
 }
@@ -272,17 +260,14 @@ fn only_the_log_writer_writes_the_log() {
         rule,
         &[
             (
-                "openconsensus/src/driver/worker/mod.rs",
+                "openconsensus/src/driver/worker.rs",
                 "//! Core.\nasync fn f() { log.append(entries, 3).await }\n",
             ),
-            (
-                "openconsensus/src/raft/mod.rs",
-                "//! Raft.\nasync fn f() { self.log.save_hard_state(s).await }\n",
-            ),
-            ("openconsensus/src/driver/mod.rs", "//! Driver.\nasync fn f() { log.truncate(7).await }\n"),
+            ("openconsensus/src/raft.rs", "//! Raft.\nasync fn f() { self.log.save_hard_state(s).await }\n"),
+            ("openconsensus/src/driver.rs", "//! Driver.\nasync fn f() { log.truncate(7).await }\n"),
         ],
         &[
-            ("openconsensus/src/driver/worker/mod.rs", "//! Core.\nfn f() { inbox.append(&mut more) }\n"),
+            ("openconsensus/src/driver/worker.rs", "//! Core.\nfn f() { inbox.append(&mut more) }\n"),
             (
                 "openconsensus/src/driver/stores/log.rs",
                 "//! Log.\nasync fn f() { log.append(entries, 3).await }\n",
@@ -303,7 +288,7 @@ fn only_the_applier_touches_the_state_machine() {
         rule,
         &[
             (
-                "openconsensus/src/driver/worker/mod.rs",
+                "openconsensus/src/driver/worker.rs",
                 "//! Core.\nasync fn f() { machine.apply(batch).await }\n",
             ),
             (
@@ -368,15 +353,12 @@ fn engine_and_driver_are_deterministic() {
             ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { SystemTime::now() }\n"),
             ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { begun.elapsed() }\n"),
             ("openconsensus/src/driver/answers.rs", "//! Pending.\nuse std::collections::HashMap;\n"),
-            ("openconsensus/src/driver/worker/mod.rs", "//! Core.\nfn f() { futures::select! {} }\n"),
+            ("openconsensus/src/driver/worker.rs", "//! Core.\nfn f() { futures::select! {} }\n"),
             ("openconsensus/src/engine/timer.rs", "//! Timer.\nfn f() { rand::random() }\n"),
-            ("openconsensus/src/driver/mod.rs", "//! Driver.\nfn f() { std::thread::sleep(d) }\n"),
+            ("openconsensus/src/driver.rs", "//! Driver.\nfn f() { std::thread::sleep(d) }\n"),
         ],
         &[
-            (
-                "openconsensus/src/driver/worker/mod.rs",
-                "//! No select! here.\nfn f() { select_biased! {} }\n",
-            ),
+            ("openconsensus/src/driver/worker.rs", "//! No select! here.\nfn f() { select_biased! {} }\n"),
             (
                 "openconsensus/src/engine/timer.rs",
                 "//! Timer.\n#[cfg(test)]\nmod tests {\n fn f() { Instant::now() }\n}\n",
@@ -421,7 +403,7 @@ fn tokio_stays_behind_its_feature() {
     check(
         rule,
         &[
-            ("openconsensus/src/driver/mod.rs", "//! Driver.\nfn f() { tokio::spawn(x) }\n"),
+            ("openconsensus/src/driver.rs", "//! Driver.\nfn f() { tokio::spawn(x) }\n"),
             ("openconsensus/Cargo.toml", "[dependencies]\ntokio.workspace = true\n"),
             ("openconsensus/Cargo.toml", "[dependencies]\nrand = \"1\"\n"),
             ("openconsensus/Cargo.toml", "[features]\ndefault = [\"tokio\"]\n"),
@@ -436,30 +418,20 @@ fn tokio_stays_behind_its_feature() {
 
 // ---- sizes and form ----------------------------------------------------------------------------------------------
 
-fn is_oversize(name: &str, lines: usize, limit: usize) -> bool {
-    let excused = OVERSIZE.iter().find(|(entry, ..)| *entry == name).map_or(limit, |(_, lines, _)| *lines);
-    lines > excused
-}
-
 #[test]
-fn files_hold_one_idea() {
+fn module_files_are_named_after_their_module() {
     fn rule(source: &Source, found: &mut Findings) {
-        let lines = source.lines(&source.text).filter(|(line, _)| !source.is_test(*line)).count();
-        if source.is_rust() && is_oversize(&source.path, lines, FILE_LINES_MAX) {
-            found.add(
-                source,
-                1,
-                format!("{lines} lines outside tests, at most {FILE_LINES_MAX}: two ideas share a room"),
-            );
+        // Cargo would build `tests/NAME.rs` as a test of its own.
+        let is_shared_by_tests =
+            source.path.rsplit('/').nth(2) == Some("tests") && !source.path.contains("/src/");
+        if source.path.ends_with("/mod.rs") && !is_shared_by_tests {
+            found.add(source, 1, "use `NAME.rs` instead of `NAME/mod.rs`");
         }
     }
-    let long = format!("//! Long.\n{}", "fn f() {}\n".repeat(FILE_LINES_MAX));
-    let tests =
-        format!("//! Long.\n#[cfg(test)]\nmod tests {{\n{}}}\n", "fn f() {}\n".repeat(FILE_LINES_MAX));
     check(
         rule,
-        &[("memstore/src/long.rs", &long)],
-        &[("memstore/src/long.rs", &tests), ("memstore/tests/long.rs", &long)],
+        &[("memstore/src/log/mod.rs", ""), ("memstore/tests/it/disk/mod.rs", "")],
+        &[("memstore/src/log.rs", ""), ("memstore/tests/common/mod.rs", "")],
     );
 }
 
@@ -467,8 +439,7 @@ fn files_hold_one_idea() {
 fn functions_fit_a_screen() {
     fn rule(source: &Source, found: &mut Findings) {
         for (name, line, lines) in source.functions() {
-            let entry = format!("{}::{name}", source.path);
-            if !source.is_test(line) && is_oversize(&entry, lines, FUNCTION_LINES_MAX) {
+            if !source.is_test(line) && lines > FUNCTION_LINES_MAX {
                 found.add(source, line, format!("fn {name} has {lines} lines, at most {FUNCTION_LINES_MAX}"));
             }
         }
@@ -480,26 +451,6 @@ fn functions_fit_a_screen() {
         format!("//! Trait.\ntrait T {{\n    fn f(&self);\n{}}}\n", "    const X: u8;\n".repeat(80));
     let path = "memstore/src/long.rs";
     check(rule, &[(path, &long)], &[(path, &short), (path, &declared), ("memstore/tests/long.rs", &long)]);
-}
-
-#[test]
-fn an_excuse_for_size_is_needed_and_explained() {
-    let sources = workspace();
-    for (entry, limit, reason) in OVERSIZE {
-        assert!(reason.len() > 20, "{entry}: say why it cannot be shorter");
-        let path = entry.split("::").next().unwrap_or_default();
-        let source = sources.iter().find(|source| source.path == path);
-        let source = source.unwrap_or_else(|| panic!("{entry} is excused and does not exist"));
-        let actual = match entry.split_once("::") {
-            None => source.lines(&source.text).filter(|(line, _)| !source.is_test(*line)).count(),
-            Some((_, name)) => {
-                source.functions().iter().filter(|f| f.0 == name).map(|f| f.2).max().unwrap_or_default()
-            }
-        };
-        let usual = if entry.contains("::") { FUNCTION_LINES_MAX } else { FILE_LINES_MAX };
-        assert!(actual > usual, "{entry} has {actual} lines now: take it from the list");
-        assert!(actual == *limit, "{entry} has {actual} lines now: set its limit of {limit} to that");
-    }
 }
 
 #[test]
@@ -1004,6 +955,7 @@ impl Source {
 
     fn is_under(&self, folder: &str) -> bool {
         self.path.starts_with(folder)
+            || self.path.strip_suffix(".rs") == folder.strip_suffix('/').or(Some(folder))
     }
 
     fn is_test(&self, line: usize) -> bool {

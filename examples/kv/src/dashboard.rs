@@ -17,7 +17,7 @@ use attention::{Matter, matters};
 use timeline::Event;
 pub(crate) use timeline::Timeline;
 
-const PAGE: &str = include_str!("page.html");
+const PAGE: &str = include_str!("dashboard/page.html");
 const PLACES: &str = "the page is at /, and its data at /cluster.json\n";
 
 /// How long a node may take to say how it is.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
@@ -47,12 +47,19 @@ impl Break {
     }
 }
 
-/// Reads `tests/mutation/breaks.toml` and checks that each break can be applied.
+/// Reads the files of `tests/tools/mutation/breaks` in name order, and checks that each mutant can be applied.
 pub(crate) fn load(workspace: &Path) -> Result<Vec<Break>, String> {
-    let path = workspace.join("tests/mutation/breaks.toml");
+    let directory = workspace.join("tests/tools/mutation/breaks");
     let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));
-    let List { breaks } =
-        toml::from_str(&read(&path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+    let paths: BTreeSet<PathBuf> = fs::read_dir(&directory)
+        .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
+        .map_err(|error| format!("{}: {error}", directory.display()))?;
+    let mut breaks = Vec::new();
+    for path in paths {
+        let list: List =
+            toml::from_str(&read(&path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        breaks.extend(list.breaks);
+    }
     let mut names = BTreeSet::new();
     for b in &breaks {
         if !names.insert(&b.name) {
@@ -84,7 +91,7 @@ mod tests {
     /// The list must not rot: a change of the source that a break stands in changes the break too.
     #[test]
     fn every_break_fits_the_source() {
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         let breaks = load(&workspace).unwrap_or_else(|error| panic!("{error}"));
         assert!(25 <= breaks.len(), "there are {} breaks", breaks.len());
     }

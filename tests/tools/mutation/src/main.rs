@@ -1,4 +1,4 @@
-//! Applies each mutant of `breaks.toml` to a copy of the workspace and reports which test layers catch it.
+//! Applies each mutant of `breaks/` to a copy of the workspace and reports which test layers catch it.
 //!
 //! A mutant is a plausible bug that compiles and usually works. Each names the layers that must catch it. The command
 //! fails if one of them misses it, if it does not compile, or if its text is no longer in the source.
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 
 /// Whether every break was caught by each layer that must catch it.
 fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize()?;
     let breaks = breaks::load(&workspace)?;
     let is_wanted = |b: &Break| args.only.as_ref().is_none_or(|text| b.name.contains(text.as_str()));
     let chosen: Vec<&Break> = breaks.iter().filter(|b| is_wanted(b)).step_by(args.every as usize).collect();
