@@ -106,7 +106,7 @@ pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 pub struct CodecError(pub String);
 
 impl CodecError {
-    /// An error with the text of another one.
+    /// Wraps the message of another error.
     pub fn new(error: impl Display) -> Self {
         Self(error.to_string())
     }

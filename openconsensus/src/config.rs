@@ -217,7 +217,7 @@ impl Config {
         self.tuning.heartbeat_interval_ms.unwrap_or(self.election_timeout_ms / 5)
     }
 
-    /// Whether it matters how many bytes the entries of the log have.
+    /// Whether any setting depends on the size of the log in bytes.
     pub(crate) fn limits_log_bytes(&self) -> bool {
         self.snapshot_after_bytes.is_some() || self.tuning.log_keep_bytes < u64::MAX
     }
@@ -236,14 +236,14 @@ impl Deref for ValidConfig {
 }
 
 impl From<ValidConfig> for Config {
-    /// To change some values of it, for [`ValidConfig::change`].
+    /// Returns the settings, to modify them for [`ValidConfig::change`].
     fn from(valid: ValidConfig) -> Self {
         Arc::unwrap_or_clone(valid.0)
     }
 }
 
 impl ValidConfig {
-    /// The longest stop of this node's clock that may go unnoticed. Leases are shorter by as much.
+    /// The longest pause of this node's monotonic clock that may go undetected. Leases are shortened by this much.
     pub(crate) fn clock_stop_allowance(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms) / 16
     }

@@ -44,7 +44,7 @@ impl<C: TypeConfig> Clone for Chunk<C> {
 }
 
 impl<C: TypeConfig> Chunk<C> {
-    /// All of a batch, which must have entries.
+    /// A chunk that covers all of `batch`, which must not be empty.
     fn whole(batch: Batch<C>) -> Self {
         let end = batch.entries.len();
         Self { batch: Arc::new(batch), start: 0, end }
@@ -73,7 +73,7 @@ impl<C: TypeConfig> Chunk<C> {
         self.as_slice().iter().map(Entry::size_bytes).sum()
     }
 
-    /// The part of this chunk whose indexes are in `range`, if there is any.
+    /// The part of this chunk whose indexes are in `range`, if any.
     fn slice(&self, range: &Range<Index>) -> Option<Self> {
         let first = self.first().index;
         let from = range.start.max(first);
@@ -86,7 +86,7 @@ impl<C: TypeConfig> Chunk<C> {
         Some(Self { batch: self.batch.clone(), start, end })
     }
 
-    /// The first entry, and all others unless they are commands of the same term.
+    /// The first entry if the chunk has one term and its batch no membership; otherwise all entries.
     #[inline]
     fn notable(&self) -> &[Entry<C>] {
         let is_plain = !self.batch.has_membership && self.first().term == self.last().term;
@@ -96,7 +96,7 @@ impl<C: TypeConfig> Chunk<C> {
 }
 
 impl<C: TypeConfig> Entries<C> {
-    /// No entries.
+    /// An empty view.
     pub const fn empty() -> Self {
         Self { repr: Repr::Empty }
     }
@@ -109,7 +109,7 @@ impl<C: TypeConfig> Entries<C> {
     pub fn concat(parts: impl IntoIterator<Item = Self>) -> Self {
         let mut parts = parts.into_iter().filter(|part| !part.is_empty());
         let Some(first) = parts.next() else { return Self::empty() };
-        // Most often there is one: nothing has to be joined.
+        // A single part, the common case, needs no allocation.
         let Some(second) = parts.next() else { return first };
         let mut chunks: Vec<Chunk<C>> = Vec::with_capacity(2 + parts.size_hint().0);
         for part in [first, second].into_iter().chain(parts) {
@@ -125,8 +125,8 @@ impl<C: TypeConfig> Entries<C> {
         Self { repr: Repr::Many(chunks.into()) }
     }
 
-    /// Chunks that follow each other.
-    fn of_chunks(chunks: impl Iterator<Item = Chunk<C>>) -> Self {
+    /// Joins adjacent chunks.
+    fn from_chunks(chunks: impl Iterator<Item = Chunk<C>>) -> Self {
         Self::concat(chunks.map(|chunk| Self { repr: Repr::One(chunk) }))
     }
 
@@ -139,7 +139,7 @@ impl<C: TypeConfig> Entries<C> {
         }
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     #[inline]
     pub fn len(&self) -> usize {
         self.sum(|chunk| (chunk.end - chunk.start) as u64) as usize
@@ -153,7 +153,7 @@ impl<C: TypeConfig> Entries<C> {
         }
     }
 
-    /// Whether there is none.
+    /// Whether the view has no entries.
     pub fn is_empty(&self) -> bool {
         matches!(self.repr, Repr::Empty)
     }
@@ -168,7 +168,7 @@ impl<C: TypeConfig> Entries<C> {
         self.chunks().last().map(Chunk::last)
     }
 
-    /// The time of the last entry, [`LogTime::ZERO`] when there is none.
+    /// The last entry's timestamp, or [`LogTime::ZERO`] if the view is empty.
     #[inline]
     pub fn time(&self) -> LogTime {
         self.chunks()
@@ -177,7 +177,7 @@ impl<C: TypeConfig> Entries<C> {
             .map_or(LogTime::ZERO, |entry| entry.time)
     }
 
-    /// The indexes that are covered: empty when there are no entries.
+    /// The range of indexes in the view.
     #[inline]
     pub fn range(&self) -> Range<Index> {
         match (self.first(), self.last()) {
@@ -194,8 +194,8 @@ impl<C: TypeConfig> Entries<C> {
     /// The entry at `index`, if it is in the view.
     pub fn at(&self, index: Index) -> Option<&Entry<C>> {
         let chunks = self.chunks();
-        let place = chunks.partition_point(|chunk| chunk.last().index < index);
-        let chunk = chunks.get(place)?;
+        let position = chunks.partition_point(|chunk| chunk.last().index < index);
+        let chunk = chunks.get(position)?;
         let offset = index.checked_sub(chunk.first().index)?;
         chunk.as_slice().get(offset as usize)
     }
@@ -205,14 +205,14 @@ impl<C: TypeConfig> Entries<C> {
         match &self.repr {
             Repr::Empty => Self::empty(),
             Repr::One(chunk) => Self { repr: chunk.slice(&range).map_or(Repr::Empty, Repr::One) },
-            Repr::Many(chunks) => Self::of_chunks(chunks.iter().filter_map(|chunk| chunk.slice(&range))),
+            Repr::Many(chunks) => Self::from_chunks(chunks.iter().filter_map(|chunk| chunk.slice(&range))),
         }
     }
 
-    /// The part of the view from index `from` on.
+    /// The suffix that starts at index `from`.
     #[inline]
     pub(crate) fn starting_at(self, from: Index) -> Self {
-        // Most often nothing has to be cut off.
+        // In the common case the whole view qualifies.
         if self.first().is_none_or(|first| from <= first.index) {
             return self;
         }
@@ -239,13 +239,13 @@ impl<C: TypeConfig> Entries<C> {
         self.clone()
     }
 
-    /// Some of the entries, in order: among them the first of each term, the first of all, and every one that holds a
-    /// membership.
+    /// A subsequence that includes the first entry, the first entry of each term, and every membership entry. Callers
+    /// that track only terms and memberships can skip the other entries.
     pub(crate) fn notable(&self) -> impl Iterator<Item = &Entry<C>> {
         self.chunks().iter().flat_map(Chunk::notable)
     }
 
-    /// Whether one of them changes the members.
+    /// Whether any entry is a membership.
     pub(crate) fn has_memberships(&self) -> bool {
         self.notable().any(|entry| matches!(entry.payload, Payload::Membership(_)))
     }
@@ -256,8 +256,8 @@ impl<C: TypeConfig> Entries<C> {
         self.sum(Chunk::size_bytes)
     }
 
-    /// The commands in the entries, to be appended under other names. `None` if somebody else has these entries too, or one of them has
-    /// no command.
+    /// Takes the commands out, so that they can be appended under new log ids. Returns `None` if another view shares
+    /// the allocation, the view spans several allocations, or an entry has no command.
     pub(crate) fn into_commands(self) -> Option<Commands<C>> {
         let Repr::One(chunk) = self.repr else { return None };
         let mut commands = Commands::default();
@@ -278,15 +278,18 @@ pub(crate) fn check_order(previous: LogId, next: LogId) {
         next.index == previous.index + 1,
         "entry {next} cannot follow entry {previous}: indexes must be consecutive"
     );
-    assert!(next.term >= previous.term, "entry {next} cannot follow entry {previous}: terms must not fall");
+    assert!(
+        next.term >= previous.term,
+        "entry {next} cannot follow entry {previous}: terms must not decrease"
+    );
 }
 
 impl<C: TypeConfig> From<Vec<Entry<C>>> for Entries<C> {
-    /// Takes over a batch of entries: one allocation, however many views are made of it.
+    /// Takes ownership of the entries. All views of the result share one allocation.
     ///
     /// # Panics
     ///
-    /// When the indexes are not consecutive or a term falls.
+    /// If the indexes are not consecutive or a term decreases.
     fn from(entries: Vec<Entry<C>>) -> Self {
         if entries.is_empty() {
             return Self::empty();
@@ -299,7 +302,7 @@ impl<C: TypeConfig> From<Vec<Entry<C>>> for Entries<C> {
 }
 
 impl<C: TypeConfig> From<Commands<C>> for Entries<C> {
-    /// Commands that have no names yet, as entries of term 0 that count from 1 on.
+    /// Wraps commands that have no log ids yet, as entries of term 0 with indexes from 1.
     fn from(commands: Commands<C>) -> Self {
         let payloads = commands.into_payloads();
         let mut entries = NewEntries::with_capacity(payloads.len());
@@ -371,7 +374,7 @@ mod with_serde {
     {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
             let entries = Vec::<Entry<C>>::deserialize(deserializer)?;
-            // Bytes from outside must not be able to panic: what `From` asserts is an error here.
+            // Malformed input must not panic, so check here what `From` asserts.
             let ordered = entries.windows(2).all(|pair| {
                 let (a, b) = (pair[0].log_id, pair[1].log_id);
                 a.index.checked_add(1) == Some(b.index) && a.term <= b.term
@@ -380,7 +383,7 @@ mod with_serde {
                 entries.iter().all(|entry| 0 < entry.log_id.index && entry.log_id.index < Index::MAX);
             if !ordered || !bounded {
                 return Err(D::Error::custom(
-                    "entries must have consecutive indexes from 1 and terms that do not fall",
+                    "entries must have consecutive indexes from 1 and terms that do not decrease",
                 ));
             }
             Ok(Self::from(entries))
@@ -402,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn slicing_a_joined_view_gives_the_entries_of_the_range() {
+    fn slice_of_joined_view_has_entries_in_range() {
         let joined = Entries::concat([entries(3..5), Entries::empty(), entries(5..9), entries(9..10)]);
         assert_eq!(joined.range(), 3..10);
         assert_eq!(joined.len(), 7);
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_in_bytes_keeps_at_least_one_entry() {
+    fn byte_limit_keeps_at_least_one_entry() {
         let view = entries(1..5);
         let one = view.at(1).unwrap().size_bytes();
         assert_eq!(view.limit_bytes(0).range(), 1..2);
@@ -427,8 +430,8 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_any_view_is_that_of_its_entries() {
-        // Chunks of which some are whole and others are cut at one end or both.
+    fn view_size_is_sum_of_entry_sizes() {
+        // A mix of whole chunks and chunks that are trimmed at one or both ends.
         let parts = [entries(2..5).slice(3..5), entries(5..6), entries(4..9).slice(6..8), entries(8..10)];
         let joined = Entries::concat(parts);
         for start in 0..12 {
@@ -448,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_refused() {
+    fn concat_panics_on_gap() {
         let joined = std::panic::catch_unwind(|| Entries::concat([entries(1..3), entries(4..5)]));
         assert!(joined.is_err());
     }

@@ -73,7 +73,7 @@ impl LogTime {
     }
 }
 
-/// What a clock says; one that was never set is at the beginning of 1970.
+/// Converts a wall-clock time. Times before the Unix epoch become [`LogTime::ZERO`].
 impl From<SystemTime> for LogTime {
     fn from(time: SystemTime) -> Self {
         let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -81,7 +81,7 @@ impl From<SystemTime> for LogTime {
     }
 }
 
-/// The time so much later. Less than a millisecond counts for nothing.
+/// Adds whole milliseconds, saturating at the maximum.
 impl Add<Duration> for LogTime {
     type Output = Self;
 
@@ -115,7 +115,7 @@ pub struct Entry<C: TypeConfig> {
     pub log_id: LogId,
     /// The leader's timestamp. Never earlier than the previous entry's.
     pub time: LogTime,
-    /// What it carries.
+    /// The entry's content.
     pub payload: Payload<C>,
 }
 
@@ -139,7 +139,7 @@ where
 
 impl<C: TypeConfig> Eq for Entry<C> where C::Command: Eq {}
 
-/// What an entry carries.
+/// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -162,7 +162,7 @@ pub enum Payload<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Payload<C> {
-    /// The command in it, if it has one.
+    /// The command, if the payload has one.
     pub fn command(&self) -> Option<&C::Command> {
         match self {
             Self::Command(command) => Some(command),
@@ -171,7 +171,7 @@ impl<C: TypeConfig> Payload<C> {
         }
     }
 
-    /// The membership in it, if it has one.
+    /// The membership, if the payload is one.
     pub fn membership(&self) -> Option<&Membership<C>> {
         match self {
             Self::Membership(membership) => Some(membership),

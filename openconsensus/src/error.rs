@@ -30,7 +30,7 @@ pub enum Fatal {
     /// The state machine failed.
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
-    /// A loop of the node panicked: a bug, here or in a trait's implementation.
+    /// A task of the node panicked, from a bug in this crate or in a trait implementation.
     #[error("the node panicked: {0}")]
     Panicked(String),
 }
@@ -60,7 +60,7 @@ fn hint<C: TypeConfig>(leader: &Option<LeaderHint<C>>) -> String {
     }
 }
 
-/// Names what was asked for by its entry, if that is known.
+/// Names the request by its log entry if that is known, and as `what` otherwise.
 fn entry_or(log_id: &LogId, what: &str) -> String {
     if *log_id == LogId::ZERO { what.into() } else { format!("entry {log_id}") }
 }
@@ -305,7 +305,7 @@ pub enum ReadError<C: TypeConfig> {
 #[non_exhaustive]
 pub enum InitializeError<C: TypeConfig> {
     /// The node already has a log, or follows a leader: it belongs to a cluster.
-    #[error("already initialized: {}; it belongs to a cluster, add nodes to that", membership_seen_by(*last))]
+    #[error("already initialized: {}; it belongs to a cluster, add nodes to that", membership_evidence(*last))]
     AlreadyInitialized {
         /// Its last entry; [`LogId::ZERO`] when it follows a leader and has none yet.
         last: LogId,
@@ -337,8 +337,8 @@ pub enum InitializeError<C: TypeConfig> {
     Fatal(#[from] Fatal),
 }
 
-/// By what a node that ends with `last` knows that it belongs to a cluster.
-fn membership_seen_by(last: LogId) -> String {
+/// The evidence that a node whose last entry is `last` belongs to a cluster.
+fn membership_evidence(last: LogId) -> String {
     if last == LogId::ZERO {
         return "the node follows a leader, whose log it does not have yet".to_owned();
     }

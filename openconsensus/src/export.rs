@@ -64,7 +64,7 @@ impl Default for MetricsExporter {
 }
 
 impl MetricsExporter {
-    /// Describes all series to the recorder that is installed.
+    /// Creates an exporter, and describes all series to the installed recorder.
     pub fn new() -> Self {
         with_recorder(|recorder| SERIES.iter().for_each(|series| series.describe(recorder)));
         Self { peers: BTreeSet::new(), leaders: BTreeSet::new(), has_diverged: None }
@@ -83,15 +83,14 @@ impl MetricsExporter {
         let node = metrics.id.to_string();
         let out = Out { node: &node };
         out.divergence(self.has_diverged);
-        // All fields by name: one that is added must be exported, or it must be said here why not.
+        // The pattern is exhaustive, so that a new field must be exported or excluded here.
         let RaftMetrics {
             id: _,
-            // For people, who are told by a name that they can compare.
+            // Identifiers, which are of no use as series.
             store: _,
             stranger: _,
             role,
             term,
-            // Of use to nobody who looks at a graph.
             voted_for: _,
             leader,
             last,
@@ -101,7 +100,7 @@ impl MetricsExporter {
             snapshot,
             snapshot_bytes,
             snapshot_age_ms,
-            // With the other conditions.
+            // Exported by `Out::conditions`, as are the other flags.
             is_resting: _,
             is_building_snapshot: _,
             is_installing_snapshot: _,
@@ -159,13 +158,13 @@ impl MetricsExporter {
     }
 
     fn peers<'a>(&mut self, out: &Out<'_>, peers: impl Iterator<Item = (String, &'a PeerMetrics)>) {
-        let mut gone = self.peers.clone();
+        let mut removed = self.peers.clone();
         for (id, peer) in peers {
             out.peer(&id, Some(peer));
-            gone.remove(&id);
+            removed.remove(&id);
             self.peers.insert(id);
         }
-        gone.iter().for_each(|id| out.peer(id, None));
+        removed.iter().for_each(|id| out.peer(id, None));
     }
 }
 

@@ -7,13 +7,13 @@
 //! [`RaftLogStorage`](crate::RaftLogStorage), [`RaftStateMachine`](crate::RaftStateMachine),
 //! [`RaftNetwork`](crate::RaftNetwork) and [`AsyncRuntime`](crate::AsyncRuntime).
 
-/// Makes a module of each chapter.
+/// Declares one module per chapter.
 ///
 /// Chapters link to each other's files. `links.txt` comes first and redirects those links for rustdoc, because Markdown uses the first
 /// definition of a link.
 ///
-/// The code of the chapters needs the stores and networks of the sister crates, on which this one must not depend. So it is tested in
-/// `openconsensus-tests`, and the chapters are left out when the doc tests of this crate are collected.
+/// The chapters' examples need the companion crates, on which this crate cannot depend. `openconsensus-tests` therefore
+/// tests them, and they are omitted from this crate's doc tests.
 macro_rules! chapters {
     ($($chapter:ident)*) => {$(
         #[doc = include_str!("../guide/links.txt")]

@@ -22,7 +22,7 @@ pub struct StoreId([u64; 2]);
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeploymentId([u64; 2]);
 
-/// What a [`Host`](crate::Host) says about itself in its heartbeats.
+/// The identity that a [`Host`](crate::Host) announces in its heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
@@ -35,7 +35,7 @@ pub struct HostIdentity {
     pub incarnation: u64,
 }
 
-// The higher half comes first. As one number they would have to begin at a multiple of 16 bytes, and messages would be larger.
+// Each id is two `u64`s, high half first. A `u128` would need 16-byte alignment, which makes messages larger.
 macro_rules! random_bits {
     ($id:ident) => {
         impl $id {
@@ -47,7 +47,7 @@ macro_rules! random_bits {
                 Self([(bits >> 64) as u64, bits as u64])
             }
 
-            /// Its bits.
+            /// The id as an integer.
             pub const fn bits(self) -> u128 {
                 (self.0[0] as u128) << 64 | self.0[1] as u128
             }
@@ -58,7 +58,7 @@ macro_rules! random_bits {
             }
         }
 
-        /// The first 8 of its 32 hexadecimal digits: enough to tell two of them apart.
+        /// Prints the first 8 of the 32 hexadecimal digits, which is enough to distinguish ids in logs.
         impl fmt::Display for $id {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "{:08x}", self.0[0] >> 32)
@@ -102,7 +102,7 @@ macro_rules! random_bits {
     };
 }
 
-/// Spreads what differs in some bits over all of them. No two numbers become the same.
+/// A bijective hash: a change in any input bit affects all output bits.
 pub(crate) fn mixed(bits: u64) -> u64 {
     let bits = (bits ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 32)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -121,14 +121,15 @@ impl DeploymentId {
 }
 
 impl StoreId {
-    /// The id of the store that gets a part of what this one has, with the entry `at`. Nobody will have drawn it, and everybody finds the same.
+    /// Derives the store id of the group that entry `at` splits off this store. Every node derives the same id, and a
+    /// collision with a random id is negligibly likely.
     pub(crate) fn split_off(self, at: LogId) -> Self {
         let [high, low] = self.0;
         let high = mixed(high ^ mixed(at.index));
         Self([high, mixed(low ^ mixed(at.term) ^ high)])
     }
 
-    /// Another id for the same store: nobody will have drawn that one either.
+    /// Derives a replacement id for the same store. A collision with a random id is negligibly likely.
     pub(crate) fn next(self) -> Self {
         Self::new(self.bits().wrapping_add(1))
     }
@@ -143,7 +144,7 @@ pub struct Recipient {
     pub cluster: ClusterId,
     /// The receiver's store, or [`StoreId::NONE`] if the sender's membership does not list it yet.
     pub store: StoreId,
-    /// The group, where a [`Host`](crate::Host) has many. Otherwise 0.
+    /// The group on a [`Host`](crate::Host); 0 for a standalone node.
     pub group: GroupId,
 }
 
@@ -151,9 +152,9 @@ pub struct Recipient {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Introduction {
-    /// Its store.
+    /// The node's store id.
     pub store: StoreId,
-    /// The cluster that it belongs to; [`ClusterId::NONE`] while it belongs to none.
+    /// The node's cluster, or [`ClusterId::NONE`] if it has joined none.
     pub cluster: ClusterId,
     /// Whether it is bootstrapping a cluster.
     pub is_founding: bool,

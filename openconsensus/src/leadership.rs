@@ -13,7 +13,7 @@ use crate::entry::{Index, Term};
 pub enum LeadershipEvent {
     /// This node was elected and accepts writes. It may not yet have applied all entries of earlier terms.
     Started {
-        /// The term that it leads in.
+        /// The term of the leadership.
         term: Term,
         /// The first entry of its term. When it is applied, so is everything that was committed in earlier terms.
         ready_at: Index,
@@ -21,12 +21,12 @@ pub enum LeadershipEvent {
     /// This leader has applied all entries of earlier terms. Leader-only work may read the state, and the membership
     /// may change (Raft thesis, 4.1 and 6.4).
     Ready {
-        /// The term that it leads in.
+        /// The term of the leadership.
         term: Term,
     },
     /// This node stepped down. Another leader may still commit its pending writes.
     Stopped {
-        /// The term that it led.
+        /// The term of the leadership.
         term: Term,
     },
 }

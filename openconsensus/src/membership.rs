@@ -18,7 +18,7 @@ pub struct Membership<C: TypeConfig> {
     parts: Arc<Parts<C>>,
 }
 
-/// Invariant: every voter, incoming, outgoing or to be, has a [`Node`](TypeConfig::Node); `goal` is empty while joint.
+/// Invariants: every node in `incoming`, `outgoing` and `goal` is in `nodes`; `goal` is empty during joint consensus.
 #[derive(Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -34,13 +34,14 @@ struct Parts<C: TypeConfig> {
     incoming: BTreeSet<C::NodeId>,
     /// Empty unless joint.
     outgoing: BTreeSet<C::NodeId>,
-    /// Nodes that stop being members when the joint membership is left.
+    /// The members to remove when joint consensus ends or the goal is reached.
     retiring: BTreeSet<C::NodeId>,
     nodes: BTreeMap<C::NodeId, C::Node>,
-    /// The voters to be, as soon as all of them have caught up. Empty unless some of them do not vote yet.
+    /// The target voters, which take effect once all of them have caught up. Empty unless some of them are still
+    /// learners.
     goal: BTreeSet<C::NodeId>,
     cluster: ClusterId,
-    /// The store of each node that is or was a member. So an id is never used for another node.
+    /// The store of every current and former member. Keeping former members prevents the reuse of a node id.
     stores: BTreeMap<C::NodeId, StoreId>,
     /// `incoming` as a list. Every write consults this and `members`, and short lists are faster than trees.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -75,7 +76,7 @@ impl<C: TypeConfig> From<Parts<C>> for Membership<C> {
 }
 
 impl<C: TypeConfig> Default for Membership<C> {
-    /// Nobody: the membership of a node that has not heard of any.
+    /// The empty membership, which a node has until it learns of one.
     fn default() -> Self {
         Parts::default().into()
     }
@@ -101,7 +102,7 @@ impl<C: TypeConfig> Membership<C> {
         Parts { incoming: nodes.keys().copied().collect(), nodes, ..Parts::default() }.into()
     }
 
-    /// A membership with the given voters; the rest of `nodes` are learners. `None` when a voter has no node.
+    /// A membership with the given voters; the other `nodes` are learners. Returns `None` if a voter is not in `nodes`.
     pub fn new(voters: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Option<Self> {
         voters
             .iter()
@@ -109,7 +110,8 @@ impl<C: TypeConfig> Membership<C> {
             .then(|| Parts { incoming: voters, nodes, ..Parts::default() }.into())
     }
 
-    /// The first membership of a cluster: `founder` votes, and all the others of `nodes` will as soon as they have caught up.
+    /// The first membership of a cluster. `founder` is the only voter; the other `nodes` are promoted once they have
+    /// caught up.
     pub(crate) fn founded(
         cluster: ClusterId,
         founder: C::NodeId,
@@ -122,8 +124,11 @@ impl<C: TypeConfig> Membership<C> {
         Parts { incoming, nodes, goal, cluster, stores, ..Parts::default() }.into()
     }
 
-    /// That of a new group whose nodes take the places that `nodes` names for them. It begins with the entry `at` of this group, and the node that
-    /// takes the place of `leader` leads it.
+    /// The first membership of the group that entry `at` splits off this one. `nodes` maps each member of this group to
+    /// its node id in the new group, whose first leader is the counterpart of `leader`.
+    ///
+    /// Returns `None` if a membership change is in progress, `nodes` does not map exactly the members, or `leader` is
+    /// not a voter.
     pub(crate) fn split_off(
         &self,
         at: LogId,
@@ -135,14 +140,15 @@ impl<C: TypeConfig> Membership<C> {
         if !is_settled || !nodes.keys().eq(parts.nodes.keys()) || !parts.incoming.contains(&leader) {
             return None;
         }
-        let places = || nodes.iter().map(|(old, new)| (*new, old));
+        let renamed = || nodes.iter().map(|(old, new)| (*new, old));
         let store = |old| self.store(old).unwrap_or_default().split_off(at);
         let parts = Parts {
-            incoming: places().filter(|(_, old)| parts.incoming.contains(old)).map(|(new, _)| new).collect(),
-            nodes: places().map(|(new, old)| (new, parts.nodes[old].clone())).collect(),
-            // Nodes that were told of different leaders would be of different clusters, and would not listen to each other.
+            incoming: renamed().filter(|(_, old)| parts.incoming.contains(old)).map(|(new, _)| new).collect(),
+            nodes: renamed().map(|(new, old)| (new, parts.nodes[old].clone())).collect(),
+            // The cluster id is the first leader's store id. Nodes that were given different leaders therefore end up
+            // in different clusters, and reject each other's messages.
             cluster: ClusterId::new(store(leader).bits()),
-            stores: places().map(|(new, old)| (new, store(*old))).collect(),
+            stores: renamed().map(|(new, old)| (new, store(*old))).collect(),
             ..Parts::default()
         };
         Some(parts.into())
@@ -153,7 +159,7 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.stores.values().any(|store| store.bits() == self.parts.cluster.bits())
     }
 
-    /// Who leads first in a group that was split off. `None` in any other group.
+    /// The first leader of a split-off group; `None` in any other group.
     pub(crate) fn first_leader(&self) -> Option<C::NodeId> {
         let parts = &*self.parts;
         let leads =
@@ -161,11 +167,11 @@ impl<C: TypeConfig> Membership<C> {
         parts.incoming.iter().copied().find(|id| !parts.cluster.is_none() && leads(id))
     }
 
-    /// The next membership on the way to these voters and members: that one already where at most one voter changes, a joint one
-    /// otherwise.
+    /// The next membership on the way to `voters` and `nodes`: the target itself if at most one voter changes,
+    /// otherwise a joint membership.
     pub(crate) fn toward(&self, voters: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Self {
         assert!(!self.is_joint(), "a joint membership must be left before the next change: {self:?}");
-        let mut next = Parts { incoming: voters, goal: BTreeSet::new(), ..self.until(nodes) };
+        let mut next = Parts { incoming: voters, goal: BTreeSet::new(), ..self.with_target_members(nodes) };
         if 1 < next.incoming.symmetric_difference(&self.parts.incoming).count() {
             next.outgoing.clone_from(&self.parts.incoming);
             return next.into();
@@ -173,27 +179,28 @@ impl<C: TypeConfig> Membership<C> {
         Self::from(next).left()
     }
 
-    /// As this one, with members that are still to catch up before those of `goal` are the voters, and `nodes` the members.
+    /// Adds `nodes` as members and records `goal` as the target voters. Members that are not in `nodes` retire when the
+    /// goal is reached.
     pub(crate) fn with_goal(&self, goal: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Self {
-        Parts { goal, ..self.until(nodes) }.into()
+        Parts { goal, ..self.with_target_members(nodes) }.into()
     }
 
-    /// The parts of this one until `nodes` are all its members: those who will be gone stay until then.
-    fn until(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Parts<C> {
+    /// Adds `nodes` as members, and marks the members that are not in `nodes` as retiring.
+    fn with_target_members(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Parts<C> {
         let mut parts = (*self.parts).clone();
         parts.retiring = parts.nodes.keys().copied().filter(|id| !nodes.contains_key(id)).collect();
         parts.nodes.extend(nodes);
         parts
     }
 
-    /// As this one, and it knows the stores of some more nodes.
+    /// Records the known ids among `stores`.
     pub(crate) fn with_stores(&self, stores: &BTreeMap<C::NodeId, StoreId>) -> Self {
         let mut parts = (*self.parts).clone();
         parts.stores.extend(stores.iter().filter(|(_, store)| !store.is_none()));
         parts.into()
     }
 
-    /// The membership that a joint one leads to.
+    /// Leaves joint consensus: drops the outgoing voters and the retiring members.
     pub(crate) fn left(&self) -> Self {
         let mut parts = (*self.parts).clone();
         parts.outgoing.clear();
@@ -202,7 +209,7 @@ impl<C: TypeConfig> Membership<C> {
         parts.into()
     }
 
-    /// The cluster whose membership it is. [`ClusterId::NONE`] in the empty membership.
+    /// The cluster's id; [`ClusterId::NONE`] in the empty membership.
     pub fn cluster(&self) -> ClusterId {
         self.parts.cluster
     }
@@ -217,7 +224,8 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.members.iter().find(|(member, _)| *member == id)
     }
 
-    /// Whether a node is a member with this very store. Membership entries of an earlier cluster may name another one under its id.
+    /// Whether `id` is a member with this store. A membership entry from an earlier cluster may list another store
+    /// under the same id.
     pub(crate) fn names(&self, id: C::NodeId, store: StoreId) -> bool {
         self.member(id).is_some_and(|(_, own)| own.unwrap_or_default() == store)
     }
@@ -282,15 +290,15 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.incoming.union(&self.parts.outgoing).copied()
     }
 
-    /// Whether those for which `agrees` holds are a quorum: a majority of the voters and, while joint, of the outgoing
-    /// voters too. An empty set of voters never agrees.
+    /// Whether the nodes that satisfy `agrees` form a quorum: a majority of the voters and, during joint consensus, of
+    /// the outgoing voters too. A membership without voters has no quorum.
     pub fn is_quorum(&self, agrees: impl Fn(C::NodeId) -> bool) -> bool {
         self.quorum_value(agrees)
     }
 
-    /// Whether so many have refused that the rest can no longer be a quorum.
-    pub(crate) fn is_lost(&self, refused: impl Fn(C::NodeId) -> bool) -> bool {
-        !self.is_quorum(|id| !refused(id))
+    /// Whether the voters that have not `rejected` are too few to form a quorum.
+    pub(crate) fn is_lost(&self, rejected: impl Fn(C::NodeId) -> bool) -> bool {
+        !self.is_quorum(|id| !rejected(id))
     }
 
     /// The greatest value that a quorum has reached, given each voter's `value`: for example the commit index, given
@@ -340,18 +348,18 @@ fn majority_value<'a, I: Copy + 'a, V: Ord + Copy + Default>(
     if count == 0 {
         return V::default();
     }
-    // Asked for with every commit: few voters, as there mostly are, need no allocation.
-    let mut few = [V::default(); 8];
-    let mut many = Vec::new();
-    let values = if count <= few.len() {
-        few.iter_mut().zip(voters).for_each(|(place, id)| *place = value(*id));
-        &mut few[..count]
+    // This runs for every commit, so clusters of the usual size avoid the allocation.
+    let mut inline = [V::default(); 8];
+    let mut heap = Vec::new();
+    let values = if count <= inline.len() {
+        inline.iter_mut().zip(voters).for_each(|(slot, id)| *slot = value(*id));
+        &mut inline[..count]
     } else {
-        many.extend(voters.map(|id| value(*id)));
-        &mut many[..]
+        heap.extend(voters.map(|id| value(*id)));
+        &mut heap[..]
     };
     values.sort_unstable();
-    // With n voters a majority is n/2 + 1: that many values are at or above the one at this place.
+    // A majority of n voters is n/2 + 1, and that many sorted values are at or after this position.
     values[(values.len() - 1) / 2]
 }
 
@@ -447,13 +455,13 @@ mod tests {
         ids.into_iter().map(|id| (id, ())).collect()
     }
 
-    /// By definition: some value v is reached by more than half.
+    /// The definition: the greatest value that more than half of `values` reach.
     fn naive(values: &[u64]) -> u64 {
         (0..=9).rev().find(|v| 2 * values.iter().filter(|x| *x >= v).count() > values.len()).unwrap_or(0)
     }
 
     #[test]
-    fn quorum_value_is_the_greatest_that_a_majority_has_for_sizes_up_to_nine() {
+    fn quorum_value_matches_definition_up_to_nine_voters() {
         for size in 0..=9_u64 {
             let membership = Membership::<U64>::of_voters(nodes(0..size));
             for seed in 0..200_u64 {
@@ -467,14 +475,14 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_quorum_needs_a_majority_of_each_set_for_all_pairs_and_answers() {
+    fn joint_quorum_needs_a_majority_of_each_set() {
         // Every pair of non-empty voter sets out of five nodes, and every set of nodes that agree.
         for old in 1..32_u64 {
             for new in 1..32_u64 {
                 let of = |mask: u64| (0..5).filter(move |i| mask >> i & 1 == 1).collect::<BTreeSet<u64>>();
                 let start = Membership::<U64>::new(of(old), nodes(0..5)).unwrap();
                 let next = start.toward(of(new), nodes(0..5));
-                // Where one voter changes there is no need for a joint one.
+                // A change of one voter skips joint consensus.
                 let old = if next.is_joint() { old } else { new };
                 for agree in 0..32_u64 {
                     let majority = |set: u64| 2 * (set & agree).count_ones() > set.count_ones();
@@ -485,15 +493,15 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_set_of_voters_is_never_a_quorum() {
-        let nobody = Membership::<U64>::default();
-        assert!(!nobody.is_quorum(|_| true));
+    fn membership_without_voters_has_no_quorum() {
+        let empty = Membership::<U64>::default();
+        assert!(!empty.is_quorum(|_| true));
         let learners_only = Membership::<U64>::new(BTreeSet::new(), nodes([1, 2])).unwrap();
         assert!(!learners_only.is_quorum(|_| true));
     }
 
     #[test]
-    fn leaving_a_joint_membership_drops_the_retiring_and_keeps_the_demoted() {
+    fn leaving_joint_consensus_drops_retiring_and_keeps_demoted_members() {
         let start = Membership::<U64>::of_voters(nodes([1, 2, 3]));
         let joint = start.toward(BTreeSet::from([1]), nodes([1, 2]));
         assert!(joint.is_voter(3));

@@ -1,4 +1,4 @@
-//! `RaftMetrics`: what an operator can see of a node.
+//! `RaftMetrics`: the observable state of a node.
 
 mod counters;
 mod histogram;
@@ -28,13 +28,13 @@ pub(crate) use recorder::{Recorder, record};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum RoleName {
-    /// Takes entries from a leader and votes.
+    /// Accepts entries from a leader, and votes.
     Follower,
-    /// Asks whether it could win an election.
+    /// Runs a pre-vote, to learn whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
-    /// Takes writes and replicates them.
+    /// Accepts writes and replicates them.
     Leader,
 }
 
@@ -79,9 +79,9 @@ impl fmt::Display for Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ProgressName {
-    /// One append at a time, to find out where the logs match.
+    /// One append at a time, to find the index at which the logs match.
     Probe,
-    /// Many appends in flight.
+    /// Pipelined appends.
     Replicate,
     /// It needs a snapshot.
     Snapshot,
@@ -109,8 +109,7 @@ pub struct PeerMetrics {
     pub next: Index,
     /// Entries that it is not known to have.
     pub lag_entries: u64,
-    /// Bytes of the entries that it is not known to have. `None` when some of them are not in memory any more, so that
-    /// their size is not known.
+    /// The size of those entries. `None` if some of them are no longer in memory.
     pub lag_bytes: Option<u64>,
     /// Unacknowledged appends; limit `inflight_appends_max`.
     pub inflight_appends: u64,
@@ -226,11 +225,11 @@ pub struct RaftMetrics<C: TypeConfig> {
     /// Whether this node sends no periodic heartbeats, see
     /// [`Raft::pause_heartbeats`](crate::Raft::pause_heartbeats).
     pub heartbeats_paused: bool,
-    /// Whether a write to the log storage has taken longer than
-    /// [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms) and has not ended: this node neither leads nor
-    /// campaigns until it has.
+    /// Whether a log write has been in flight for longer than
+    /// [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms). The node neither leads nor campaigns until it
+    /// completes.
     pub disk_stalled: bool,
-    /// Bytes of entries kept in memory: up to `tail_bytes_max` of stable ones, and all that are not stable yet.
+    /// Bytes of entries in memory: up to `tail_bytes_max` of durable ones, and all that are not yet durable.
     pub tail_bytes: u64,
     /// Queue sizes.
     pub queues: QueueMetrics,

@@ -68,7 +68,7 @@ impl<C: TypeConfig> Receiver<C> for WeakRaft<C> {
     }
 }
 
-/// For all nodes of a host.
+/// Routes each message to the node of its group.
 impl<C: TypeConfig> Receiver<C> for Host<C> {
     fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
         Box::pin(async move {

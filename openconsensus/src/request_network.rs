@@ -131,21 +131,21 @@ struct Inner<C: TypeConfig, R, T> {
 
 struct State<C: TypeConfig> {
     lanes: BTreeMap<(C::NodeId, Kind), Arc<Lane<C>>>,
-    /// How to reach peers that the membership does not name.
+    /// The addresses from [`RequestNetwork::remember`].
     remembered: BTreeMap<C::NodeId, C::Node>,
     seed: u64,
 }
 
-/// What a lane carries, and to whom.
+/// The traffic class of a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     /// Small messages to a member.
     Small,
     /// Bulk data to a member.
     Bulk,
-    /// Answers to whoever speaks under an id and is reached where [`RequestNetwork::remember`] says. It need not be the member
-    /// with this id, whose messages must not go there.
-    Answer,
+    /// Responses to an address from [`RequestNetwork::remember`]. The node there need not be the member with the same
+    /// id, so the member's messages must use other lanes.
+    Response,
 }
 
 impl<C, R, T> RequestNetwork<C, R, T>
@@ -195,7 +195,7 @@ where
         lock(&self.inner.state).remembered.insert(peer, node);
     }
 
-    /// Queues messages of one kind for a peer, and starts the task that delivers them if it is the first time.
+    /// Queues messages of one kind for a peer. The first call for a lane spawns its delivery task.
     fn queue(&self, peer: C::NodeId, node: &C::Node, kind: Kind, messages: Vec<Message<C>>) {
         if messages.is_empty() {
             return;
@@ -213,7 +213,7 @@ where
                 transport: inner.transport.clone(),
                 limits: inner.limits.clone(),
                 reporter: inner.reporter.clone(),
-                chance: state.seed,
+                random: state.seed,
             };
             inner.runtime.spawn(delivery.run());
             lane
@@ -238,7 +238,7 @@ where
         }
         let remembered = lock(&self.inner.state).remembered.get(&peer).cloned();
         match remembered {
-            Some(node) => self.queue(peer, &node, Kind::Answer, messages),
+            Some(node) => self.queue(peer, &node, Kind::Response, messages),
             None => {
                 tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address")
             }
@@ -297,18 +297,18 @@ impl<C: TypeConfig, R, T> Drop for Inner<C, R, T> {
     }
 }
 
-/// Whom to tell that a peer cannot be reached.
+/// The destination of unreachable reports.
 struct Reporter<C: TypeConfig> {
     attached: Mutex<Option<Box<dyn Report<C>>>>,
 }
 
-/// A function that is told.
+/// A report callback, as a trait so that it can be boxed with or without `Send`.
 trait Report<C: TypeConfig>: MaybeSend + MaybeSync {
-    fn tell(&self, peer: C::NodeId);
+    fn call(&self, peer: C::NodeId);
 }
 
 impl<C: TypeConfig, F: Fn(C::NodeId) + MaybeSend + MaybeSync> Report<C> for F {
-    fn tell(&self, peer: C::NodeId) {
+    fn call(&self, peer: C::NodeId) {
         self(peer);
     }
 }
@@ -316,7 +316,7 @@ impl<C: TypeConfig, F: Fn(C::NodeId) + MaybeSend + MaybeSync> Report<C> for F {
 impl<C: TypeConfig> Reporter<C> {
     fn report(&self, peer: C::NodeId) {
         if let Some(attached) = &*lock(&self.attached) {
-            attached.tell(peer);
+            attached.call(peer);
         }
     }
 }
@@ -327,11 +327,11 @@ impl<C: TypeConfig> Default for Reporter<C> {
     }
 }
 
-/// How long to wait after `failures` failures in a row: doubled with each, between half of it and all of it by chance,
-/// so that peers that have failed together do not come back together.
-fn backoff(limits: &RequestNetworkLimits, failures: u32, chance: u64) -> Duration {
+/// The backoff after `failures` consecutive failures: it doubles each time, and `random` picks a point in its upper
+/// half, so that peers that failed together do not retry together.
+fn backoff(limits: &RequestNetworkLimits, failures: u32, random: u64) -> Duration {
     let doubled = limits.backoff_ms_min.saturating_mul(1 << failures.saturating_sub(1).min(20));
     let longest = Duration::from_millis(doubled.min(limits.backoff_ms_max));
     let half = longest / 2;
-    half + half.mul_f64((chance >> 11) as f64 / (1_u64 << 53) as f64)
+    half + half.mul_f64((random >> 11) as f64 / (1_u64 << 53) as f64)
 }

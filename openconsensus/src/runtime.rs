@@ -1,7 +1,7 @@
 //! What the driver needs from an executor, and the only file that knows about `Send` modes.
 //!
-//! With the feature `single-threaded` nothing in this crate asks for [`Send`] or [`Sync`]: [`MaybeSend`] and
-//! [`MaybeSync`] hold for every type, and a whole node may live on one thread with stores that are neither.
+//! With the feature `single-threaded`, nothing in this crate requires [`Send`] or [`Sync`]: every type implements
+//! [`MaybeSend`] and [`MaybeSync`], so a node can run on one thread with stores that are neither.
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher};

@@ -10,7 +10,7 @@ use crate::message::Condition;
 use crate::type_config::TypeConfig;
 
 pub use numbers::{NumberedWrite, SessionNumbers};
-pub(crate) use table::Judged;
+pub(crate) use table::Decisions;
 pub use table::{SessionRow, Sessions};
 
 /// A session id. Creating one needs no coordination, and nothing is stored until the first write.
@@ -48,8 +48,8 @@ impl SessionWrite {
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let Self { session: SessionId { after, random }, number, oldest_open } = self;
         let mut bytes = [0; Self::BYTES];
-        for (place, number) in bytes.chunks_exact_mut(8).zip([after, random, number, oldest_open]) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (position, number) in bytes.chunks_exact_mut(8).zip([after, random, number, oldest_open]) {
+            position.copy_from_slice(&number.to_le_bytes());
         }
         bytes
     }
@@ -82,10 +82,10 @@ pub struct SessionCommand<C: TypeConfig> {
 #[derive(Debug)]
 pub struct Commands<C: TypeConfig> {
     commands: Vec<C::Command>,
-    /// Those that belong to sessions, by their places.
+    /// The position in `commands` of each command that belongs to a session, in ascending order.
     sessions: Vec<(usize, SessionWrite)>,
     condition: Option<Condition>,
-    /// The leader may reject their schema version.
+    /// Whether a command exceeds the schema version in use, so that the leader may reject the batch.
     has_new_version: bool,
 }
 
@@ -102,12 +102,12 @@ impl<C: TypeConfig> Default for Commands<C> {
 }
 
 impl<C: TypeConfig> Commands<C> {
-    /// How many there are.
+    /// The number of commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no commands.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
@@ -128,18 +128,19 @@ impl<C: TypeConfig> Commands<C> {
         self.condition
     }
 
-    /// The highest schema version among them.
+    /// The highest schema version of any command.
     #[inline]
     pub(crate) fn version(&self) -> u32 {
         self.commands.iter().map(C::command_version).fold(1, u32::max)
     }
 
-    /// Notes whether they exceed the schema version `in_use`.
+    /// Records whether any command exceeds the schema version `in_use`.
     pub(crate) fn compare_version(&mut self, in_use: u32) {
         self.has_new_version = in_use < self.version();
     }
 
-    /// Whether the leader may reject them for a reason of their own, so that they must share no batch with other callers' commands.
+    /// Whether the leader may reject this batch for its precondition or schema version. It must then not be merged with
+    /// other callers' commands.
     pub(crate) fn is_alone(&self) -> bool {
         self.condition.is_some() || self.has_new_version
     }
@@ -152,17 +153,18 @@ impl<C: TypeConfig> Commands<C> {
     /// The session and sequence number of each command, in order. `None` for a command without a session.
     pub fn session_writes(&self) -> impl Iterator<Item = Option<SessionWrite>> {
         let mut sessions = self.sessions.iter().peekable();
-        (0..self.len()).map(move |place| sessions.next_if(|(at, _)| *at == place).map(|(_, write)| *write))
+        (0..self.len())
+            .map(move |position| sessions.next_if(|(at, _)| *at == position).map(|(_, write)| *write))
     }
 
     pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, C::Command> {
         self.commands.iter_mut()
     }
 
-    /// Takes all commands of `other`, and leaves its room.
+    /// Moves all commands out of `other`, which keeps its capacity.
     pub(crate) fn append(&mut self, other: &mut Self) {
         let before = self.commands.len();
-        self.sessions.extend(other.sessions.drain(..).map(|(place, write)| (before + place, write)));
+        self.sessions.extend(other.sessions.drain(..).map(|(position, write)| (before + position, write)));
         self.commands.append(&mut other.commands);
     }
 
@@ -170,10 +172,11 @@ impl<C: TypeConfig> Commands<C> {
         self.commands.reserve(count);
     }
 
-    /// Cuts off those from `at` on.
+    /// Removes and returns the commands from position `at` on.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
-        let first = self.sessions.partition_point(|(place, _)| *place < at);
-        let sessions = self.sessions.split_off(first).into_iter().map(|(place, write)| (place - at, write));
+        let first = self.sessions.partition_point(|(position, _)| *position < at);
+        let sessions =
+            self.sessions.split_off(first).into_iter().map(|(position, write)| (position - at, write));
         Self {
             commands: self.commands.split_off(at),
             sessions: sessions.collect(),
@@ -182,12 +185,12 @@ impl<C: TypeConfig> Commands<C> {
         }
     }
 
-    /// Whether any of them belongs to a session.
+    /// Whether any command belongs to a session.
     pub(crate) fn has_sessions(&self) -> bool {
         !self.sessions.is_empty()
     }
 
-    /// What the log gets.
+    /// Converts the commands to log payloads.
     pub(crate) fn into_payloads(self) -> impl ExactSizeIterator<Item = Payload<C>> {
         self.into_iter().map(|(command, write)| match write {
             None => Payload::Command(command),
@@ -196,7 +199,7 @@ impl<C: TypeConfig> Commands<C> {
     }
 }
 
-/// Each command with what its session calls it, if it has one.
+/// Yields each command with its session and sequence number, if it has them.
 impl<C: TypeConfig> IntoIterator for Commands<C> {
     type Item = (C::Command, Option<SessionWrite>);
     type IntoIter = IntoIter<C>;
@@ -209,7 +212,7 @@ impl<C: TypeConfig> IntoIterator for Commands<C> {
     }
 }
 
-/// The commands of [`Commands`], one by one.
+/// The owning iterator of [`Commands`].
 #[derive(Debug)]
 pub struct IntoIter<C: TypeConfig> {
     commands: std::iter::Enumerate<std::vec::IntoIter<C::Command>>,
@@ -220,8 +223,8 @@ impl<C: TypeConfig> Iterator for IntoIter<C> {
     type Item = (C::Command, Option<SessionWrite>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (place, command) = self.commands.next()?;
-        let write = self.sessions.next_if(|(named, _)| *named == place);
+        let (position, command) = self.commands.next()?;
+        let write = self.sessions.next_if(|(at, _)| *at == position);
         Some((command, write.map(|(_, write)| write)))
     }
 

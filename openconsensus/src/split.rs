@@ -39,7 +39,8 @@ impl<C: TypeConfig> AppliedState<C> {
         Some(Self { last_applied: at.log_id, time: at.time, membership })
     }
 
-    /// The hard state of node `id` if it has this state, its log was [begun](begin_split_off) with it, and it has saved nothing since.
+    /// The initial hard state of split-off node `id`. Returns `None` unless this is the state at the split, and `log`
+    /// was [initialized](begin_split_off) with it and not written since.
     pub(crate) fn first_hard_state(&self, id: C::NodeId, log: &LogState<C>) -> Option<HardState<C>> {
         let Self { last_applied: at, membership: MembershipAt { log_id, membership }, .. } = self;
         let (leader, store) = (membership.first_leader()?, membership.store(id)?);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_find_the_same_group_and_no_two_groups_are_alike() {
+    fn split_ids_are_deterministic_and_unique() {
         let nodes = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
         let split = |index| AppliedState::split_off(&parent(), stamp(index), &nodes, 2).unwrap();
         let (first, second) = (split(5), split(6));
@@ -118,12 +119,12 @@ mod tests {
         let mut all: Vec<u128> = [&first, &second, &parent()].into_iter().flat_map(ids).collect();
         all.sort_unstable();
         all.dedup();
-        // The cluster of each new group is called after the store of its first leader.
+        // Each new group's cluster id equals its first leader's store id, so two of the twelve ids repeat.
         assert_eq!((all.len(), first.first_leader(), parent().first_leader()), (10, Some(12), None));
     }
 
     #[test]
-    fn a_group_is_not_split_while_its_membership_changes_or_by_somebody_who_does_not_know_it() {
+    fn split_is_rejected_for_wrong_members_or_joint_consensus() {
         let split = |membership: &Membership<U64>, nodes: &[(u64, u64)]| {
             AppliedState::split_off(membership, stamp(5), &nodes.iter().copied().collect(), 1)
         };
@@ -133,9 +134,9 @@ mod tests {
         assert!(joint.is_joint() && split(&joint, &[(1, 11), (2, 12), (3, 13)]).is_none());
     }
 
-    /// A node that has lost its hard state must not be taken for one that has never voted.
+    /// A node that has lost its hard state must not be mistaken for one that has never voted.
     #[test]
-    fn only_a_log_in_which_nothing_has_happened_needs_no_hard_state() {
+    fn only_an_untouched_split_log_gets_an_initial_hard_state() {
         let nodes = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
         let applied = AppliedState::split_off(&parent(), stamp(5), &nodes, 2).unwrap();
         let begun = || LogState { purged: stamp(5).log_id, last: stamp(5).log_id, ..LogState::default() };
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_begun_once() {
+    fn begin_split_off_is_idempotent() {
         let applied =
             AppliedState::split_off(&parent(), stamp(5), &BTreeMap::from([(1, 11), (2, 12), (3, 13)]), 1)
                 .unwrap();
@@ -169,9 +170,9 @@ mod tests {
         assert_eq!(log.calls(), ["purge 5(t3)"]);
     }
 
-    /// The new cluster would have begun in term 1, behind an entry of term 3.
+    /// The log has no hard state, but the new cluster's term must still be above that of its entries.
     #[test]
-    fn a_new_cluster_can_be_made_of_a_node_that_has_only_begun() {
+    fn cluster_can_be_recovered_from_a_split_node_that_never_started() {
         let nodes = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
         let applied = AppliedState::split_off(&parent(), stamp(5), &nodes, 2).unwrap();
         let (mut log, machine) = (FakeLog::default(), FakeStateMachine::default());
@@ -179,7 +180,7 @@ mod tests {
         block_on(begin_split_off(&applied, &mut log)).unwrap();
         block_on(recover_cluster(11, (), FakeRuntime::new(), log.clone(), machine)).unwrap();
         let LogState { hard_state, last, .. } = block_on(log.load()).unwrap();
-        // In term 4 it has voted for node 12.
+        // The node has implicitly voted for node 12 in term 4.
         assert!(5 <= hard_state.term && last == LogId::new(hard_state.term, 6), "{last}");
     }
 }

@@ -38,29 +38,32 @@ impl<C: TypeConfig> Default for LogState<C> {
 }
 
 impl<C: TypeConfig> LogState<C> {
-    /// What contradicts itself, if anything does: such a storage has lost something.
+    /// Describes an inconsistency in this state, if it has one. Such a store has lost data.
     pub(crate) fn contradiction(&self) -> Option<String> {
         let (purged, last) = (self.purged, self.last);
         if last.index < purged.index {
             return Some(format!("the log ends at {last}, but is purged up to {purged}"));
         }
         if last.index == purged.index && last != purged {
-            return Some(format!("the log is empty after {purged}, but its last entry is said to be {last}"));
+            return Some(format!(
+                "the log is empty after {purged}, but its last entry is reported as {last}"
+            ));
         }
         if last.term < purged.term {
-            return Some(format!("the last entry {last} is of an earlier term than {purged} before it"));
+            return Some(format!("the last entry {last} has a lower term than the purged entry {purged}"));
         }
-        // Whether it may be only begun, the state machine knows.
+        // A split-off log has no hard state until its first start. Only the state machine can tell whether this is such
+        // a log.
         if self.is_only_begun() { None } else { self.unseen_term(last) }
     }
 
-    /// Whether nothing was done to the log but to [begin](crate::begin_split_off) it.
+    /// Whether the log was [initialized for a split](crate::begin_split_off) and not written since.
     pub(crate) fn is_only_begun(&self) -> bool {
         self.hard_state == HardState::default() && self.purged == self.last && self.last != LogId::ZERO
     }
 
-    /// Says so if the hard state is older than the term of an entry: a node must not vote again in a term that it has
-    /// seen the end of.
+    /// Describes the inconsistency if the hard state's term is below that of `entry`. A node that started from it could
+    /// vote a second time in a term.
     pub(crate) fn unseen_term(&self, entry: LogId) -> Option<String> {
         let seen = self.hard_state.term;
         (seen < entry.term).then(|| {
@@ -187,9 +190,9 @@ impl<C: TypeConfig> SnapshotMeta<C> {
 
 /// A snapshot's metadata and bytes.
 pub struct Snapshot<C: TypeConfig> {
-    /// What it covers.
+    /// The entries that the snapshot covers.
     pub meta: SnapshotMeta<C>,
-    /// Its bytes.
+    /// The snapshot's bytes.
     pub data: SnapshotStream,
 }
 

@@ -8,7 +8,7 @@ use crate::codec::{CodecError, EntryCodec};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 
-/// Commands and responses are numbers, nodes have no address.
+/// Commands and responses are numbers, and nodes have no address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct U64;
 
@@ -23,12 +23,12 @@ impl TypeConfig for U64 {
     }
 }
 
-/// Some time to begin with.
+/// The start time of a test.
 pub(crate) fn start() -> Instant {
     Instant::now()
 }
 
-/// Numbers in eight bytes, and nothing else.
+/// Encodes numbers in eight bytes. It does not support memberships.
 pub(crate) struct Plain;
 
 impl EntryCodec<U64> for Plain {
@@ -53,11 +53,11 @@ impl EntryCodec<U64> for Plain {
     }
 
     fn encode_membership(_: &Membership<U64>, _: &mut Vec<u8>) -> Result<(), CodecError> {
-        Err(CodecError::new("a number is wanted"))
+        Err(CodecError::new("memberships are not supported"))
     }
 
     fn decode_membership(_: Bytes) -> Result<Membership<U64>, CodecError> {
-        Err(CodecError::new("a number is wanted"))
+        Err(CodecError::new("memberships are not supported"))
     }
 
     fn encode_node_id(id: &u64, out: &mut Vec<u8>) -> Result<(), CodecError> {

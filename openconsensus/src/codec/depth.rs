@@ -1,8 +1,8 @@
-//! Decoding with a limit on how deep values may be nested.
+//! Decoding with a nesting limit.
 //!
-//! A type that contains itself, such as a batch of commands that may hold batches, is decoded by a function that calls
-//! itself. Made up bytes could let it do so until the stack overflows, which ends the process. This wraps a serde
-//! deserializer and everything that it hands out, and counts the levels.
+//! A recursive type, such as a batch of commands that may contain batches, is decoded recursively, so crafted input
+//! could overflow the stack and abort the process. This module wraps a serde deserializer and every visitor, seed and
+//! accessor that it uses, and counts the levels.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ where
     T::deserialize(Limited { inner: deserializer, levels, notes })
 }
 
-/// Something of serde's, and how many levels it may still descend.
+/// A serde deserializer, visitor, seed or accessor, and how many levels it may still descend.
 struct Limited<'a, T> {
     inner: T,
     levels: u32,
@@ -39,13 +39,13 @@ struct Limited<'a, T> {
 }
 
 impl<'a, T> Limited<'a, T> {
-    /// `inner`, in the same level.
+    /// Wraps `inner` at the same level.
     #[inline]
-    fn beside<U>(&self, inner: U) -> Limited<'a, U> {
+    fn same_level<U>(&self, inner: U) -> Limited<'a, U> {
         Limited { inner, levels: self.levels, notes: self.notes }
     }
 
-    /// `inner`, one level down.
+    /// Wraps `inner` one level deeper.
     #[inline]
     fn below<U, E: Error>(&self, inner: U) -> Result<Limited<'a, U>, E> {
         match self.levels.checked_sub(1) {
@@ -59,7 +59,7 @@ macro_rules! forward_deserialize {
     ($($method:ident($($argument:ident: $type:ty),*))*) => {$(
         #[inline]
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, D::Error> {
-            let visitor = self.beside(visitor);
+            let visitor = self.same_level(visitor);
             self.inner.$method($($argument,)* visitor)
         }
     )*};
@@ -86,13 +86,13 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     #[inline]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         self.notes.inspect(|notes| notes.buffer_value());
-        let visitor = self.beside(visitor);
+        let visitor = self.same_level(visitor);
         self.inner.deserialize_any(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         self.notes.inspect(|notes| notes.ignore_value());
-        let visitor = self.beside(visitor);
+        let visitor = self.same_level(visitor);
         self.inner.deserialize_ignored_any(visitor)
     }
 
@@ -166,19 +166,19 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
 
     #[inline]
     fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<V::Value, A::Error> {
-        let elements = self.beside(elements);
+        let elements = self.same_level(elements);
         self.inner.visit_seq(elements)
     }
 
     #[inline]
     fn visit_map<A: MapAccess<'de>>(self, pairs: A) -> Result<V::Value, A::Error> {
-        let pairs = self.beside(pairs);
+        let pairs = self.same_level(pairs);
         self.inner.visit_map(pairs)
     }
 
     #[inline]
     fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<V::Value, A::Error> {
-        let variant = self.beside(variant);
+        let variant = self.same_level(variant);
         self.inner.visit_enum(variant)
     }
 }
@@ -198,7 +198,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
 
     #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        let seed = self.beside(seed);
+        let seed = self.same_level(seed);
         self.inner.next_element_seed(seed)
     }
 
@@ -213,13 +213,13 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
 
     #[inline]
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        let seed = self.beside(seed);
+        let seed = self.same_level(seed);
         self.inner.next_key_seed(seed)
     }
 
     #[inline]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        let seed = self.beside(seed);
+        let seed = self.same_level(seed);
         self.inner.next_value_seed(seed)
     }
 
@@ -250,13 +250,13 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
 
     #[inline]
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        let seed = self.beside(seed);
+        let seed = self.same_level(seed);
         self.inner.newtype_variant_seed(seed)
     }
 
     #[inline]
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, A::Error> {
-        let visitor = self.beside(visitor);
+        let visitor = self.same_level(visitor);
         self.inner.tuple_variant(len, visitor)
     }
 
@@ -266,7 +266,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        let visitor = self.beside(visitor);
+        let visitor = self.same_level(visitor);
         self.inner.struct_variant(fields, visitor)
     }
 }
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_not_nested_too_deep_come_back() {
+    fn values_within_the_limit_round_trip() {
         let leaves = |key: &str| BTreeMap::from([(key.to_owned(), Tree::Leaf)]);
         let tree = Tree::Many(vec![
             Tree::One { inner: None },
@@ -306,8 +306,8 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_would_overflow_the_stack_are_refused() {
-        // A batch that holds a batch that holds a batch, and so on.
+    fn input_that_would_overflow_the_stack_is_rejected() {
+        // Endlessly nested batches.
         for step in [&[1, 1][..], &[2, 1], &[3]] {
             assert!(decoded(&step.repeat(5_000_000), LEVELS_MAX).is_err());
         }

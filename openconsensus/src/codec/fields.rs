@@ -19,11 +19,11 @@ const SECOND_PROBE: &[u8] = b"\x93\xa6\0other\xc3\xc0";
 
 /// A probe decodes the whole value, which may have a million fields of one name. Up to this size, it is cheap.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// In a small value, so many fields of each name are always probed.
+/// In a small value, this many fields of each name are always probed.
 const PROBES_PER_NAME: usize = 8;
 /// Beyond those, only the first in each shape of struct is probed, up to this number.
 const PROBES_PER_NAME_MAX: usize = 32;
-/// Where paths cannot be compared, so many names are probed even if the type has written them somewhere.
+/// Where paths cannot be compared, this many names are probed even if the type has written them elsewhere.
 const NAMES_WITHOUT_PATH: usize = 32;
 /// If more names are missing, the value is rejected unchecked.
 const NAMES_MAX: usize = 1024;

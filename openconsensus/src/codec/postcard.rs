@@ -1,4 +1,4 @@
-//! `PostcardCodec`: what an application puts into the log, as postcard through serde.
+//! `PostcardCodec`: the compact positional codec.
 
 use std::fmt::Debug;
 
@@ -10,7 +10,8 @@ use super::{CodecError, EntryCodec, depth, encode_depth, equivalence};
 use crate::membership::Membership;
 use crate::type_config::TypeConfig;
 
-/// The default codec: [postcard](https://postcard.jamesmunns.com/wire-format), which is compact and fast but not self-describing.
+/// A codec based on [postcard](https://postcard.jamesmunns.com/wire-format), which is compact and fast but not
+/// self-describing.
 ///
 /// Fields and variants are identified by position, so the only compatible change to a type is a new variant at the end of an enum.
 /// Commands that use `serde_json::Value`, `untagged`, `tag`, `flatten`, `skip_serializing_if` or a skipped variant before others are
@@ -23,22 +24,22 @@ impl PostcardCodec {
     ///
     /// # Errors
     ///
-    /// When it cannot be encoded, such as a sequence that does not know its length. `out` is then as it was.
+    /// The value cannot be encoded, such as a sequence of unknown length. `out` is unchanged.
     pub fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
         let value = encode_depth::limited(value, encode_depth::LEVELS_MAX, None);
         postcard::serialize_with_flavor(&value, Appended(out)).map_err(|error| {
-            // What was written before the error must not become part of the next value.
+            // Partial output must not become part of the next value.
             out.truncate(start);
             explain(error)
         })
     }
 
-    /// The value that is encoded by all of `bytes`.
+    /// Decodes the value that fills `bytes`.
     ///
     /// # Errors
     ///
-    /// When the bytes are not the encoding of such a value, or it is nested too deep.
+    /// The bytes do not encode such a value, or it is nested too deep.
     pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
         let value = depth::deserialize(&mut deserializer, depth::LEVELS_MAX, None).map_err(explain)?;
@@ -130,7 +131,7 @@ where
     }
 }
 
-/// Appends to a vector. A command is often one long run of bytes, which this takes with nothing in between.
+/// Appends to a vector. A command is often one long byte string, which this copies in a single call.
 struct Appended<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Appended<'_> {
@@ -161,7 +162,7 @@ mod tests {
     use crate::testing::U64;
 
     #[test]
-    fn entries_come_back() {
+    fn entries_round_trip() {
         let payloads = [Payload::Blank, Payload::Command(300), Payload::Membership(Membership::default())];
         let entry = |(index, payload)| Entry::new(LogId::new(2, index), payload);
         let entries: Entries<U64> = (7..).zip(payloads).map(entry).collect::<Vec<_>>().into();
@@ -173,20 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_left_over_are_refused() {
+    fn trailing_bytes_are_rejected() {
         let error = PostcardCodec::decode::<u64>(&[1, 0]).unwrap_err();
         assert_eq!(error.to_string(), "1 bytes are left over after the value");
     }
 
     #[test]
-    fn a_length_that_is_made_up_is_refused_before_memory_is_taken() {
+    fn bogus_length_is_rejected_before_allocating() {
         let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
         assert!(PostcardCodec::decode::<Vec<u64>>(&huge).is_err());
         assert!(PostcardCodec::decode::<String>(&huge).is_err());
     }
 
     #[test]
-    fn a_value_that_cannot_be_encoded_leaves_nothing_behind() {
+    fn failed_encode_leaves_output_unchanged() {
         struct Unsized;
         impl Serialize for Unsized {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

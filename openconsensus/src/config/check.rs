@@ -1,4 +1,4 @@
-//! What values a configuration may have, and why.
+//! Validation of a configuration, with the reason for each range.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +14,7 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// The first value that is wrong, with the reason and the range that is allowed.
+    /// The first invalid value, with the reason and the allowed range.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
         self.check_timeouts()?;
         self.check_limits()?;
@@ -114,7 +114,7 @@ impl Config {
             0..=50,
             "jitter must not more than double the snapshot rate",
         )?;
-        self.check_snapshots_at_once()?;
+        self.check_snapshot_concurrency()?;
         check(
             "log_hold_entries_max",
             self.tuning.log_hold_entries_max,
@@ -123,12 +123,13 @@ impl Config {
         )
     }
 
-    fn check_snapshots_at_once(&self) -> Result<(), ConfigError> {
+    fn check_snapshot_concurrency(&self) -> Result<(), ConfigError> {
         let Tuning { snapshots_max, snapshots_per_peer_max, snapshot_progress_timeout_ms, .. } = self.tuning;
         let number = "at least one transfer must run, and each takes memory and a connection";
         check("snapshots_max", snapshots_max, 1..=1000, number)?;
         check("snapshots_per_peer_max", snapshots_per_peer_max, 1..=u64::MAX, number)?;
-        // As many are sent as are installed, and each waits until all others have moved a piece.
+        // Up to `snapshots_max` sends and as many installs share the bandwidth, and each may wait for all others to
+        // move one piece.
         let pieces = 2 * snapshots_max * PIECE_BYTES_MAX as u64;
         check(
             "snapshot_bytes_per_second_max",
@@ -147,21 +148,24 @@ impl ValidConfig {
     /// As for [`Config::validate`]. Also if [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max)
     /// changes, or if `election_timeout_ms` changes with leases enabled.
     pub fn change(&self, next: Config) -> Result<Self, ConfigError> {
-        // A voter promises to elect nobody else for `election_timeout_ms`, and a leader reads by that promise. The voter
-        // forgets it in a restart, and so votes for nobody for the `election_timeout_ms` that it is started with. What was
-        // set at run time is not stored. So if it could be longer than what a restart brings back, a voter that has
-        // restarted would break a promise. If it became shorter, the next heartbeat would replace a longer promise by a
-        // shorter one, while the leader still relies on the first. As long as the value is that of the start, every promise
-        // that was ever given holds, whatever else changes. The same goes for whether there are promises at all, and for
-        // the drift by which a leader shortens them.
+        // A voter promises to elect no other leader for `election_timeout_ms`, and the leader's lease relies on that
+        // promise. Neither promises nor run-time settings are stored: a restarted voter instead withholds its vote for
+        // the `election_timeout_ms` that it starts with.
+        //
+        // - If the timeout could grow at run time, a restarted voter would wait less than it had promised.
+        // - If it could shrink, the next heartbeat would replace a promise with a shorter one while the leader still
+        //   relies on the first.
+        //
+        // With the timeout fixed at its start value, every promise holds. The same argument applies to whether leases
+        // are enabled, and to the drift by which the leader shortens them.
         let next = next.validate()?;
-        let (is, was) = (next.lease_clock_drift_ppm_max, self.lease_clock_drift_ppm_max);
+        let (new_drift, old_drift) = (next.lease_clock_drift_ppm_max, self.lease_clock_drift_ppm_max);
         let fixed = |name, value, allowed| ConfigError { name, value, reason: FIXED, allowed };
-        if is != was {
-            let allowed = was.map_or("None".into(), |drift| drift.to_string());
-            return Err(fixed("lease_clock_drift_ppm_max", is.unwrap_or(0), allowed));
+        if new_drift != old_drift {
+            let allowed = old_drift.map_or("None".into(), |drift| drift.to_string());
+            return Err(fixed("lease_clock_drift_ppm_max", new_drift.unwrap_or(0), allowed));
         }
-        if is.is_some() && next.election_timeout_ms != self.election_timeout_ms {
+        if new_drift.is_some() && next.election_timeout_ms != self.election_timeout_ms {
             let allowed = self.election_timeout_ms.to_string();
             return Err(fixed("election_timeout_ms", next.election_timeout_ms, allowed));
         }
@@ -171,7 +175,7 @@ impl ValidConfig {
 
 const FIXED: &str = "leases depend on it, so it cannot change while the node runs; restart the node with it";
 
-/// Times are added to: so far from their end nothing overflows.
+/// Leaves enough headroom that adding the value to an index or a timestamp cannot overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 16;
 
 fn check(
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leases_rest_on_cannot_change_while_a_node_runs() {
+    fn lease_settings_cannot_change_at_run_time() {
         let with = |election_timeout_ms, lease_clock_drift_ppm_max| Config {
             election_timeout_ms,
             lease_clock_drift_ppm_max,
@@ -208,8 +212,8 @@ mod tests {
         };
         let change =
             |from: Config, to| from.validate().unwrap().change(to).map_err(|error| error.to_string());
-        assert!(change(with(150, None), with(1000, None)).is_ok(), "nobody relies on it");
-        for (from, to, says) in [
+        assert!(change(with(150, None), with(1000, None)).is_ok(), "no lease depends on the timeout");
+        for (from, to, expected) in [
             (with(150, Some(10)), with(149, Some(10)), "election_timeout_ms is 149"),
             (with(150, Some(10)), with(151, Some(10)), "allowed: 150"),
             (with(150, Some(10)), with(150, Some(9)), "allowed: 10"),
@@ -218,12 +222,12 @@ mod tests {
             (with(150, None), with(5, None), "allowed: 10 to 600000"),
         ] {
             let error = change(from, to).unwrap_err();
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_the_reason_and_the_allowed_range() {
+    fn invalid_value_is_rejected_with_reason_and_range() {
         let error = Config {
             tuning: Tuning { heartbeat_interval_ms: Some(100), ..Tuning::default() },
             ..Config::default()
@@ -235,8 +239,8 @@ mod tests {
             "heartbeat_interval_ms is 100: a follower must be able to lose a heartbeat without starting an election; \
              allowed: 1 to 75"
         );
-        type Spoil = fn(&mut Config);
-        let wrong: &[(&str, Spoil)] = &[
+        type Mutation = fn(&mut Config);
+        let wrong: &[(&str, Mutation)] = &[
             ("write_stall_timeout_ms", |c| c.tuning.write_stall_timeout_ms = 0),
             ("election_timeout_ms", |c| c.election_timeout_ms = 0),
             ("election_timeout_ms_max", |c| c.tuning.election_timeout_ms_max = Some(160)),
@@ -258,9 +262,9 @@ mod tests {
             ("snapshots_per_peer_max", |c| c.tuning.snapshots_per_peer_max = 0),
             ("snapshot_bytes_per_second_max", |c| c.tuning.snapshot_bytes_per_second_max = Some(209_715)),
         ];
-        for (name, spoil) in wrong {
+        for (name, mutate) in wrong {
             let mut config = Config::default();
-            spoil(&mut config);
+            mutate(&mut config);
             assert_eq!(config.validate().unwrap_err().name, *name);
         }
     }

@@ -1,4 +1,4 @@
-//! How much memory a node may take, by its limits.
+//! The memory bound that a configuration implies.
 
 use crate::driver::KEPT_BYTES_MAX;
 use crate::raft::WRITE_OVERHEAD_BYTES;
@@ -40,20 +40,24 @@ impl Config {
     pub fn memory_bytes_max(&self, peers: u64) -> u64 {
         let largest = self.command_bytes_max.saturating_add(WRITE_OVERHEAD_BYTES);
         let append = self.tuning.append_bytes_max.max(largest);
-        // Of the last batch all may be admitted, and what is in the log before it is below the limit, or was in flight from
-        // an earlier leader.
+        // A full budget of writes may be admitted. The uncommitted log before them is within the same limit, or was in
+        // flight from an earlier leader.
         let admitted = self.uncommitted_bytes_max.max(largest);
         let log = admitted.max(self.tuning.inflight_bytes_max.saturating_add(append));
-        // Whoever holds a part of a batch holds all of it, at both ends of what it holds.
-        let cut = append.saturating_mul(2);
-        let apply = self.tuning.apply_bytes_max.max(largest).saturating_add(append).saturating_add(cut);
-        // What is being looked at, and what has arrived since; and each peer has brought one more call.
+        // A view keeps its whole batch allocated, so each range of entries can pin up to one extra batch at either end.
+        let pinned = append.saturating_mul(2);
+        let apply = self.tuning.apply_bytes_max.max(largest).saturating_add(append).saturating_add(pinned);
+        // The messages being processed, those that arrived since, and one more call per peer.
         let received =
             self.tuning.receive_bytes_max.saturating_mul(2).saturating_add(append.saturating_mul(peers));
-        let peer =
-            self.tuning.inflight_bytes_max.saturating_add(append).saturating_add(append).saturating_add(cut);
-        // Entries are kept together with their encoding, which is about as large: once for the disk and all peers.
-        let entries = [log, self.tuning.tail_bytes_max, cut, apply, received, peer.saturating_mul(peers)]
+        let peer = self
+            .tuning
+            .inflight_bytes_max
+            .saturating_add(append)
+            .saturating_add(append)
+            .saturating_add(pinned);
+        // Each entry is cached with its encoding, which is about as large and is shared by the disk and all peers.
+        let entries = [log, self.tuning.tail_bytes_max, pinned, apply, received, peer.saturating_mul(peers)]
             .into_iter()
             .fold(0, u64::saturating_add)
             .saturating_mul(2);
@@ -66,12 +70,12 @@ impl Config {
 mod tests {
     use super::*;
 
-    /// Whoever adds a limit in bytes has to think of the sum.
+    /// Every byte limit must contribute to the bound.
     #[test]
     fn every_limit_in_bytes_counts() {
-        let sum = |spoil: fn(&mut Config)| {
+        let sum = |mutate: fn(&mut Config)| {
             let mut config = Config::default();
-            spoil(&mut config);
+            mutate(&mut config);
             config.memory_bytes_max(2)
         };
         let more = 1 << 30;

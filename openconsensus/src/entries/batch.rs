@@ -1,4 +1,4 @@
-//! Entries of one allocation, and how they are put together.
+//! The shared allocation that `Entries` views point into, and its builder.
 
 use std::ops::Deref;
 
@@ -7,19 +7,17 @@ use crate::type_config::TypeConfig;
 
 use super::{Chunk, Entries, Repr, check_order, encoded};
 
-/// Entries of one allocation, and what is asked of them wherever a view passes by: looked at once, when they are put
-/// together, and not again by each who has to know.
+/// The entries of one allocation, with a summary that is computed once, so that users of a view need not scan it.
 pub(super) struct Batch<C: TypeConfig> {
     pub(super) entries: List<C>,
-    /// The sum of their sizes.
+    /// The sum of [`Entry::size_bytes`].
     pub(super) bytes: u64,
-    /// Whether one of them holds a membership.
     pub(super) has_membership: bool,
     pub(super) encoded: encoded::Cache,
 }
 
-/// Entries in a row. One that is alone, as the entries of a client that waits for each of its writes are, needs no
-/// allocation beside that of its batch.
+/// A list that stores a single entry inline. A client that waits for each write produces such batches, and they then
+/// need only one allocation.
 pub(super) enum List<C: TypeConfig> {
     One([Entry<C>; 1]),
     Many(Vec<Entry<C>>),
@@ -50,7 +48,7 @@ impl<C: TypeConfig> List<C> {
         }
     }
 
-    /// Gives back what was reserved and not used: it would stay in memory as long as the entries.
+    /// Frees unused capacity, which would otherwise stay allocated as long as the entries.
     fn shrink_to_fit(&mut self) {
         if let Self::Many(entries) = self
             && entries.len() < entries.capacity()
@@ -87,18 +85,18 @@ impl<C: TypeConfig> Deref for List<C> {
 impl<C: TypeConfig> Batch<C> {
     pub(super) fn new(entries: Vec<Entry<C>>, encoded: encoded::Cache) -> Self {
         let mut batch = Self { entries: List::Many(Vec::new()), bytes: 0, has_membership: false, encoded };
-        entries.iter().for_each(|entry| batch.look_at(entry));
+        entries.iter().for_each(|entry| batch.add_to_summary(entry));
         batch.entries = entries.into();
         batch
     }
 
-    fn look_at(&mut self, entry: &Entry<C>) {
+    fn add_to_summary(&mut self, entry: &Entry<C>) {
         self.bytes += entry.size_bytes();
         self.has_membership |= matches!(entry.payload, Payload::Membership(_));
     }
 }
 
-/// Entries that are being put together, each looked at once.
+/// Builds [`Entries`], updating the batch summary as each entry is pushed.
 pub(crate) struct NewEntries<C: TypeConfig> {
     batch: Batch<C>,
 }
@@ -124,7 +122,7 @@ impl<C: TypeConfig> NewEntries<C> {
         if let Some(last) = self.batch.entries.last() {
             check_order(last.log_id, entry.log_id);
         }
-        self.batch.look_at(&entry);
+        self.batch.add_to_summary(&entry);
         self.batch.entries.push(entry);
     }
 
@@ -157,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_the_same_however_they_were_put_together() {
+    fn builder_matches_from_vec_for_any_capacity() {
         for count in 0..10 {
             let expected = Entries::from((1..=count).map(entry).collect::<Vec<_>>());
             assert_eq!(expected.len() as u64, count);
@@ -167,14 +165,14 @@ mod tests {
                 let bytes = new.bytes();
                 assert_eq!(new.is_empty(), count == 0);
                 let entries = Entries::from(new);
-                assert_eq!(entries, expected, "{count} where {capacity} were expected");
+                assert_eq!(entries, expected, "{count} entries, capacity {capacity}");
                 assert_eq!((bytes, expected.size_bytes()), (entries.size_bytes(), bytes));
             }
         }
     }
 
     #[test]
-    fn what_does_not_follow_is_refused() {
+    fn push_panics_on_gap() {
         let gap = std::panic::catch_unwind(|| {
             let mut new = NewEntries::with_capacity(2);
             new.push(entry(1));

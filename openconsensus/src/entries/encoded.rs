@@ -10,7 +10,7 @@ use crate::entry::{Entry, Index, LogId, LogTime, Payload};
 use crate::session::{SessionCommand, SessionWrite};
 use crate::type_config::TypeConfig;
 
-/// The records of one allocation of entries, once somebody has asked for them.
+/// The encoding of one batch, computed on first use.
 pub(super) type Cache = OnceLock<Records>;
 
 pub(super) struct Records {
@@ -18,9 +18,9 @@ pub(super) struct Records {
     bytes: Result<Bytes, CodecError>,
 }
 
-/// What stands in a record before the payload: the number of bytes behind it, the kind, the term and the time.
+/// A record starts with its length, followed by a header with the kind, term and timestamp.
 const LENGTH_BYTES: usize = 4;
-const HEAD_BYTES: usize = 17;
+const HEADER_BYTES: usize = 17;
 
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
@@ -68,7 +68,7 @@ impl EncodedEntries {
         }
     }
 
-    /// How many bytes there are in all.
+    /// The total size of the parts in bytes.
     pub fn len_bytes(&self) -> usize {
         self.parts().iter().map(Bytes::len).sum()
     }
@@ -110,7 +110,8 @@ impl<C: TypeConfig> Entries<C> {
 impl<C: TypeConfig> Chunk<C> {
     fn encoded<K: EntryCodec<C>>(&self) -> Result<Bytes, CodecError> {
         let entries = &self.batch.entries;
-        // The disk and the peers ask at about the same time: all but the first wait for it instead of doing the same.
+        // The log store and the network ask at about the same time. The first caller encodes, and the others wait for
+        // its result.
         let records =
             self.batch.encoded.get_or_init(|| Records { codec: K::NAME, bytes: encode::<C, K>(entries) });
         if records.codec != K::NAME {
@@ -126,7 +127,7 @@ impl<C: TypeConfig> Chunk<C> {
     }
 }
 
-/// Where the record ends that is `count` records behind the place `at`.
+/// The offset that follows the `count` records starting at offset `at`.
 fn records_end(records: &[u8], mut at: usize, count: usize) -> usize {
     for _ in 0..count {
         at += LENGTH_BYTES + read_length(&records[at..]).unwrap_or(0);
@@ -167,12 +168,12 @@ fn encode<C: TypeConfig, K: EntryCodec<C>>(entries: &[Entry<C>]) -> Result<Bytes
             .map_err(|_| CodecError(format!("entry {} has {length} bytes: at most 4 GiB", entry.log_id)))?;
         out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     }
-    // What was reserved by estimate and not used would stay in memory as long as the entries.
+    // The capacity was an estimate. Free the excess, which would otherwise stay allocated as long as the entries.
     out.shrink_to_fit();
     Ok(out.into())
 }
 
-/// Takes the record of the entry at `at.index` from the front of `rest`. `at.term` is that of the entry before it.
+/// Consumes the record of entry `at.index` from the front of `rest`. `at.term` is the previous entry's term.
 fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
     at: LogId,
     buffer: &Bytes,
@@ -184,17 +185,17 @@ fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
     }
     let length = read_length(rest).filter(|length| *length <= rest.len() - LENGTH_BYTES);
     let Some(length) = length else {
-        return Err(CodecError(format!("the record of entry {index} is cut off")));
+        return Err(CodecError(format!("the record of entry {index} is truncated")));
     };
     let (record, after) = rest[LENGTH_BYTES..].split_at(length);
     *rest = after;
-    let Some((head, payload)) = record.split_first_chunk::<HEAD_BYTES>() else {
-        return Err(CodecError(format!("the record of entry {index} has {length} bytes: too few")));
+    let Some((header, payload)) = record.split_first_chunk::<HEADER_BYTES>() else {
+        return Err(CodecError(format!("the record of entry {index} is too short ({length} bytes)")));
     };
-    let number = |at| u64::from_le_bytes(*head[at..].first_chunk().expect("eight bytes"));
-    let (kind, term, time) = (head[0], number(1), LogTime::from_millis(number(9)));
+    let number = |at| u64::from_le_bytes(*header[at..].first_chunk().expect("eight bytes"));
+    let (kind, term, time) = (header[0], number(1), LogTime::from_millis(number(9)));
     if term < term_min {
-        return Err(CodecError(format!("entry {index} has term {term}, the one before it {term_min}")));
+        return Err(CodecError(format!("entry {index} has term {term}, below its predecessor's {term_min}")));
     }
     let payload = match kind {
         BLANK if payload.is_empty() => Payload::Blank,
@@ -202,10 +203,10 @@ fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
         MEMBERSHIP => Payload::Membership(K::decode_membership(buffer.slice_ref(payload))?),
         IN_SESSION if SessionWrite::BYTES <= payload.len() => {
             let command = K::decode_command(buffer.slice_ref(&payload[SessionWrite::BYTES..]))?;
-            let write = SessionWrite::from_bytes(payload.first_chunk().expect("as many bytes"));
+            let write = SessionWrite::from_bytes(payload.first_chunk().expect("the length was checked"));
             Payload::InSession(Box::new(SessionCommand { write, command }))
         }
-        _ => return Err(CodecError(format!("entry {index} is of an unknown kind, {kind}"))),
+        _ => return Err(CodecError(format!("entry {index} has the unknown kind {kind}"))),
     };
     Ok(Entry { log_id: LogId::new(term, index), time, payload })
 }
@@ -221,10 +222,10 @@ mod tests {
 
     static ENCODED: AtomicUsize = AtomicUsize::new(0);
 
-    /// Numbers in eight bytes. Counts what it encodes.
+    /// Encodes numbers in eight little-endian bytes, and counts its calls.
     struct Fixed;
 
-    /// The same bytes backwards, under another name.
+    /// Big-endian, under another codec name.
     struct Other;
 
     fn number(bytes: &[u8]) -> Result<u64, CodecError> {
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_laid_out_as_documented_and_comes_back() {
+    fn record_has_documented_layout_and_round_trips() {
         let session = SessionId { after: 6, random: 0xab };
         let write = SessionWrite { session, number: 3, oldest_open: 2 };
         let entries = Entries::from(vec![
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocation_is_encoded_once_whoever_asks_for_whichever_part() {
+    fn batch_is_encoded_once_for_all_slices() {
         let entries: Vec<_> = (1..=9).map(|index| entry(1, index, Payload::Command(index * 3))).collect();
         let joined =
             Entries::concat([Entries::from(entries[..4].to_vec()), Entries::from(entries[4..].to_vec())]);
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_decoded_is_not_encoded_again() {
+    fn decoded_entries_reuse_their_bytes() {
         let entries = Entries::from(vec![entry(1, 1, Payload::Command(5)), entry(1, 2, Payload::Command(6))]);
         let bytes = Bytes::from(all(&entries.encoded::<Other>().unwrap()));
         let decoded = Entries::decode::<Other>(1, bytes.clone()).unwrap();
@@ -340,26 +341,26 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_make_no_sense_are_refused() {
+    fn malformed_records_are_rejected() {
         let good = [&[17, 0, 0, 0, 0][..], &fixed(1), &fixed(5)].concat();
         let decode =
             |first, bytes: &[u8]| Entries::<U64>::decode::<Other>(first, Bytes::copy_from_slice(bytes));
         assert_eq!(decode(3, &[]).unwrap().len(), 0);
         assert_eq!(decode(3, &good).unwrap().len(), 1);
         for len in 1..good.len() {
-            assert!(decode(3, &good[..len]).is_err(), "cut to {len} bytes");
+            assert!(decode(3, &good[..len]).is_err(), "truncated to {len} bytes");
         }
         assert!(decode(0, &good).is_err());
         assert!(decode(Index::MAX - 1, &[&good[..], &good].concat()).is_err());
-        let with = |place: usize, byte: u8| {
+        let with = |offset: usize, byte: u8| {
             let mut bytes = good.clone();
-            bytes[place] = byte;
+            bytes[offset] = byte;
             bytes
         };
-        assert!(decode(3, &with(0, 16)).is_err(), "a record without a whole time");
+        assert!(decode(3, &with(0, 16)).is_err(), "a record with a truncated timestamp");
         assert!(decode(3, &with(0, 255)).is_err(), "a record longer than the bytes");
         assert!(decode(3, &with(4, 3)).is_err(), "an unknown kind");
-        assert!(decode(3, &[with(5, 2), good.clone()].concat()).is_err(), "a term that falls");
+        assert!(decode(3, &[with(5, 2), good.clone()].concat()).is_err(), "a decreasing term");
         assert!(decode(3, &[with(0, 18), vec![9]].concat()).is_err(), "a blank with a payload");
     }
 }

@@ -165,7 +165,7 @@ fn role(is_voter: bool) -> &'static str {
     if is_voter { "a voter" } else { "a learner" }
 }
 
-/// Refuses a change of a node that is no member.
+/// Fails with `UnknownNode` unless `id` is a member.
 pub(crate) fn check_member<C: TypeConfig>(
     membership: &Membership<C>,
     id: C::NodeId,
@@ -272,7 +272,7 @@ pub enum TransferError<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> TransferError<C> {
-    /// What a leader by whose log `membership` is in force means by its refusal.
+    /// Converts a leader's rejection into the caller's error. `membership` is the leader's effective membership.
     pub(crate) fn of(refusal: TransferRefusal<C>, membership: &Membership<C>) -> Self {
         match refusal {
             TransferRefusal::InProgress { target } => Self::InProgress { target },
@@ -297,8 +297,9 @@ mod tests {
     use crate::error::InitializeError;
     use crate::testing::U64;
 
-    /// The rule that each refusal names, and what it says would be right. No arm for all: a new variant asks for both.
-    fn words_of_change(error: &ChangeMembershipError<U64>) -> (&'static str, &'static str) {
+    /// The rule that each error must name, and the remedy. The match has no wildcard, so that a new variant must state
+    /// both.
+    fn change_phrases(error: &ChangeMembershipError<U64>) -> (&'static str, &'static str) {
         type E = ChangeMembershipError<U64>;
         match error {
             E::NotLeader { .. } => ("only the leader can do this", "retry there"),
@@ -312,7 +313,7 @@ mod tests {
             E::BeingReplaced { .. } => ("is being replaced already", "name its successor"),
             E::NotCaughtUp { .. } => ("at most 10 are allowed", "wait until it has caught up"),
             E::NotActive { .. } => ("before it can vote", "must be up"),
-            E::Join(error) => words_of_join(error),
+            E::Join(error) => join_phrases(error),
             E::NoVoters => ("would leave no voter", "keep at least one"),
             E::NoNode { .. } => ("has no address", "name every voter"),
             E::QuorumSilent { .. } => ("would have no quorum", "start or remove them first"),
@@ -324,7 +325,7 @@ mod tests {
         }
     }
 
-    fn words_of_transfer(error: &TransferError<U64>) -> (&'static str, &'static str) {
+    fn transfer_phrases(error: &TransferError<U64>) -> (&'static str, &'static str) {
         type E = TransferError<U64>;
         match error {
             E::NotLeader { .. } => ("found no leader to ask", "node 7"),
@@ -341,19 +342,19 @@ mod tests {
         }
     }
 
-    fn words_of_initialize(error: &InitializeError<U64>) -> (&'static str, &'static str) {
+    fn initialize_phrases(error: &InitializeError<U64>) -> (&'static str, &'static str) {
         type E = InitializeError<U64>;
         match error {
             E::AlreadyInitialized { .. } => ("already initialized", "add nodes to that"),
             E::Empty => ("the membership is empty", "name at least one voter"),
             E::NotAMember { .. } => ("not in the membership", "initialize on one of its voters"),
-            E::Join(error) => words_of_join(error),
+            E::Join(error) => join_phrases(error),
             E::Incomplete { .. } => ("do not vote yet", "start any that are down"),
             E::Fatal(_) => ("the node", "has been shut down"),
         }
     }
 
-    fn words_of_join(error: &JoinError<U64>) -> (&'static str, &'static str) {
+    fn join_phrases(error: &JoinError<U64>) -> (&'static str, &'static str) {
         match error {
             JoinError::Silent { .. } => {
                 ("must run before it can become a member", "start it with empty stores")
@@ -368,13 +369,13 @@ mod tests {
         }
     }
 
-    fn check(text: &str, (rule, right): (&str, &str)) {
+    fn check(text: &str, (rule, remedy): (&str, &str)) {
         assert!(text.contains(rule), "`{text}` does not name the rule `{rule}`");
-        assert!(text.contains(right), "`{text}` does not say what would be right: `{right}`");
+        assert!(text.contains(remedy), "`{text}` does not give the remedy `{remedy}`");
     }
 
     #[test]
-    fn every_refusal_names_the_rule_and_what_would_be_right() {
+    fn every_error_names_its_rule_and_remedy() {
         let (id, log_id, one) = (2, LogId::new(3, 9), BTreeSet::from([1]));
         let leader = Some(LeaderHint { id: 7, node: None });
         type Change = ChangeMembershipError<U64>;
@@ -402,7 +403,7 @@ mod tests {
             Change::StillCatchingUp { id, matched: 3, last: 90 },
             Change::Fatal(Fatal::Stopped),
         ] {
-            check(&error.to_string(), words_of_change(&error));
+            check(&error.to_string(), change_phrases(&error));
         }
         type Transfer = TransferError<U64>;
         for error in [
@@ -418,7 +419,7 @@ mod tests {
             Transfer::NotAnswered { leader },
             Transfer::Fatal(Fatal::Stopped),
         ] {
-            check(&error.to_string(), words_of_transfer(&error));
+            check(&error.to_string(), transfer_phrases(&error));
         }
         type Initialize = InitializeError<U64>;
         for error in [
@@ -436,7 +437,7 @@ mod tests {
             Initialize::Incomplete { missing: [2].into() },
             Initialize::Fatal(Fatal::Stopped),
         ] {
-            check(&error.to_string(), words_of_initialize(&error));
+            check(&error.to_string(), initialize_phrases(&error));
         }
     }
 }

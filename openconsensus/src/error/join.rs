@@ -69,7 +69,7 @@ fn because(reason: Option<&str>) -> String {
     reason.map_or_else(String::new, |reason| format!("; {reason}"))
 }
 
-/// What to do with a node of `cluster` that was to join `ours`.
+/// The remedy for a node of `cluster` that was asked to join `ours`.
 fn advice(cluster: ClusterId, ours: ClusterId) -> String {
     if ours.is_none() {
         return ", and cannot bootstrap another: if this node was a member there and has lost its data, replace it, under a new id; \

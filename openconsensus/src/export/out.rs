@@ -1,4 +1,4 @@
-//! Everything that is recorded, series by series.
+//! Maps each metric to its series in the installed recorder.
 
 use metrics_facade::{Key, Label, Level, Metadata, with_recorder};
 
@@ -16,7 +16,7 @@ pub(super) const STANDINGS: [Standing; 4] =
     [Standing::Voter, Standing::Learner, Standing::Removed, Standing::Outsider];
 const PROGRESS: [ProgressName; 3] = [ProgressName::Probe, ProgressName::Replicate, ProgressName::Snapshot];
 
-/// Where nothing can be said a gauge is not a number.
+/// A gauge without a value is NaN.
 fn or_nan(value: Option<u64>) -> f64 {
     value.map_or(f64::NAN, |value| value as f64)
 }
@@ -29,7 +29,7 @@ pub(super) fn flag(holds: bool) -> f64 {
     f64::from(u8::from(holds))
 }
 
-/// The recorder that is installed, and the node that all series are labelled with.
+/// Writes series with one node's label to the installed recorder.
 pub(super) struct Out<'a> {
     pub(super) node: &'a str,
 }
@@ -53,7 +53,7 @@ impl Out<'_> {
         with_recorder(|recorder| recorder.register_counter(&key, &METADATA)).absolute(value);
     }
 
-    /// One of several: 1 for that one, 0 for all others.
+    /// Records an enum as one gauge per variant: 1 for `chosen`, 0 for the others.
     pub(super) fn choice<T: PartialEq + ToString>(
         &self,
         name: &'static str,
@@ -119,8 +119,8 @@ impl Out<'_> {
         self.gauge("openconsensus_condition", &condition, flag(membership.is_joint()));
     }
 
-    /// What the leader knows of a peer, or that there is no such peer any more: then nothing can be said of it, and no alarm
-    /// must be raised.
+    /// Records the leader's view of a peer. For a former peer (`None`) the gauges become NaN, so that no alert fires
+    /// for it.
     pub(super) fn peer(&self, id: &str, peer: Option<&PeerMetrics>) {
         for progress in PROGRESS {
             let labels = [("peer", id), ("progress", &*progress.to_string())];
@@ -317,8 +317,8 @@ impl Out<'_> {
         self.histogram(names, label, histogram, (0..=26).step_by(2).map(|bits| 1 << bits), 1.0);
     }
 
-    /// Not through the histograms of the facade: those take one value after the other, and there may be a million of
-    /// them in a second. As Prometheus has them: so many values were not above `le`.
+    /// Records cumulative `le` buckets in the Prometheus convention. The facade's own histograms take one value per
+    /// call, which is too slow for a million values a second.
     fn histogram(
         &self,
         names: &HistogramNames,

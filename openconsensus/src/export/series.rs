@@ -1,4 +1,4 @@
-//! The names of all series, and what they mean.
+//! The catalogue of series: names, types, labels and help texts.
 
 use metrics_facade::{KeyName, Recorder, Unit};
 
@@ -46,9 +46,9 @@ impl Series {
         is_bytes.then_some(Unit::Bytes)
     }
 
-    /// Tells a recorder what it means.
+    /// Registers the help text and unit with `recorder`.
     pub(super) fn describe(&self, recorder: &dyn Recorder) {
-        let name = |ending: &str| KeyName::from(format!("{}{ending}", self.name));
+        let name = |suffix: &str| KeyName::from(format!("{}{suffix}", self.name));
         match self.kind {
             SeriesKind::Gauge => recorder.describe_gauge(name(""), self.unit(), self.help.into()),
             SeriesKind::Counter => recorder.describe_counter(name(""), self.unit(), self.help.into()),

@@ -1,4 +1,4 @@
-//! Records into a recorder of its own, and compares with what is promised.
+//! Checks the recorded series against the catalogue and the guide.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,15 +15,15 @@ use crate::engine::{Engine, Recovered};
 use crate::metrics::{Histogram, Histograms, ProgressName};
 use crate::testing::U64;
 
-/// What was recorded: by kind, name and labels, the last value.
+/// The latest value of each series, by kind, name and labels.
 #[derive(Default)]
 struct Recorded {
-    values: Mutex<BTreeMap<(Told, String), f64>>,
-    described: Mutex<BTreeMap<String, Told>>,
+    values: Mutex<BTreeMap<(Kind, String), f64>>,
+    described: Mutex<BTreeMap<String, Kind>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Told {
+enum Kind {
     Gauge,
     Counter,
 }
@@ -33,7 +33,7 @@ struct TestRecorder(Arc<Recorded>);
 
 struct Cell {
     recorded: Arc<Recorded>,
-    key: (Told, String),
+    key: (Kind, String),
 }
 
 impl Cell {
@@ -56,7 +56,7 @@ impl GaugeFn for Cell {
 
 impl CounterFn for Cell {
     fn increment(&self, _value: u64) {
-        panic!("counters are told as they are");
+        panic!("counters are set to absolute values");
     }
     fn absolute(&self, value: u64) {
         self.set(value as f64);
@@ -64,7 +64,7 @@ impl CounterFn for Cell {
 }
 
 impl TestRecorder {
-    fn cell(&self, kind: Told, key: &Key) -> Arc<Cell> {
+    fn cell(&self, kind: Kind, key: &Key) -> Arc<Cell> {
         let labels: Vec<_> = key.labels().map(|label| format!("{}={}", label.key(), label.value())).collect();
         let key = (kind, format!("{} {}", key.name(), labels.join(",")));
         Arc::new(Cell { recorded: self.0.clone(), key })
@@ -82,22 +82,22 @@ impl TestRecorder {
 
 impl Recorder for TestRecorder {
     fn describe_counter(&self, key: KeyName, _unit: Option<Unit>, _help: SharedString) {
-        self.0.described.lock().unwrap().insert(key.as_str().to_owned(), Told::Counter);
+        self.0.described.lock().unwrap().insert(key.as_str().to_owned(), Kind::Counter);
     }
     fn describe_gauge(&self, key: KeyName, _unit: Option<Unit>, _help: SharedString) {
-        self.0.described.lock().unwrap().insert(key.as_str().to_owned(), Told::Gauge);
+        self.0.described.lock().unwrap().insert(key.as_str().to_owned(), Kind::Gauge);
     }
     fn describe_histogram(&self, key: KeyName, _unit: Option<Unit>, _help: SharedString) {
-        panic!("{key:?} would be dear");
+        panic!("{key:?} must not use the facade's histograms");
     }
     fn register_counter(&self, key: &Key, _metadata: &Metadata<'_>) -> Counter {
-        Counter::from_arc(self.cell(Told::Counter, key))
+        Counter::from_arc(self.cell(Kind::Counter, key))
     }
     fn register_gauge(&self, key: &Key, _metadata: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.cell(Told::Gauge, key))
+        Gauge::from_arc(self.cell(Kind::Gauge, key))
     }
     fn register_histogram(&self, key: &Key, _metadata: &Metadata<'_>) -> FacadeHistogram {
-        panic!("{key:?} would be dear");
+        panic!("{key:?} must not use the facade's histograms");
     }
 }
 
@@ -124,9 +124,8 @@ fn peer() -> PeerMetrics {
     }
 }
 
-/// An exporter that was made by `default` recorded everything, and no help text was ever seen.
 #[test]
-fn however_an_exporter_is_made_it_describes_all_series() {
+fn new_and_default_both_describe_all_series() {
     let described = |make: fn() -> MetricsExporter| {
         let recorder = TestRecorder::default();
         with_local_recorder(&recorder, make);
@@ -138,7 +137,7 @@ fn however_an_exporter_is_made_it_describes_all_series() {
 }
 
 #[test]
-fn what_is_recorded_is_what_is_listed_with_the_kinds_and_labels_of_the_list() {
+fn recorded_series_match_the_catalogue() {
     let recorder = TestRecorder::default();
     let mut exporter = with_local_recorder(&recorder, MetricsExporter::new);
     let metrics = RaftMetrics { leader: Some(2), peers: [(2, peer())].into(), ..metrics() };
@@ -148,18 +147,18 @@ fn what_is_recorded_is_what_is_listed_with_the_kinds_and_labels_of_the_list() {
         assert!(series.name.starts_with("openconsensus_") && !series.help.is_empty());
         let mut labels = vec!["node"];
         labels.extend(series.labels);
-        let mut add = |ending: &str, kind, labels: Vec<&str>| {
-            let before = listed.insert(format!("{}{ending}", series.name), (kind, labels.join(",")));
+        let mut add = |suffix: &str, kind, labels: Vec<&str>| {
+            let before = listed.insert(format!("{}{suffix}", series.name), (kind, labels.join(",")));
             assert_eq!(before, None, "{} is listed twice", series.name);
         };
         match series.kind {
-            SeriesKind::Gauge => add("", Told::Gauge, labels),
-            SeriesKind::Counter => add("", Told::Counter, labels),
+            SeriesKind::Gauge => add("", Kind::Gauge, labels),
+            SeriesKind::Counter => add("", Kind::Counter, labels),
             SeriesKind::Histogram => {
-                add("_sum", Told::Gauge, labels.clone());
-                add("_count", Told::Counter, labels.clone());
+                add("_sum", Kind::Gauge, labels.clone());
+                add("_count", Kind::Counter, labels.clone());
                 labels.push("le");
-                add("_bucket", Told::Counter, labels);
+                add("_bucket", Kind::Counter, labels);
             }
         }
     }
@@ -176,7 +175,7 @@ fn what_is_recorded_is_what_is_listed_with_the_kinds_and_labels_of_the_list() {
 }
 
 #[test]
-fn the_documentation_lists_the_series_as_they_are() {
+fn guide_lists_the_catalogue() {
     let table: String = SERIES
         .iter()
         .map(|series| {
@@ -195,7 +194,7 @@ fn the_documentation_lists_the_series_as_they_are() {
 }
 
 #[test]
-fn what_was_said_of_a_peer_or_leader_that_is_none_any_more_is_taken_back() {
+fn series_of_former_peers_and_leaders_are_reset() {
     let recorder = TestRecorder::default();
     let mut exporter = MetricsExporter::default();
     let leading = RaftMetrics { leader: Some(1), peers: [(2, peer())].into(), ..metrics() };
@@ -208,7 +207,7 @@ fn what_was_said_of_a_peer_or_leader_that_is_none_any_more_is_taken_back() {
     recorder.record(&mut exporter, &following);
     assert_eq!(recorder.value("openconsensus_leader node=1,leader=1"), Some(0.0));
     assert_eq!(recorder.value("openconsensus_leader node=1,leader=3"), Some(1.0));
-    // At first this was 0, and so a leader that had handed over raised an alarm for each of its peers.
+    // NaN, not 0: otherwise a former leader would raise an alert for each of its peers.
     assert!(recorder.value("openconsensus_peer_active node=1,peer=2").unwrap().is_nan());
     assert_eq!(recorder.value("openconsensus_peer_progress node=1,peer=2,progress=replicate"), Some(0.0));
     assert!(recorder.value("openconsensus_peer_lag_entries node=1,peer=2").unwrap().is_nan());

@@ -1,4 +1,4 @@
-//! The serde form of a 128-bit id: a `u128`, except where serde has no place for one.
+//! The serde form of a 128-bit id: a `u128`, except in the formats that cannot hold one.
 //!
 //! A serializer or deserializer cannot be asked what it supports, nor be used again after an error. So the two that lack `u128` are
 //! recognized by their type names. Every other format, JSON text included, sees a plain `u128`.
@@ -94,8 +94,8 @@ mod tests {
         assert_eq!(serde_json::from_value::<Recipient>(value).unwrap(), RECIPIENT);
         let tagged = Tagged::Flat { recipient: RECIPIENT };
         assert_eq!(serde_json::from_value::<Tagged>(json!(tagged)).unwrap(), tagged);
-        for wrong in [json!(1.2e30), json!(-1), json!("x")] {
-            assert!(serde_json::from_value::<StoreId>(wrong).is_err());
+        for invalid in [json!(1.2e30), json!(-1), json!("x")] {
+            assert!(serde_json::from_value::<StoreId>(invalid).is_err());
         }
     }
 

@@ -1,4 +1,4 @@
-//! `Counters`: how often something has happened.
+//! `Counters`: event and message counts.
 
 use crate::message::{Body, Message};
 use crate::type_config::TypeConfig;
@@ -71,7 +71,7 @@ pub struct MessageCounters {
     pub heartbeats: u64,
     /// Their responses.
     pub heartbeat_responses: u64,
-    /// Messages that only tell the commit index.
+    /// Messages that carry only the commit index.
     pub commits: u64,
     /// Forwarded reads.
     pub read_requests: u64,
@@ -85,7 +85,7 @@ pub struct MessageCounters {
     pub change_requests: u64,
     /// Their responses.
     pub change_responses: u64,
-    /// Requests to campaign at once.
+    /// `TimeoutNow` messages, which ask the target of a leadership transfer to campaign.
     pub timeout_nows: u64,
     /// Declined requests to campaign.
     pub timeout_nows_declined: u64,
@@ -93,7 +93,7 @@ pub struct MessageCounters {
     pub transfer_requests: u64,
     /// Their responses.
     pub transfer_responses: u64,
-    /// Messages that tell a node that it was removed.
+    /// Removal notifications.
     pub removals: u64,
     /// Identity requests.
     pub identity_requests: u64,
@@ -108,7 +108,7 @@ pub struct MessageCounters {
 }
 
 impl MessageCounters {
-    /// Counts a message that is as large as `bytes`. The caller may know its size already.
+    /// Counts a message of size `bytes`, which the caller has usually computed already.
     pub(crate) fn count<C: TypeConfig>(&mut self, message: &Message<C>, bytes: u64) {
         self.bytes += bytes;
         let kind = match &message.body {

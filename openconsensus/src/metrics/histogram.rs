@@ -1,12 +1,12 @@
-//! `Histogram`: how often values of which size have occurred, in little memory and with a known error.
+//! `Histogram`: a compact distribution of values with a bounded relative error.
 
 use std::fmt;
 use std::time::Duration;
 
-/// So many buckets for each doubling of the value: the relative error is one divided by it.
+/// The number of buckets per doubling. The relative error is its reciprocal.
 const STEPS: u64 = 16;
 const STEPS_LOG2: u32 = STEPS.trailing_zeros();
-/// Values from two to the power of this on share the last bucket. In nanoseconds that is more than an hour.
+/// Values of `2^VALUE_BITS` and above share the last bucket. In nanoseconds, that is more than an hour.
 const VALUE_BITS: u32 = 42;
 const BUCKETS: usize = (VALUE_BITS - STEPS_LOG2 + 1) as usize * STEPS as usize;
 
@@ -28,13 +28,13 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Counts `value`.
+    /// Records `value`.
     #[inline]
     pub fn record(&mut self, value: u64) {
         self.record_many(value, 1);
     }
 
-    /// Counts `value` as if it had occurred `times` times.
+    /// Records `times` occurrences of `value`.
     #[inline]
     pub fn record_many(&mut self, value: u64, times: u64) {
         if times == 0 {
@@ -50,12 +50,12 @@ impl Histogram {
         self.max = self.max.max(value);
     }
 
-    /// Counts a time, in nanoseconds, as if it had been measured `times` times.
+    /// Records `times` occurrences of a duration, in nanoseconds.
     pub fn record_time(&mut self, time: Duration, times: u64) {
         self.record_many(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), times);
     }
 
-    /// The count of a bucket, for which there is room afterwards.
+    /// The counter of `bucket`. Grows the allocated range to include it.
     fn count_of(&mut self, bucket: usize) -> &mut u64 {
         if self.counts.is_empty() {
             self.first = bucket;
@@ -64,20 +64,20 @@ impl Histogram {
             self.counts.splice(..0, std::iter::repeat_n(0, self.first - bucket));
             self.first = bucket;
         }
-        let place = bucket - self.first;
-        if self.counts.len() <= place {
-            self.counts.reserve_exact(place + 1 - self.counts.len());
-            self.counts.resize(place + 1, 0);
+        let offset = bucket - self.first;
+        if self.counts.len() <= offset {
+            self.counts.reserve_exact(offset + 1 - self.counts.len());
+            self.counts.resize(offset + 1, 0);
         }
-        &mut self.counts[place]
+        &mut self.counts[offset]
     }
 
     /// The buckets with their counts, from that of the smallest value to that of the largest.
     fn buckets(&self) -> impl DoubleEndedIterator<Item = (usize, u64)> + ExactSizeIterator {
-        self.counts.iter().enumerate().map(|(place, count)| (self.first + place, *count))
+        self.counts.iter().enumerate().map(|(offset, count)| (self.first + offset, *count))
     }
 
-    /// Adds all that `other` has counted.
+    /// Adds the values of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (bucket, count) in other.buckets() {
             *self.count_of(bucket) += count;
@@ -96,7 +96,7 @@ impl Histogram {
             ..Self::default()
         };
         for (bucket, count) in self.buckets() {
-            let before = bucket.checked_sub(earlier.first).and_then(|place| earlier.counts.get(place));
+            let before = bucket.checked_sub(earlier.first).and_then(|offset| earlier.counts.get(offset));
             let more = count.saturating_sub(before.copied().unwrap_or(0));
             if 0 < more {
                 *since.count_of(bucket) = more;
@@ -106,7 +106,7 @@ impl Histogram {
         since
     }
 
-    /// How many values were counted.
+    /// The number of recorded values.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -141,7 +141,7 @@ impl Histogram {
 
     /// The position, from 1, of the `q` quantile among `count` values.
     pub(super) fn rank(q: f64, count: u64) -> u64 {
-        // The cast cuts off what lies outside, and NaN becomes 0.
+        // The cast saturates, and turns NaN into 0.
         ((q * count as f64).ceil() as u64).clamp(1, count.max(1))
     }
 
@@ -160,15 +160,14 @@ impl Histogram {
         self.quantile(0.99)
     }
 
-    /// How many values are not above `bound`. Exact where `bound` plus one is a power of two; otherwise those count
-    /// that share a bucket with `bound`.
+    /// The number of values at or below `bound`. It is exact if `bound + 1` is a power of two; otherwise it includes
+    /// all of `bound`'s bucket.
     pub fn count_up_to(&self, bound: u64) -> u64 {
         let last = bucket_of(bound);
         self.buckets().take_while(|(bucket, _)| *bucket <= last).map(|(_, count)| count).sum()
     }
 }
 
-/// The bucket that a value is counted in.
 #[inline]
 fn bucket_of(value: u64) -> usize {
     let value = value.min((1 << VALUE_BITS) - 1);
@@ -179,7 +178,7 @@ fn bucket_of(value: u64) -> usize {
     (u64::from(shift) * STEPS + (value >> shift)) as usize
 }
 
-/// The largest value of a bucket. The last one has none: what is larger is counted there too.
+/// The largest value in a bucket. The last bucket is unbounded.
 fn upper_bound(bucket: usize) -> u64 {
     if bucket + 1 == BUCKETS {
         return u64::MAX;
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_follow_each_other_without_gap_and_are_a_sixteenth_wide_at_most() {
+    fn buckets_are_contiguous_and_at_most_a_sixteenth_wide() {
         let mut first = 0;
         for bucket in 0..BUCKETS - 1 {
             let last = upper_bound(bucket);
@@ -239,15 +238,18 @@ mod tests {
     }
 
     #[test]
-    fn every_quantile_is_the_true_one_or_at_most_a_sixteenth_above() {
+    fn quantiles_overestimate_by_at_most_a_sixteenth() {
         for size in [1, 2, 3, 10, 1000] {
             let mut values = values(size, VALUE_BITS);
             let histogram = of(&values);
             values.sort_unstable();
             for permille in 0..=1000_usize {
                 let rank = (permille * values.len()).div_ceil(1000).clamp(1, values.len());
-                let (exact, told) = (values[rank - 1], histogram.quantile(permille as f64 / 1000.0));
-                assert!(exact <= told && told <= exact + exact / STEPS, "{permille}: {told} for {exact}");
+                let (exact, estimate) = (values[rank - 1], histogram.quantile(permille as f64 / 1000.0));
+                assert!(
+                    exact <= estimate && estimate <= exact + exact / STEPS,
+                    "{permille}: {estimate} for {exact}"
+                );
             }
             assert_eq!(histogram.max(), values[values.len() - 1]);
             assert_eq!(histogram.sum(), values.iter().sum::<u64>());
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_since_is_what_was_recorded_since() {
+    fn since_has_only_the_later_values() {
         let (before, after) = ([5, 100, 1 << 30], [7, 7, 1000]);
         let earlier = of(&before);
         let mut later = earlier.clone();
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn counting_many_times_is_counting_that_often() {
+    fn record_many_equals_repeated_record() {
         let mut many = Histogram::default();
         many.record_many(300, 4);
         many.record_many(9, 0);

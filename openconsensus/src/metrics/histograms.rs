@@ -1,4 +1,4 @@
-//! `Histograms`: how long the stages of writes and reads, and the calls of the stores, have taken.
+//! `Histograms`: the latencies of writes, reads and store calls.
 
 use std::sync::{Arc, LazyLock};
 
@@ -81,10 +81,10 @@ pub struct ApplyTimes {
     pub entries: Arc<Histogram>,
 }
 
-/// All histograms begin as this one: a host may have 150,000 of which most never count anything.
+/// Every histogram starts as this shared one, because a host may have 150,000, most of which stay empty.
 static EMPTY: LazyLock<Arc<Histogram>> = LazyLock::new(Arc::default);
 
-macro_rules! begin_empty {
+macro_rules! default_to_empty {
     ($($type:ident: $($field:ident)+;)+) => {$(
         impl Default for $type {
             fn default() -> Self {
@@ -94,7 +94,7 @@ macro_rules! begin_empty {
     )+};
 }
 
-begin_empty! {
+default_to_empty! {
     WriteTimes: queued stable committed applied whole;
     ReadTimes: by_round by_lease;
     DiskTimes: save_hard_state append truncate purge append_entries append_bytes;

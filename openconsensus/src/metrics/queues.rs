@@ -1,4 +1,4 @@
-//! `QueueMetrics`: what waits in a node, and how much memory it counts with.
+//! `QueueMetrics`: the sizes of a node's queues.
 
 /// A node's queue sizes. Each stays within its limit, unless a single item exceeds it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Messages of one kind on their way to one peer.
+//! A queue of one kind of messages to one peer, and the task that delivers them.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -30,9 +30,9 @@ pub(super) struct Lane<C: TypeConfig> {
 struct State<C: TypeConfig> {
     queued: VecDeque<Message<C>>,
     bytes: u64,
-    /// How the peer is reached, as was said last.
+    /// The peer's address in the latest `push`.
     node: Option<C::Node>,
-    /// Why the latest request has failed, if it has.
+    /// The error of the latest request, if it failed.
     failure: Option<NetworkError>,
     closed: bool,
 }
@@ -43,15 +43,15 @@ impl<C: TypeConfig> Lane<C> {
         Self { state: Mutex::new(state), delivery: AtomicWaker::new() }
     }
 
-    /// Queues what fits. What does not is dropped, and all that comes behind it: an append without the one before it
-    /// would only be refused.
+    /// Queues the messages that fit. Once a message is dropped, the following ones of its group are dropped too,
+    /// because the peer would reject an append after a gap.
     pub(super) fn push(&self, node: &C::Node, messages: Vec<Message<C>>, bytes_max: u64) {
         {
             let mut state = lock(&self.state);
             if state.node.as_ref() != Some(node) {
                 state.node = Some(node.clone());
             }
-            // A group's later appends would be rejected after a gap, but those of other groups may still fit.
+            // Messages of other groups may still fit.
             let mut overflowed = None;
             for message in messages {
                 let group = Some(message.recipient.group);
@@ -67,12 +67,12 @@ impl<C: TypeConfig> Lane<C> {
         self.delivery.wake();
     }
 
-    /// Why the latest request has failed, if it has.
+    /// The error of the latest request, if it failed.
     pub(super) fn failure(&self) -> Option<NetworkError> {
         lock(&self.state).failure.clone()
     }
 
-    /// Nothing more will come.
+    /// Ends the delivery task.
     pub(super) fn close(&self) {
         lock(&self.state).closed = true;
         self.delivery.wake();
@@ -119,8 +119,8 @@ pub(super) struct Delivery<C: TypeConfig, R, T> {
     pub(super) transport: Arc<T>,
     pub(super) limits: RequestNetworkLimits,
     pub(super) reporter: Arc<Reporter<C>>,
-    /// Decides how long a wait is.
-    pub(super) chance: u64,
+    /// The state of the generator for backoff jitter.
+    pub(super) random: u64,
 }
 
 impl<C, R, T> Delivery<C, R, T>
@@ -129,7 +129,7 @@ where
     R: AsyncRuntime,
     T: RequestTransport<C>,
 {
-    /// Delivers one request after the other until the lane is closed.
+    /// Sends requests one at a time until the lane is closed.
     pub(super) async fn run(mut self) {
         let mut failures = 0_u32;
         while let Some((node, messages)) = self.lane.take(self.limits.request_bytes_max).await {
@@ -153,20 +153,20 @@ where
         let deadline = self.runtime.now() + Duration::from_millis(self.limits.request_timeout_ms);
         let delivery = self.transport.deliver(self.peer, node, messages);
         let mut delivery = pin!(AssertUnwindSafe(delivery).catch_unwind().fuse());
-        let mut too_late = pin!(reached(&self.runtime, deadline).fuse());
+        let mut timeout = pin!(reached(&self.runtime, deadline).fuse());
         let mut closed = pin!(self.lane.closed().fuse());
         let failed = |why: &str| Err(NetworkError::Unreachable(AnyError::error(why)));
         select_biased! {
             result = delivery => result.unwrap_or_else(|_| failed("the transport has panicked")),
             () = closed => failed("the network was dropped"),
-            () = too_late => failed("the request took longer than request_timeout_ms"),
+            () = timeout => failed("the request took longer than request_timeout_ms"),
         }
     }
 
     async fn back_off(&mut self, failures: u32) {
         // One step of SplitMix64.
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.chance;
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.random;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let pause = backoff(&self.limits, failures, mixed ^ (mixed >> 31));

@@ -1,4 +1,4 @@
-//! Which commands and members fit together. The leader decides by these rules; handles apply them early, and appliers last.
+//! The schema checks for commands and members. The leader enforces them; handles check early, and appliers check last.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -89,7 +89,7 @@ pub(crate) fn snapshot_failure(last: LogId, error: &io::Error, doing: &'static s
 }
 
 impl<C: TypeConfig> MembershipChange<C> {
-    /// The nodes that it gives an address, which include all new members.
+    /// The nodes whose addresses the change sets, which include all new members.
     pub(crate) fn nodes(&self) -> Option<&BTreeMap<C::NodeId, C::Node>> {
         match self {
             Self::AddLearners(nodes) | Self::UpdateNodes(nodes) | Self::Set { nodes, .. } => Some(nodes),

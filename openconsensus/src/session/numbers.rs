@@ -1,4 +1,4 @@
-//! `SessionNumbers`: what a client remembers of its session.
+//! `SessionNumbers`: the client side of a session.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -66,7 +66,7 @@ impl SessionNumbers {
         NumberedWrite { numbers: self, number }
     }
 
-    /// A panic elsewhere does not make the numbers worse.
+    /// Ignores poisoning, because no panic can leave the state inconsistent.
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_answers_that_nobody_wants_may_be_forgotten() {
+    fn oldest_open_advances_only_past_finished_writes() {
         let numbers = SessionNumbers::new(SessionId { after: 7, random: 1 });
         let [first, second, third] = [numbers.begin(), numbers.begin(), numbers.begin()];
         let names = |write: &NumberedWrite<'_>| (write.name().number, write.name().oldest_open);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn one_write_that_hangs_does_not_fill_a_session() {
+    fn hung_write_limits_session_to_half_its_capacity() {
         let numbers = SessionNumbers::new(SessionId::default());
         let hanging = numbers.begin();
         let others = std::iter::repeat_with(|| numbers.has_room()).take_while(|has_room| *has_room);

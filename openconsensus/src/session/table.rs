@@ -1,4 +1,4 @@
-//! `Sessions`: what a state machine remembers of sessions, so that it carries out no write twice.
+//! `Sessions`: the replicated table that deduplicates retried writes (Raft thesis, 6.3).
 
 mod rows;
 
@@ -21,42 +21,44 @@ use super::{SessionId, SessionWrite};
 #[derive(Clone, Debug)]
 pub struct Sessions<C: TypeConfig> {
     sessions: BTreeMap<SessionId, Session<C::Response>>,
-    /// All sessions, by the times of their latest writes.
-    by_use: BTreeSet<(LogTime, SessionId)>,
-    /// How many answers they have in all.
-    answers: usize,
-    /// A session that is not here and began after an earlier entry is over.
-    begun_from: Index,
+    /// All sessions, ordered by the timestamp of their latest write.
+    by_last_use: BTreeSet<(LogTime, SessionId)>,
+    /// The number of cached responses in all sessions.
+    slots: usize,
+    /// An unknown session whose `SessionId::after` is below this index counts as expired, because it may have been
+    /// evicted.
+    expired_below: Index,
     /// The highest schema version among the applied commands. It is kept here because every store persists and snapshots these rows.
     schema_version: u32,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct Session<R> {
-    used: LogTime,
+    last_used: LogTime,
     oldest_open: u64,
-    /// How many answers there are in all blocks.
-    answers: usize,
-    /// Those in which the client may still want an answer. So many consecutive writes make one block: [`BLOCK_WRITES`].
+    /// The number of cached responses in all blocks.
+    slots: usize,
+    /// The blocks that hold responses that the client may still request, by sequence number divided by
+    /// [`BLOCK_WRITES`].
     blocks: BTreeMap<u64, Block<R>>,
 }
 
-/// The answers to consecutive writes of a session, which are stored together. A row for each of them would take most of the time of
-/// applying it. A block depends on its own writes only, so it is the same on all nodes.
+/// The responses to consecutive writes of a session, stored as one row. A row per response would dominate the cost of
+/// applying a write. A block depends only on its own writes, so it is identical on all nodes.
 #[derive(Clone, Debug, PartialEq)]
 struct Block<R> {
-    /// When the latest write of the block came, and what was open then.
-    used: LogTime,
+    /// The timestamp of the block's latest write. `oldest_open` is the session's value at that write.
+    last_used: LogTime,
     oldest_open: u64,
-    /// By the numbers of the writes, in ascending order.
-    answers: Vec<(u64, Answer<R>)>,
+    /// Sorted by sequence number.
+    slots: Vec<(u64, Slot<R>)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Answer<R> {
+enum Slot<R> {
     Known(R),
-    /// The command is being applied. The answer will be the response at this place of the batch.
-    Expected(usize),
+    /// The command is being applied. Its response will be at this position among the batch's responses.
+    Pending(usize),
     /// The write was applied, but its response cannot be decoded. Stored bytes are kept for a build that can.
     Unreadable(Option<Box<[u8]>>),
 }
@@ -70,16 +72,16 @@ pub struct SessionRow {
     pub value: Option<Vec<u8>>,
 }
 
-/// What becomes of the commands of a batch, decided before it is applied.
+/// The deduplication decisions for one batch, made before the batch is applied.
 #[derive(Debug)]
-pub(crate) struct Judged<C: TypeConfig> {
-    /// The entries whose commands are not carried out, in order.
+pub(crate) struct Decisions<C: TypeConfig> {
+    /// The entries whose commands must not be applied, in order.
     pub(crate) skipped: Vec<(Index, SessionWrite)>,
-    /// The blocks that have changed, as they are after the batch.
+    /// The changed blocks, in their state after the batch.
     stored: Vec<(BlockId, Block<C::Response>)>,
     removed: BTreeSet<BlockId>,
-    /// Where sessions are over, from which entry on others may begin.
-    begun_from: Option<Index>,
+    /// The new [`Sessions::expired_below`], if the batch evicts a session.
+    expired_below: Option<Index>,
     /// The schema version in use, if the batch raises it.
     schema_version: Option<u32>,
 }
@@ -87,12 +89,12 @@ pub(crate) struct Judged<C: TypeConfig> {
 /// A session and the number of one of its blocks.
 type BlockId = (SessionId, u64);
 
-/// Which blocks a batch has changed so far.
+/// The blocks that the current batch has changed so far.
 #[derive(Debug, Default)]
 struct Changes {
     stored: BTreeSet<BlockId>,
     removed: BTreeSet<BlockId>,
-    has_ended_sessions: bool,
+    has_evictions: bool,
 }
 
 impl Changes {
@@ -104,19 +106,19 @@ impl Changes {
     }
 }
 
-/// So many writes make one block.
+/// The number of sequence numbers per block.
 const BLOCK_WRITES: u64 = 16;
 
-/// [`Sessions::OPEN_WRITES_MAX`], whatever the types of the application are.
+/// [`Sessions::OPEN_WRITES_MAX`], for code that has no `TypeConfig`.
 pub(super) const OPEN_WRITES_MAX: usize = 25_000;
 
 impl<C: TypeConfig> Default for Sessions<C> {
     fn default() -> Self {
         Self {
             sessions: BTreeMap::new(),
-            by_use: BTreeSet::new(),
-            answers: 0,
-            begun_from: 0,
+            by_last_use: BTreeSet::new(),
+            slots: 0,
+            expired_below: 0,
             schema_version: 1,
         }
     }
@@ -145,25 +147,26 @@ impl<C: TypeConfig> Sessions<C> {
     /// [`WriteError::SessionOver`] if the write may have been applied and its response is not available.
     pub fn recall(&self, write: &SessionWrite) -> Result<Option<C::Response>, WriteError<C>> {
         let session = self.sessions.get(&write.session);
-        let is_forgotten = session
-            .map_or(write.session.after < self.begun_from, |session| write.number < session.oldest_open);
-        match session.and_then(|session| session.answer(write.number)) {
-            Some(Answer::Known(response)) => Ok(Some(response.clone())),
-            None if !is_forgotten => Ok(None),
-            Some(Answer::Expected(_) | Answer::Unreadable(_)) | None => Err(WriteError::SessionOver),
+        let is_expired = session
+            .map_or(write.session.after < self.expired_below, |session| write.number < session.oldest_open);
+        match session.and_then(|session| session.slot(write.number)) {
+            Some(Slot::Known(response)) => Ok(Some(response.clone())),
+            None if !is_expired => Ok(None),
+            Some(Slot::Pending(_) | Slot::Unreadable(_)) | None => Err(WriteError::SessionOver),
         }
     }
 
-    /// Decides which commands of `entries` are carried out, and makes room for their answers.
-    pub(crate) fn judge(&mut self, entries: &Entries<C>, version: u32) -> Judged<C> {
+    /// Decides which commands of `entries` to apply, and reserves a slot for the response to each admitted session
+    /// write.
+    pub(crate) fn decide(&mut self, entries: &Entries<C>, version: u32) -> Decisions<C> {
         let schema_version = (self.schema_version < version).then_some(version);
         self.schema_version = self.schema_version.max(version);
         let (mut skipped, mut changes) = (Vec::new(), Changes::default());
-        let mut place = 0;
+        let mut position = 0;
         for entry in entries.iter() {
-            let is_carried_out = match &entry.payload {
+            let is_applied = match &entry.payload {
                 Payload::InSession(command) => {
-                    let is_admitted = self.admits(entry.stamp(), &command.write, place, &mut changes);
+                    let is_admitted = self.admits(entry.stamp(), &command.write, position, &mut changes);
                     if !is_admitted {
                         skipped.push((entry.log_id.index, command.write));
                     }
@@ -172,72 +175,73 @@ impl<C: TypeConfig> Sessions<C> {
                 Payload::Command(_) => true,
                 Payload::Blank | Payload::Membership(_) => false,
             };
-            place += usize::from(is_carried_out);
+            position += usize::from(is_applied);
         }
-        let Changes { stored, removed, has_ended_sessions } = changes;
+        let Changes { stored, removed, has_evictions } = changes;
         let block = |id: BlockId| Some((id, self.sessions.get(&id.0)?.blocks.get(&id.1)?.clone()));
         let stored = stored.into_iter().filter_map(block).collect();
-        let begun_from = has_ended_sessions.then_some(self.begun_from);
-        Judged { skipped, stored, removed, begun_from, schema_version }
+        let expired_below = has_evictions.then_some(self.expired_below);
+        Decisions { skipped, stored, removed, expired_below, schema_version }
     }
 
-    /// Whether the write is carried out. If so, its session expects the response at this place.
-    fn admits(&mut self, at: Stamp, write: &SessionWrite, place: usize, changes: &mut Changes) -> bool {
-        while let Some((used, id)) = self.by_use.first().copied()
-            && used + Self::IDLE <= at.time
+    /// Whether to apply `write`. If so, reserves a slot for its response, which will be at `position` among the batch's
+    /// responses.
+    fn admits(&mut self, at: Stamp, write: &SessionWrite, position: usize, changes: &mut Changes) -> bool {
+        while let Some((last_used, id)) = self.by_last_use.first().copied()
+            && last_used + Self::IDLE <= at.time
         {
-            self.forget(id, changes);
+            self.evict(id, changes);
         }
         let id = write.session;
         if write.number == 0 || at.log_id.index <= id.after {
             return false;
         }
         let session = match self.sessions.entry(id) {
-            Entry::Vacant(_) if id.after < self.begun_from => return false,
+            Entry::Vacant(_) if id.after < self.expired_below => return false,
             session => session.or_default(),
         };
         let oldest_open = session.oldest_open.max(write.oldest_open.min(write.number));
-        if write.number < oldest_open || session.answer(write.number).is_some() {
+        if write.number < oldest_open || session.slot(write.number).is_some() {
             return false;
         }
         let (block, first_open) = (write.number / BLOCK_WRITES, oldest_open / BLOCK_WRITES);
         let has_old_blocks = session.blocks.first_key_value().is_some_and(|(first, _)| *first < first_open);
-        if Self::OPEN_WRITES_MAX <= session.answers && !has_old_blocks {
+        if Self::OPEN_WRITES_MAX <= session.slots && !has_old_blocks {
             return false;
         }
         session.oldest_open = oldest_open;
-        let before = session.answers;
+        let before = session.slots;
         if has_old_blocks {
             let open = session.blocks.split_off(&first_open);
-            let over = std::mem::replace(&mut session.blocks, open);
-            session.answers -= over.values().map(|block| block.answers.len()).sum::<usize>();
-            changes.remove(id, over);
+            let closed = std::mem::replace(&mut session.blocks, open);
+            session.slots -= closed.values().map(|block| block.slots.len()).sum::<usize>();
+            changes.remove(id, closed);
         }
         let own = session.blocks.entry(block).or_default();
-        session.answers -= own.answers.len();
-        own.expect(at.time, oldest_open, write.number, place);
-        session.answers += own.answers.len();
+        session.slots -= own.slots.len();
+        own.reserve(at.time, oldest_open, write.number, position);
+        session.slots += own.slots.len();
         changes.stored.insert((id, block));
-        self.answers = self.answers + session.answers - before;
-        let used = std::mem::replace(&mut session.used, at.time);
-        self.by_use.remove(&(used, id));
-        while Self::ANSWERS_MAX < self.answers
-            && let Some((_, oldest)) = self.by_use.first().copied()
+        self.slots = self.slots + session.slots - before;
+        let last_used = std::mem::replace(&mut session.last_used, at.time);
+        self.by_last_use.remove(&(last_used, id));
+        while Self::ANSWERS_MAX < self.slots
+            && let Some((_, oldest)) = self.by_last_use.first().copied()
         {
-            self.forget(oldest, changes);
+            self.evict(oldest, changes);
         }
-        // Behind the search for room: it must not end this session itself, whose answer is to be stored yet.
-        self.by_use.insert((at.time, id));
+        // Only after the eviction above, which must not pick this session: its response has yet to be stored.
+        self.by_last_use.insert((at.time, id));
         true
     }
 
-    fn forget(&mut self, id: SessionId, changes: &mut Changes) {
+    fn evict(&mut self, id: SessionId, changes: &mut Changes) {
         let Some(session) = self.sessions.remove(&id) else { return };
-        self.by_use.remove(&(session.used, id));
-        self.answers -= session.answers;
-        self.begun_from = self.begun_from.max(id.after + 1);
+        self.by_last_use.remove(&(session.last_used, id));
+        self.slots -= session.slots;
+        self.expired_below = self.expired_below.max(id.after + 1);
         changes.remove(id, session.blocks);
-        changes.has_ended_sessions = true;
+        changes.has_evictions = true;
     }
 
     /// The response for each command entry of `batch`, in order, given the state machine's `responses` to
@@ -247,30 +251,30 @@ impl<C: TypeConfig> Sessions<C> {
         batch: &ApplyBatch<C>,
         responses: Vec<C::Response>,
     ) -> Vec<Option<C::Response>> {
-        let Some(judged) = batch.judged() else { return responses.into_iter().map(Some).collect() };
-        self.record(judged, &responses);
+        let Some(decisions) = batch.decisions() else { return responses.into_iter().map(Some).collect() };
+        self.record(decisions, &responses);
         let mut responses = responses.into_iter();
-        let mut skipped = judged.skipped.iter().peekable();
+        let mut skipped = decisions.skipped.iter().peekable();
         let commands = batch.entries().iter().filter(|entry| entry.payload.command().is_some());
         commands
             .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
-                Some((_, write)) => match self.sessions.get(&write.session)?.answer(write.number)? {
-                    Answer::Known(response) => Some(response.clone()),
-                    Answer::Expected(_) | Answer::Unreadable(_) => None,
+                Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {
+                    Slot::Known(response) => Some(response.clone()),
+                    Slot::Pending(_) | Slot::Unreadable(_) => None,
                 },
                 None => responses.next(),
             })
             .collect()
     }
 
-    /// Remembers the answers to the commands that were carried out.
-    fn record(&mut self, judged: &Judged<C>, responses: &[C::Response]) {
-        for ((session, number), block) in &judged.stored {
+    /// Fills the reserved slots with the responses of the applied commands.
+    fn record(&mut self, decisions: &Decisions<C>, responses: &[C::Response]) {
+        for ((session, number), block) in &decisions.stored {
             let known = self.sessions.get_mut(session).and_then(|session| session.blocks.get_mut(number));
-            let answers = known.into_iter().flat_map(|block| &mut block.answers);
-            for ((_, known), (_, answer)) in answers.zip(&block.answers) {
-                if let Answer::Expected(place) = answer {
-                    *known = Answer::Known(responses[*place].clone());
+            let slots = known.into_iter().flat_map(|block| &mut block.slots);
+            for ((_, known), (_, slot)) in slots.zip(&block.slots) {
+                if let Slot::Pending(position) = slot {
+                    *known = Slot::Known(responses[*position].clone());
                 }
             }
         }
@@ -279,7 +283,7 @@ impl<C: TypeConfig> Sessions<C> {
 
 impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
     fn eq(&self, other: &Self) -> bool {
-        (self.begun_from, &self.by_use) == (other.begun_from, &other.by_use)
+        (self.expired_below, &self.by_last_use) == (other.expired_below, &other.by_last_use)
             && self.schema_version == other.schema_version
             && self.sessions == other.sessions
     }
@@ -287,31 +291,31 @@ impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
 
 impl<R> Default for Session<R> {
     fn default() -> Self {
-        Self { used: LogTime::ZERO, oldest_open: 0, answers: 0, blocks: BTreeMap::new() }
+        Self { last_used: LogTime::ZERO, oldest_open: 0, slots: 0, blocks: BTreeMap::new() }
     }
 }
 
 impl<R> Session<R> {
-    fn answer(&self, number: u64) -> Option<&Answer<R>> {
-        let answers = &self.blocks.get(&(number / BLOCK_WRITES))?.answers;
-        let at = answers.binary_search_by_key(&number, |(write, _)| *write).ok()?;
-        Some(&answers[at].1)
+    fn slot(&self, number: u64) -> Option<&Slot<R>> {
+        let slots = &self.blocks.get(&(number / BLOCK_WRITES))?.slots;
+        let at = slots.binary_search_by_key(&number, |(write, _)| *write).ok()?;
+        Some(&slots[at].1)
     }
 }
 
 impl<R> Default for Block<R> {
     fn default() -> Self {
-        Self { used: LogTime::ZERO, oldest_open: 0, answers: Vec::new() }
+        Self { last_used: LogTime::ZERO, oldest_open: 0, slots: Vec::new() }
     }
 }
 
 impl<R> Block<R> {
-    /// Another write has come, and expects its answer. Those that nobody wants any more are forgotten.
-    fn expect(&mut self, used: LogTime, oldest_open: u64, number: u64, place: usize) {
-        (self.used, self.oldest_open) = (used, oldest_open);
-        self.answers.retain(|(write, _)| oldest_open <= *write);
-        let at = self.answers.partition_point(|(write, _)| *write < number);
-        self.answers.insert(at, (number, Answer::Expected(place)));
+    /// Reserves a slot for write `number`, and drops the responses that the client can no longer request.
+    fn reserve(&mut self, last_used: LogTime, oldest_open: u64, number: u64, position: usize) {
+        (self.last_used, self.oldest_open) = (last_used, oldest_open);
+        self.slots.retain(|(write, _)| oldest_open <= *write);
+        let at = self.slots.partition_point(|(write, _)| *write < number);
+        self.slots.insert(at, (number, Slot::Pending(position)));
     }
 }
 

@@ -7,7 +7,7 @@ use crate::codec::EntryCodec;
 use crate::entries::Entries;
 use crate::entry::{LogId, Payload, Stamp};
 use crate::membership::MembershipAt;
-use crate::session::{Judged, SessionRow, Sessions};
+use crate::session::{Decisions, SessionRow, Sessions};
 use crate::type_config::TypeConfig;
 
 use super::AppliedState;
@@ -22,8 +22,8 @@ pub struct ApplyBatch<C: TypeConfig> {
     /// The version in use before the batch.
     pub(crate) schema_version_before: u32,
     applied_state: AppliedState<C>,
-    /// What becomes of commands in sessions, if there are any.
-    judged: Option<Arc<Judged<C>>>,
+    /// The deduplication decisions. `None` if the batch does not change the session table.
+    decisions: Option<Arc<Decisions<C>>>,
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
@@ -44,10 +44,10 @@ impl<C: TypeConfig> ApplyBatch<C> {
     ///
     /// If `entries` do not follow `before.last_applied`.
     pub fn in_sessions(before: &AppliedState<C>, entries: Entries<C>, sessions: &mut Sessions<C>) -> Self {
-        Self::begin(before, entries, Some(sessions)).expect("there are sessions")
+        Self::begin(before, entries, Some(sessions)).expect("a session table was given")
     }
 
-    /// An error names a command that belongs to a session where there are none.
+    /// Fails with the log id of a session command if `sessions` is `None`.
     pub(crate) fn begin(
         before: &AppliedState<C>,
         entries: Entries<C>,
@@ -82,14 +82,14 @@ impl<C: TypeConfig> ApplyBatch<C> {
             }
         }
         let schema_version_before = sessions.as_deref().map_or(1, Sessions::schema_version);
-        let judged = match (in_session, sessions) {
+        let decisions = match (in_session, sessions) {
             (None, None) => None,
             (None, Some(sessions)) if schema_version <= sessions.schema_version() => None,
-            (_, Some(sessions)) => Some(Arc::new(sessions.judge(&entries, schema_version))),
+            (_, Some(sessions)) => Some(Arc::new(sessions.decide(&entries, schema_version))),
             (Some(id), None) => return Err(id),
         };
-        commands -= judged.as_ref().map_or(0, |judged| judged.skipped.len());
-        Ok(Self { entries, commands, schema_version, schema_version_before, applied_state, judged })
+        commands -= decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
+        Ok(Self { entries, commands, schema_version, schema_version_before, applied_state, decisions })
     }
 
     /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session
@@ -97,7 +97,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
     ///
     /// Batch boundaries differ between nodes, so use each command's timestamp, never the batch's.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (Stamp, &C::Command)> {
-        let mut skipped = self.judged.as_ref().map_or(&[][..], |judged| &judged.skipped);
+        let mut skipped = self.decisions.as_ref().map_or(&[][..], |decisions| &decisions.skipped);
         let mut entries = self.entries.iter();
         (0..self.commands).map(move |_| {
             loop {
@@ -133,20 +133,20 @@ impl<C: TypeConfig> ApplyBatch<C> {
     ///
     /// None at present. A response that the codec cannot read back is marked as not stored.
     pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
-        Ok(self.judged.as_ref().map_or_else(Vec::new, |judged| judged.rows::<K>(responses)))
+        Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
     }
 
-    /// Whether a command belongs to a session.
+    /// Whether the batch changes the session table.
     pub(crate) fn has_sessions(&self) -> bool {
-        self.judged.is_some()
+        self.decisions.is_some()
     }
 
     pub(crate) fn schema_version(&self) -> u32 {
         self.schema_version
     }
 
-    pub(crate) fn judged(&self) -> Option<&Judged<C>> {
-        self.judged.as_deref()
+    pub(crate) fn decisions(&self) -> Option<&Decisions<C>> {
+        self.decisions.as_deref()
     }
 
     /// Moves `before` to the end of this batch. Shared memberships are cloned only when they change.

@@ -17,7 +17,7 @@ use crate::entry::{Index, LogTime};
 use crate::session::SessionId;
 use crate::type_config::TypeConfig;
 
-use super::{Answer, Block, BlockId, Judged, SessionRow, Sessions};
+use super::{Block, BlockId, Decisions, SessionRow, Sessions, Slot};
 
 const FORMAT_1: u8 = 1;
 const FORMAT_2: u8 = 2;
@@ -26,7 +26,7 @@ const FORMAT_2: u8 = 2;
 const NOT_STORED: u64 = u64::MAX;
 
 // Rows that belong to no session: their last number is 0.
-const BEGUN_FROM: [u8; 24] = [0; 24];
+const EXPIRED_BELOW: [u8; 24] = [0; 24];
 const SCHEMA_VERSION: [u8; 24] = {
     let mut key = [0; 24];
     key[15] = 1;
@@ -59,7 +59,7 @@ impl<C: TypeConfig> Sessions<C> {
                 }
             }
             match key {
-                BEGUN_FROM => sessions.begun_from = number(&mut value)?,
+                EXPIRED_BELOW => sessions.expired_below = number(&mut value)?,
                 SCHEMA_VERSION => {
                     sessions.schema_version = u32::try_from(number(&mut value)?).unwrap_or(u32::MAX);
                     C::SCHEMA.check_reads(sessions.schema_version).map_err(CodecError::into_unsupported)?;
@@ -67,26 +67,27 @@ impl<C: TypeConfig> Sessions<C> {
                 key => sessions.insert(block_id(key)?, decode_block::<C, K>(value)?),
             }
         }
-        sessions.by_use = sessions.sessions.iter().map(|(id, session)| (session.used, *id)).collect();
+        sessions.by_last_use =
+            sessions.sessions.iter().map(|(id, session)| (session.last_used, *id)).collect();
         Ok(sessions)
     }
 
     fn insert(&mut self, (id, number): BlockId, block: Block<C::Response>) {
         let session = self.sessions.entry(id).or_default();
-        session.used = session.used.max(block.used);
+        session.last_used = session.last_used.max(block.last_used);
         session.oldest_open = session.oldest_open.max(block.oldest_open);
-        session.answers += block.answers.len();
-        self.answers += block.answers.len();
+        session.slots += block.slots.len();
+        self.slots += block.slots.len();
         session.blocks.insert(number, block);
     }
 }
 
-impl<C: TypeConfig> Judged<C> {
+impl<C: TypeConfig> Decisions<C> {
     /// The rows that the batch changes.
     pub(crate) fn rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> Vec<SessionRow> {
         let mut rows: Vec<_> =
             self.removed.iter().map(|id| SessionRow { key: key(*id), value: None }).collect();
-        rows.extend(self.begun_from.map(|index| single(BEGUN_FROM, FORMAT_1, index)));
+        rows.extend(self.expired_below.map(|index| single(EXPIRED_BELOW, FORMAT_1, index)));
         rows.extend(self.schema_version.map(|version| single(SCHEMA_VERSION, FORMAT_2, version.into())));
         for (id, block) in &self.stored {
             rows.push(SessionRow { key: key(*id), value: Some(encode_block::<C, K>(block, responses)) });
@@ -96,10 +97,11 @@ impl<C: TypeConfig> Judged<C> {
 }
 
 impl SessionRow {
-    /// A table with this schema version, in which every session that began before the entry `begun_from` has expired.
-    pub(crate) fn first_rows(begun_from: Index, schema_version: u32) -> Vec<Self> {
+    /// The rows of a table with this schema version, in which every session that began before entry `expired_below` has
+    /// expired.
+    pub(crate) fn first_rows(expired_below: Index, schema_version: u32) -> Vec<Self> {
         let version = (1 < schema_version).then(|| single(SCHEMA_VERSION, FORMAT_2, schema_version.into()));
-        [single(BEGUN_FROM, FORMAT_1, begun_from)].into_iter().chain(version).collect()
+        [single(EXPIRED_BELOW, FORMAT_1, expired_below)].into_iter().chain(version).collect()
     }
 }
 
@@ -112,18 +114,18 @@ fn encode_block<C: TypeConfig, K: EntryCodec<C>>(
     block: &Block<C::Response>,
     responses: &[C::Response],
 ) -> Vec<u8> {
-    let mut value = Vec::with_capacity(32 + 32 * block.answers.len());
+    let mut value = Vec::with_capacity(32 + 32 * block.slots.len());
     value.push(FORMAT_1);
-    value.extend(block.used.as_millis().to_le_bytes());
+    value.extend(block.last_used.as_millis().to_le_bytes());
     value.extend(block.oldest_open.to_le_bytes());
-    for (number, answer) in &block.answers {
+    for (number, slot) in &block.slots {
         value.extend(number.to_le_bytes());
         value.extend(NOT_STORED.to_le_bytes());
         let start = value.len();
-        let is_stored = match answer {
-            Answer::Known(response) => append_response::<C, K>(response, &mut value),
-            Answer::Expected(place) => append_response::<C, K>(&responses[*place], &mut value),
-            Answer::Unreadable(bytes) => {
+        let is_stored = match slot {
+            Slot::Known(response) => append_response::<C, K>(response, &mut value),
+            Slot::Pending(position) => append_response::<C, K>(&responses[*position], &mut value),
+            Slot::Unreadable(bytes) => {
                 bytes.as_ref().inspect(|bytes| value.extend_from_slice(bytes)).is_some()
             }
         };
@@ -149,22 +151,22 @@ fn append_response<C: TypeConfig, K: EntryCodec<C>>(response: &C::Response, out:
 }
 
 fn decode_block<C: TypeConfig, K: EntryCodec<C>>(mut value: Bytes) -> io::Result<Block<C::Response>> {
-    let (used, oldest_open) = (LogTime::from_millis(number(&mut value)?), number(&mut value)?);
-    let mut answers = Vec::new();
+    let (last_used, oldest_open) = (LogTime::from_millis(number(&mut value)?), number(&mut value)?);
+    let mut slots = Vec::new();
     while !value.is_empty() {
         let write = number(&mut value)?;
-        let answer = match number(&mut value)? {
-            NOT_STORED => Answer::Unreadable(None),
+        let slot = match number(&mut value)? {
+            NOT_STORED => Slot::Unreadable(None),
             length if length <= value.len() as u64 => {
                 let bytes = value.split_to(length as usize);
                 let response = K::decode_response(bytes.clone()).inspect_err(warn_once);
-                response.map_or_else(|_| Answer::Unreadable(Some(bytes[..].into())), Answer::Known)
+                response.map_or_else(|_| Slot::Unreadable(Some(bytes[..].into())), Slot::Known)
             }
             _ => return Err(corrupt("it is truncated")),
         };
-        answers.push((write, answer));
+        slots.push((write, slot));
     }
-    Ok(Block { used, oldest_open, answers })
+    Ok(Block { last_used, oldest_open, slots })
 }
 
 /// The cause is the response type, so every write would repeat the warning.
@@ -184,8 +186,8 @@ fn number(value: &mut Bytes) -> io::Result<u64> {
 
 fn key((session, block): BlockId) -> [u8; 24] {
     let mut key = [0; 24];
-    for (place, number) in key.chunks_exact_mut(8).zip([session.after, session.random, block + 1]) {
-        place.copy_from_slice(&number.to_be_bytes());
+    for (position, number) in key.chunks_exact_mut(8).zip([session.after, session.random, block + 1]) {
+        position.copy_from_slice(&number.to_be_bytes());
     }
     key
 }

@@ -1,4 +1,4 @@
-//! Tests of what is remembered of sessions.
+//! Tests of the session table.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use crate::session::SessionCommand;
 use crate::storage::AppliedState;
 use crate::testing::{Plain, U64};
 
-/// A state machine that answers each command with how many it has carried out, and a disk for its rows.
+/// A state machine that responds with the number of commands it has applied, and stores its session rows.
 #[derive(Default)]
 struct Node {
     applied: AppliedState<U64>,
     sessions: Sessions<U64>,
     rows: BTreeMap<[u8; 24], Vec<u8>>,
-    carried_out: Vec<u64>,
+    commands: Vec<u64>,
 }
 
 impl Node {
@@ -23,8 +23,8 @@ impl Node {
         let batch = ApplyBatch::in_sessions(&self.applied, entries, &mut self.sessions);
         let mut responses = Vec::new();
         for (_, command) in batch.commands() {
-            self.carried_out.push(*command);
-            responses.push(self.carried_out.len() as u64);
+            self.commands.push(*command);
+            responses.push(self.commands.len() as u64);
         }
         assert_eq!(responses.len(), batch.commands_len());
         for SessionRow { key, value } in batch.session_rows::<Plain>(&responses).unwrap() {
@@ -55,7 +55,7 @@ fn entry(index: Index, seconds: u64, write: SessionWrite, command: u64) -> Entry
 }
 
 /// Applies one write, as the next entry.
-fn one(node: &mut Node, seconds: u64, write: SessionWrite, command: u64) -> Option<u64> {
+fn apply_one(node: &mut Node, seconds: u64, write: SessionWrite, command: u64) -> Option<u64> {
     let index = node.applied.last_applied.index + 1;
     let outcomes = node.apply(vec![entry(index, seconds, write, command)].into());
     node.restart();
@@ -63,92 +63,99 @@ fn one(node: &mut Node, seconds: u64, write: SessionWrite, command: u64) -> Opti
 }
 
 #[test]
-fn a_write_that_comes_again_is_answered_as_before() {
+fn retry_gets_the_original_response() {
     let mut node = Node::default();
-    assert_eq!(one(&mut node, 0, write(0, 1, 1, 1), 70), Some(1));
-    assert_eq!(one(&mut node, 0, write(0, 1, 2, 1), 71), Some(2));
-    assert_eq!(one(&mut node, 1, write(0, 1, 1, 1), 70), Some(1));
-    assert_eq!(one(&mut node, 1, write(0, 2, 1, 1), 72), Some(3), "another session has numbers of its own");
-    assert_eq!(one(&mut node, 1, write(0, 1, 3, 3), 73), Some(4));
-    assert_eq!(one(&mut node, 1, write(0, 1, 2, 2), 71), None, "the client has said that it needs no answer");
-    assert_eq!(node.carried_out, [70, 71, 72, 73]);
+    assert_eq!(apply_one(&mut node, 0, write(0, 1, 1, 1), 70), Some(1));
+    assert_eq!(apply_one(&mut node, 0, write(0, 1, 2, 1), 71), Some(2));
+    assert_eq!(apply_one(&mut node, 1, write(0, 1, 1, 1), 70), Some(1));
+    assert_eq!(
+        apply_one(&mut node, 1, write(0, 2, 1, 1), 72),
+        Some(3),
+        "each session has its own sequence numbers"
+    );
+    assert_eq!(apply_one(&mut node, 1, write(0, 1, 3, 3), 73), Some(4));
+    assert_eq!(apply_one(&mut node, 1, write(0, 1, 2, 2), 71), None, "the client has released this response");
+    assert_eq!(node.commands, [70, 71, 72, 73]);
 }
 
 #[test]
-fn two_requests_for_one_write_in_one_batch_have_one_effect_and_one_answer() {
+fn duplicates_in_one_batch_are_applied_once() {
     let mut node = Node::default();
     let entries = (1..=3).map(|index| entry(index, 0, write(0, 1, 1, 1), 70)).collect::<Vec<_>>();
     assert_eq!(node.apply(entries.into()), [Some(1); 3]);
 }
 
-/// A late copy of the first write of a session must not begin the session anew.
+/// A delayed copy of a session's first write must not revive the session.
 #[test]
-fn a_session_that_is_over_does_not_begin_again() {
+fn expired_session_is_not_revived() {
     let mut node = Node::default();
-    assert_eq!(one(&mut node, 0, write(0, 1, 1, 1), 70), Some(1));
-    assert_eq!(one(&mut node, 3599, write(0, 1, 1, 1), 70), Some(1));
-    assert_eq!(one(&mut node, 3600, write(0, 1, 1, 1), 70), None);
-    assert_eq!(one(&mut node, 3600, write(0, 9, 1, 1), 71), None, "nobody can know that it is new");
-    assert_eq!(one(&mut node, 3600, write(1, 9, 1, 1), 72), Some(2));
+    assert_eq!(apply_one(&mut node, 0, write(0, 1, 1, 1), 70), Some(1));
+    assert_eq!(apply_one(&mut node, 3599, write(0, 1, 1, 1), 70), Some(1));
+    assert_eq!(apply_one(&mut node, 3600, write(0, 1, 1, 1), 70), None);
+    assert_eq!(
+        apply_one(&mut node, 3600, write(0, 9, 1, 1), 71),
+        None,
+        "indistinguishable from an evicted session"
+    );
+    assert_eq!(apply_one(&mut node, 3600, write(1, 9, 1, 1), 72), Some(2));
 }
 
 #[test]
-fn a_session_cannot_have_begun_after_its_own_entry() {
+fn session_cannot_start_after_its_own_entry() {
     let mut node = Node::default();
-    assert_eq!(one(&mut node, 0, write(1, 1, 1, 1), 70), None);
+    assert_eq!(apply_one(&mut node, 0, write(1, 1, 1, 1), 70), None);
 }
 
 #[test]
-fn the_session_that_was_not_used_for_the_longest_time_makes_room() {
+fn least_recently_used_session_is_evicted() {
     let mut node = Node::default();
     let count = Sessions::<U64>::ANSWERS_MAX as u64;
     // Each session has a hundred writes.
     let all = (0..count).map(|at| entry(at + 1, at / 1000, write(at / 100, 1, at % 100 + 1, 1), at));
     assert!(node.apply(all.collect::<Vec<_>>().into()).iter().all(Option::is_some));
     assert_eq!(
-        one(&mut node, count / 1000, write(0, 1, 101, 101), 0),
+        apply_one(&mut node, count / 1000, write(0, 1, 101, 101), 0),
         Some(count + 1),
-        "now it was used lately"
+        "the session is now the most recently used"
     );
     assert_eq!(node.rows.len() as u64, count / 100 * 7 - 6, "a hundred writes are in seven blocks");
     let last = count / 100 - 1;
     let more = (0..100).map(|at| entry(count + 2 + at, count / 1000, write(last, 1, 101 + at, 1), at));
     assert!(node.apply(more.collect::<Vec<_>>().into()).iter().all(Option::is_some));
-    assert_eq!(one(&mut node, count / 1000, write(1, 1, 100, 1), 0), None, "it has made room");
-    assert_eq!(one(&mut node, count / 1000, write(0, 1, 101, 101), 0), Some(count + 1));
+    assert_eq!(apply_one(&mut node, count / 1000, write(1, 1, 100, 1), 0), None, "the session was evicted");
+    assert_eq!(apply_one(&mut node, count / 1000, write(0, 1, 101, 101), 0), Some(count + 1));
 }
 
-/// All sessions were used in the same millisecond, and the one that writes has the lowest name. It made room by itself: its answer was
-/// stored and not remembered, so a node that was started again carried out what the others refused.
+/// All sessions were last used in the same millisecond, and the writing one has the lowest id. If it evicted itself,
+/// its response would be stored but missing from memory, and a restarted node would diverge from the others.
 #[test]
-fn a_session_does_not_make_room_by_itself() {
+fn session_does_not_evict_itself() {
     let mut node = Node::default();
     let count = Sessions::<U64>::ANSWERS_MAX as u64;
     let all = (0..count).map(|at| entry(at + 1, 7, write(0, 100 + at / 10_000, at % 10_000 + 1, 1), at));
     node.apply(all.collect::<Vec<_>>().into());
-    assert_eq!(one(&mut node, 7, write(0, 1, 1, 1), 0), Some(count + 1));
-    assert_eq!(one(&mut node, 7, write(0, 1, 1, 1), 0), Some(count + 1));
+    assert_eq!(apply_one(&mut node, 7, write(0, 1, 1, 1), 0), Some(count + 1));
+    assert_eq!(apply_one(&mut node, 7, write(0, 1, 1, 1), 0), Some(count + 1));
 }
 
 #[test]
-fn a_client_that_never_says_what_it_has_does_not_fill_the_memory() {
+fn unreleased_responses_are_bounded() {
     let mut node = Node::default();
     let count = Sessions::<U64>::OPEN_WRITES_MAX as u64;
     let all = (1..=count).map(|index| entry(index, 0, write(0, 1, index, 1), index));
     assert!(node.apply(all.collect::<Vec<_>>().into()).iter().all(Option::is_some));
-    assert_eq!(one(&mut node, 0, write(0, 1, count + 1, 1), 0), None);
-    assert_eq!(one(&mut node, 0, write(0, 1, count + 1, 16), 0), Some(count + 1));
+    assert_eq!(apply_one(&mut node, 0, write(0, 1, count + 1, 1), 0), None);
+    assert_eq!(apply_one(&mut node, 0, write(0, 1, count + 1, 16), 0), Some(count + 1));
 }
 
-/// Clients that repeat their writes at random, and two nodes that get the same entries in different batches. One of them is started
-/// again all the time.
+/// Clients retry at random. Two nodes apply the same entries in different batches, and must store the same rows.
 #[test]
-fn whatever_comes_again_is_carried_out_once_and_alike_on_all_nodes() {
+fn random_retries_are_applied_once_on_all_nodes() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
         let [mut steady, mut restarted] = [Node::default(), Node::default()];
         let (mut log, mut seconds) = (Vec::new(), 0);
-        // The latest write of each session, and what was answered to each write.
+        // The latest sequence number of each session.
         let mut latest: BTreeMap<SessionId, u64> = BTreeMap::new();
         for index in 1..=300 {
             seconds += if rng.between(0, 100) == 0 { 3000 } else { rng.between(0, 3) };
@@ -169,27 +176,27 @@ fn whatever_comes_again_is_carried_out_once_and_alike_on_all_nodes() {
                 outcomes.extend(node.apply(log.slice(next..end)));
             }
         }
-        assert_eq!(steady.carried_out, restarted.carried_out, "seed {seed}");
+        assert_eq!(steady.commands, restarted.commands, "seed {seed}");
         steady.restart();
         restarted.restart();
         assert!(steady.rows == restarted.rows, "seed {seed}: the nodes have stored different rows");
-        check_answers(&log, &steady.carried_out, &outcomes, seed);
+        check_responses(&log, &steady.commands, &outcomes, seed);
     }
 }
 
-/// Holds what two nodes have answered against what was carried out.
-fn check_answers(log: &Entries<U64>, carried_out: &[u64], outcomes: &[Vec<Option<u64>>; 2], seed: u64) {
+/// Checks both nodes' responses against the commands that were applied.
+fn check_responses(log: &Entries<U64>, commands: &[u64], outcomes: &[Vec<Option<u64>>; 2], seed: u64) {
     let mut first: BTreeMap<(SessionId, u64), u64> = BTreeMap::new();
-    for (place, entry) in log.iter().enumerate() {
+    for (position, entry) in log.iter().enumerate() {
         let Payload::InSession(in_session) = &entry.payload else { panic!("all are in sessions") };
         let name = (in_session.write.session, in_session.write.number);
-        let carried_out = carried_out.binary_search(&in_session.command).ok().map(|at| at as u64 + 1);
-        if let Some(response) = carried_out {
-            assert_eq!(first.insert(name, response), None, "seed {seed}: {name:?} was carried out twice");
+        let commands = commands.binary_search(&in_session.command).ok().map(|at| at as u64 + 1);
+        if let Some(response) = commands {
+            assert_eq!(first.insert(name, response), None, "seed {seed}: {name:?} was applied twice");
         }
-        // An answer that only one node gives was wanted by nobody any more when the other one had come to it.
-        for response in outcomes.iter().filter_map(|outcomes| outcomes[place]) {
-            assert_eq!(Some(&response), first.get(&name), "seed {seed}: the answer to {name:?}");
+        // One node may lack a response: the client released it later in that node's batch.
+        for response in outcomes.iter().filter_map(|outcomes| outcomes[position]) {
+            assert_eq!(Some(&response), first.get(&name), "seed {seed}: the response to {name:?}");
         }
     }
 }
@@ -203,15 +210,15 @@ fn load(rows: &BTreeMap<[u8; 24], Vec<u8>>) -> std::io::Result<Sessions<U64>> {
 fn an_unreadable_response_stays_deduplicated_and_keeps_its_bytes() {
     for (format, length, response) in [(1, 3, &b"old"[..]), (2, u64::MAX, b"")] {
         let mut node = Node::default();
-        one(&mut node, 0, write(0, 1, 1, 1), 70);
-        one(&mut node, 0, write(0, 2, 1, 1), 71);
+        apply_one(&mut node, 0, write(0, 1, 1, 1), 70);
+        apply_one(&mut node, 0, write(0, 2, 1, 1), 71);
         let row = [&[format], [0, 1, 1, length].map(u64::to_le_bytes).as_flattened(), response].concat();
         node.rows.first_entry().unwrap().insert(row.clone());
         node.sessions = load(&node.rows).unwrap();
-        assert_eq!(one(&mut node, 0, write(0, 1, 1, 1), 70), None);
-        assert_eq!(one(&mut node, 0, write(0, 2, 1, 1), 71), Some(2));
-        assert_eq!(one(&mut node, 0, write(0, 1, 2, 1), 72), Some(3));
-        assert_eq!(node.carried_out, [70, 71, 72]);
+        assert_eq!(apply_one(&mut node, 0, write(0, 1, 1, 1), 70), None);
+        assert_eq!(apply_one(&mut node, 0, write(0, 2, 1, 1), 71), Some(2));
+        assert_eq!(apply_one(&mut node, 0, write(0, 1, 2, 1), 72), Some(3));
+        assert_eq!(node.commands, [70, 71, 72]);
         assert!(node.rows.values().next().unwrap().starts_with(&row));
     }
 }
@@ -232,9 +239,9 @@ fn recall_tells_applied_writes_from_new_and_forgotten_ones() {
     let mut node = Node::default();
     let recall = |node: &Node, number| node.sessions.recall(&write(0, 1, number, 1)).ok();
     assert_eq!(recall(&node, 1), Some(None));
-    one(&mut node, 0, write(0, 1, 1, 1), 70);
-    one(&mut node, 0, write(0, 1, 2, 2), 71);
+    apply_one(&mut node, 0, write(0, 1, 1, 1), 70);
+    apply_one(&mut node, 0, write(0, 1, 2, 2), 71);
     assert_eq!([1, 2, 3].map(|number| recall(&node, number)), [None, Some(Some(2)), Some(None)]);
-    one(&mut node, 3600, write(2, 2, 1, 1), 72);
+    apply_one(&mut node, 3600, write(2, 2, 1, 1), 72);
     assert_eq!(recall(&node, 2), None, "the session has expired");
 }
