@@ -661,7 +661,7 @@ fn dev_profile(manifest: &str) -> Vec<&str> {
 /// They had drifted apart, and everything that both workspaces need was compiled twice.
 #[test]
 fn the_workspace_of_the_peers_is_built_like_this_one() {
-    let [ours, theirs] = ["Cargo.toml", "tests/versus/Cargo.toml"].map(read);
+    let [ours, theirs] = ["Cargo.toml", "tests/bench/versus/Cargo.toml"].map(read);
     assert!(3 < dev_profile(&ours).len(), "the profile is not found");
     assert_eq!(dev_profile(&ours), dev_profile(&theirs));
 }

@@ -1,0 +1,280 @@
+//! The engine alone: three nodes in one thread, without tasks, network and disk, beside raft-rs.
+//!
+//! ```sh
+//! cd tests/bench/versus
+//! cargo run --profile fast --bin engine
+//! cargo run --profile fast --bin engine -- --batch 1,256 --payload 16
+//! ```
+//!
+//! Both do the same: a batch of commands is given to the leader, every node stores the entries in a log in memory and says
+//! so, they are committed, and every node hands them to a state machine that counts commands and bytes. Then the next
+//! batch begins. A command is bytes of its own, as it would be if a client had sent it. What is compared is the processor
+//! time for one entry on all three nodes together: there is one thread, and it never waits.
+//!
+//! raft-rs is measured in two ways, of which the better one counts: each command by a call of its own, where
+//! `batch_append` joins the appends that follow, and all commands of a batch in one message. It has a log storage that
+//! takes entries over without cloning them, which the one that comes with it does. Its messages are structures in memory,
+//! as ours are: nothing is encoded.
+//!
+//! With `--groups`, batches go to many groups in turn, so their state is rarely in the CPU cache. A second case then turns off
+//! commit broadcasts on both sides.
+//!
+//! In favour of openconsensus: its nodes share one allocation of the entries of a batch, which is so within one process
+//! only; between machines each node would have one of its own.
+
+#![forbid(unsafe_code)]
+
+mod ours;
+mod theirs;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use clap::{Parser, ValueEnum};
+use openconsensus_bench::{
+    Allocations, Contender, CountingAllocator, Failure, Options, Report, Sample, Spread, Stopwatch,
+    parameters,
+};
+use openconsensus_versus::version_of;
+
+use ours::Ours;
+use theirs::{Mode, Theirs};
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+/// Measure the engine without tasks, network and disk, beside raft-rs
+#[derive(Debug, Parser)]
+struct Args {
+    #[command(flatten)]
+    options: Options,
+    /// Only with so many commands at once
+    #[arg(long, value_delimiter = ',')]
+    batch: Vec<u64>,
+    /// Only with commands of so many bytes
+    #[arg(long, value_delimiter = ',')]
+    payload: Vec<u64>,
+    /// Write to so many groups in turn, and name the result `engine_groups`
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    groups: Option<u32>,
+    /// Measure only this one
+    #[arg(long, value_enum)]
+    only: Option<Which>,
+    /// Only commit so many batches and measure nothing: for a program that counts instructions
+    #[arg(long)]
+    batches: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Which {
+    Openconsensus,
+    /// With commits delayed until the next append
+    OpenconsensusLazyCommit,
+    /// Each command by a call of its own
+    RaftRsEach,
+    /// All commands in one message
+    RaftRsTogether,
+    /// Without commit broadcasts
+    RaftRsLazyCommit,
+}
+
+impl Which {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Openconsensus | Self::OpenconsensusLazyCommit => "openconsensus",
+            Self::RaftRsEach => "raft-rs, calls",
+            Self::RaftRsTogether => "raft-rs, one message",
+            Self::RaftRsLazyCommit => "raft-rs, no commit broadcast",
+        }
+    }
+
+    fn group(self, now: Instant, payload_bytes: u64) -> Box<dyn Group> {
+        match self {
+            Self::Openconsensus => Box::new(Ours::new(now, payload_bytes, Duration::ZERO)),
+            Self::OpenconsensusLazyCommit => Box::new(Ours::new(now, payload_bytes, PAUSE_MAX)),
+            Self::RaftRsEach => Box::new(Theirs::new(now, Mode::Each)),
+            Self::RaftRsTogether => Box::new(Theirs::new(now, Mode::Together)),
+            Self::RaftRsLazyCommit => Box::new(Theirs::new(now, Mode::LazyCommit)),
+        }
+    }
+}
+
+/// How followers learn of a commit, and the contenders that work this way.
+type Pairing = (&'static str, &'static [Which]);
+
+const ONE_GROUP: &[Pairing] =
+    &[("broadcast", &[Which::Openconsensus, Which::RaftRsEach, Which::RaftRsTogether])];
+const MANY_GROUPS: &[Pairing] = &[
+    ("broadcast", &[Which::Openconsensus, Which::RaftRsEach]),
+    ("with the next append", &[Which::OpenconsensusLazyCommit, Which::RaftRsLazyCommit]),
+];
+
+/// How many nodes there are.
+const NODES: u64 = 3;
+
+/// So many entries each node keeps in memory.
+const KEPT_ENTRIES: usize = 65_536;
+
+/// How many batches are committed while allocations are counted.
+const COUNTED_BATCHES: u64 = 100;
+
+/// The most that time advances between two batches of a group, so that a pause of the process causes no election.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// What a state machine has been given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Applied {
+    commands: u64,
+    bytes: u64,
+}
+
+impl Applied {
+    fn count(&mut self, command: &Bytes) {
+        self.commands += 1;
+        self.bytes += command.len() as u64;
+    }
+}
+
+/// Three nodes, of which the first one leads.
+trait Group {
+    /// Commits a batch of commands: when it returns, every node has stored them and the leader has applied them.
+    fn commit(&mut self, now: Instant, template: &[u8], batch: u64);
+
+    /// What each node has applied.
+    fn applied(&self) -> Vec<Applied>;
+}
+
+/// The groups of one contender. Their clock stops while another contender runs.
+struct Measured {
+    groups: Vec<Box<dyn Group>>,
+    now: Instant,
+    template: Vec<u8>,
+    batch: u64,
+    /// The number of batches so far, in all groups.
+    batches: u64,
+    /// How many commands a follower may have yet to apply.
+    lag_max: u64,
+}
+
+impl Measured {
+    fn new(which: Which, groups: u32, payload: u64, batch: u64) -> Self {
+        let now = Instant::now();
+        let is_lazy = matches!(which, Which::OpenconsensusLazyCommit | Which::RaftRsLazyCommit);
+        let mut measured = Self {
+            groups: (0..groups).map(|_| which.group(now, payload)).collect(),
+            now,
+            template: vec![7; payload as usize],
+            batch,
+            batches: 0,
+            lag_max: if is_lazy { batch } else { 0 },
+        };
+        // The first entries meet empty queues that have to grow.
+        measured.run(|batches, _| batches * batch < KEPT_ENTRIES as u64 / 4);
+        measured
+    }
+
+    /// Commits batches while `goes_on` says so, which is told how many there were and how long they took.
+    fn run(&mut self, goes_on: impl Fn(u64, Duration) -> bool) -> u64 {
+        let step_max = PAUSE_MAX / self.groups.len() as u32;
+        let (start, mut elapsed, before) = (Instant::now(), Duration::ZERO, self.batches);
+        while goes_on(self.batches - before, elapsed) {
+            let turn = self.batches as usize % self.groups.len();
+            self.groups[turn].commit(self.now, &self.template, self.batch);
+            self.batches += 1;
+            let previous = std::mem::replace(&mut elapsed, start.elapsed());
+            self.now += (elapsed - previous).min(step_max);
+        }
+        (self.batches - before) * self.batch
+    }
+
+    fn assert_applied(&self) {
+        for (turn, group) in (0..).zip(&self.groups) {
+            let commands = self.batches.saturating_sub(turn).div_ceil(self.groups.len() as u64) * self.batch;
+            for (applied, lag_max) in group.applied().iter().zip([0, self.lag_max, self.lag_max]) {
+                let expected = commands.saturating_sub(lag_max)..=commands;
+                assert!(expected.contains(&applied.commands), "{applied:?}, expected {expected:?}");
+                assert_eq!(applied.bytes, applied.commands * self.template.len() as u64);
+            }
+        }
+    }
+
+    fn measure(&mut self, time: Duration) -> Sample {
+        let watch = Stopwatch::start();
+        let commands = self.run(|_, elapsed| elapsed < time);
+        let elapsed = watch.stop();
+        let counting = Allocations::count();
+        let counted = self.run(|batches, _| batches < COUNTED_BATCHES);
+        let allocations = counting.stop();
+        self.assert_applied();
+        let entries_per_s = commands as f64 / elapsed.wall.as_secs_f64();
+        Sample::new()
+            .with("cpu_ns", elapsed.processor.as_secs_f64() * 1e9 / commands as f64)
+            .with("entries_per_s", entries_per_s)
+            .allocations(counted, allocations)
+    }
+}
+
+/// A command of a client.
+fn command(template: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(template)
+}
+
+fn main() -> Result<(), Failure> {
+    let args = Args::parse();
+    let (name, pairings, count) = match args.groups {
+        Some(groups) => ("engine_groups", MANY_GROUPS, if args.options.smoke { 10 } else { groups }),
+        None => ("engine", ONE_GROUP, 1),
+    };
+    let mut report = Report::new(name, &args.options).version("raft", &version_of("raft"));
+    let time = args.options.duration();
+    for payload in args.options.cases(or(&args.payload, &[16, 256])) {
+        for batch in args.options.cases(or(&args.batch, &[1, 16, 256, 1024])) {
+            for (commits, all) in pairings {
+                let which = all.iter().filter(|which| args.only.is_none_or(|only| only == **which));
+                let groups = which.map(|which| (which.name(), Measured::new(*which, count, payload, batch)));
+                if let Some(exactly) = args.batches {
+                    groups.for_each(|(_, mut group)| {
+                        group.run(|batches, _| batches < exactly);
+                        group.assert_applied();
+                    });
+                    continue;
+                }
+                let contenders =
+                    groups.map(|(name, mut group)| (name, Box::new(move |_| Ok(group.measure(time))) as _));
+                let mut contenders: Vec<Contender<'_>> = contenders.collect();
+                let case = parameters! { groups: u64::from(count), commits: *commits, payload_bytes: payload, batch: batch };
+                report.compare(case, &mut contenders)?;
+            }
+        }
+    }
+    if args.batches.is_none() {
+        report.finish()?;
+        print_ratios(&report);
+    }
+    Ok(())
+}
+
+/// The ratio to the better way of raft-rs, and which one that is.
+fn print_ratios(report: &Report) {
+    for case in &report.cases {
+        let ratio = |theirs: Which| case.ratio(Which::Openconsensus.name(), theirs.name(), "cpu_ns");
+        let ratios = [Which::RaftRsEach, Which::RaftRsTogether, Which::RaftRsLazyCommit];
+        let ratios = ratios.into_iter().filter_map(|theirs| Some((theirs, ratio(theirs)?)));
+        // The better they are, the greater is the part of their time that we take.
+        let closest = ratios.max_by(|(_, one), (_, other)| one.median.total_cmp(&other.median));
+        if let Some((theirs, Spread { median, min, max })) = closest {
+            let parameters: Vec<_> =
+                case.parameters.iter().map(|(name, value)| format!("{name} {value}")).collect();
+            println!(
+                "{}: {median:.2} ({min:.2} to {max:.2}) of the time of {}",
+                parameters.join(", "),
+                theirs.name()
+            );
+        }
+    }
+}
+
+/// What was asked for, or everything.
+fn or<'a>(asked: &'a [u64], all: &'a [u64]) -> &'a [u64] {
+    if asked.is_empty() { all } else { asked }
+}

@@ -1,0 +1,226 @@
+//! A thousand groups on three hosts in memory, beside raft-rs and openraft: what many groups cost where there is neither a disk nor a network.
+//!
+//! ```sh
+//! cd tests/bench/versus
+//! cargo run --profile fast --bin memory_groups
+//! cargo run --profile fast --bin memory_groups -- --groups 1000,10000 --only openconsensus,raft-rs
+//! ```
+//!
+//! Each group has three replicas, and each host leads a third of the groups. All is in one process and shares all its processors. Nobody uses
+//! the groups at first: that shows what an idle replica costs. Then clients write, each one call after the other, to all groups in turn. A write
+//! is answered when a quorum has it and the leader has applied it. At the end every host must have applied all writes.
+//!
+//! All have election timeouts of two seconds and heartbeats every 0.4 s, logs in memory that keep everything, and state machines that count.
+//! Messages share the bytes of commands, and nothing is encoded.
+
+#![forbid(unsafe_code)]
+
+mod clock;
+mod instructions;
+mod openraft;
+mod ours;
+mod raft_rs;
+
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::{Parser, ValueEnum};
+use openconsensus::{AsyncRuntime, TokioRuntime};
+use openconsensus_bench::{
+    Allocations, CountingAllocator, Failure, Options, Report, Sample, Stopwatch, parameters,
+};
+use openconsensus_versus::load::{Client, Payload, Work, load};
+use openconsensus_versus::version_of;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+/// Measure a thousand groups in memory, beside raft-rs and openraft
+#[derive(Debug, Parser)]
+struct Args {
+    #[command(flatten)]
+    options: Options,
+    /// How many groups there are
+    #[arg(long, value_delimiter = ',', default_values_t = [1_000])]
+    groups: Vec<u64>,
+    /// How many clients write at the same time
+    #[arg(long, value_delimiter = ',', default_values_t = [384])]
+    clients: Vec<u64>,
+    /// Measure only these
+    #[arg(long, value_enum, value_delimiter = ',')]
+    only: Vec<Contender>,
+    /// Count instructions with valgrind instead of measuring time
+    #[arg(long)]
+    instructions: bool,
+    /// Run the load of --instructions in this process
+    #[arg(long, hide = true)]
+    counted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Contender {
+    Openconsensus,
+    /// openconsensus with `apply_may_block`
+    ApplyTasks,
+    RaftRs,
+    Openraft,
+}
+
+impl Contender {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Openconsensus => "openconsensus",
+            Self::ApplyTasks => "openconsensus, apply in tasks",
+            Self::RaftRs => "raft-rs",
+            Self::Openraft => "openraft",
+        }
+    }
+
+    fn round(self, groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
+        match self {
+            Self::Openconsensus => round::<ours::Ours<false>>(groups, work, duration),
+            Self::ApplyTasks => round::<ours::Ours<true>>(groups, work, duration),
+            Self::RaftRs => round::<raft_rs::RaftRs>(groups, work, duration),
+            Self::Openraft => round::<openraft::Groups>(groups, work, duration),
+        }
+    }
+
+    fn counted_load(self, groups: u64, clients: u64) -> Result<(), Failure> {
+        match self {
+            Self::Openconsensus => instructions::load::<ours::Ours<false>>(groups, clients),
+            Self::ApplyTasks => instructions::load::<ours::Ours<true>>(groups, clients),
+            Self::RaftRs => instructions::load::<raft_rs::RaftRs>(groups, clients),
+            Self::Openraft => Err("openraft does not run on the simulated clock of --instructions".into()),
+        }
+    }
+}
+
+const PAYLOAD_BYTES: u64 = 256;
+const ELECTION_TIMEOUT_MS: u64 = 2000;
+const HEARTBEAT_INTERVAL_MS: u64 = 400;
+
+/// Three hosts with a replica of each group.
+trait Hosts: Sized {
+    /// The leader of a group.
+    type Leader: Client;
+
+    /// Starts them on the current runtime. Returns when each group has a leader, and those with nothing to do rest, if they can.
+    fn start(groups: u64, runtime: impl AsyncRuntime) -> impl Future<Output = Result<Self, Failure>>;
+
+    fn leaders(&self) -> Vec<Self::Leader>;
+
+    /// How many commands each host has applied.
+    fn applied(&self) -> [u64; 3];
+
+    fn stop(self) -> impl Future<Output = ()>;
+}
+
+fn main() -> Result<(), Failure> {
+    let args = Args::parse();
+    if args.counted {
+        args.only.iter().try_for_each(|contender| contender.counted_load(args.groups[0], args.clients[0]))
+    } else if args.instructions {
+        count_instructions(args)
+    } else {
+        measure_time(args)
+    }
+}
+
+/// One round is enough, because the load is deterministic.
+fn count_instructions(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
+    let all = [Contender::Openconsensus, Contender::ApplyTasks, Contender::RaftRs];
+    let contenders = if only.is_empty() { &all[..] } else { &only };
+    let mut report = Report::new("instructions", &options).version("raft", &version_of("raft"));
+    if options.smoke {
+        // Checks the load without needing valgrind.
+        contenders.iter().try_for_each(|contender| contender.counted_load(10, 4))?;
+        return report.finish();
+    }
+    for groups in groups {
+        for &clients in &clients {
+            let mut samples = Vec::new();
+            for contender in contenders {
+                let argument = contender.to_possible_value().expect("no variant is skipped");
+                let sample =
+                    instructions::count(argument.get_name(), groups, clients, &std::env::temp_dir())?;
+                samples.push((contender.name().into(), vec![sample]));
+            }
+            report.add(parameters! { groups: groups, clients: clients }, samples);
+        }
+    }
+    report.finish()
+}
+
+fn measure_time(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
+    let mut report = Report::new("memory_groups", &options)
+        .version("raft", &version_of("raft"))
+        .version("openraft", &version_of("openraft"));
+    for groups in options.cases(&groups) {
+        let groups = if options.smoke { 10 } else { groups };
+        for clients in options.cases(&clients) {
+            let work = Work { clients, batch: 1, payload_bytes: PAYLOAD_BYTES };
+            let duration = options.duration();
+            let wanted = Contender::value_variants().iter().filter(|it| only.is_empty() || only.contains(it));
+            let mut contenders: Vec<openconsensus_bench::Contender<'_>> = wanted
+                .map(|it| (it.name(), Box::new(move |_| it.round(groups, work, duration)) as _))
+                .collect();
+            let case =
+                parameters! { groups: groups, payload_bytes: work.payload_bytes, clients: work.clients };
+            report.compare(case, &mut contenders)?;
+        }
+    }
+    report.finish()
+}
+
+/// Starts hosts, leaves them alone for a while, lets clients write, and says what it took.
+fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let counting = Allocations::count();
+    let hosts = runtime.block_on(H::start(groups, TokioRuntime))?;
+    let kept_bytes = counting.stop().kept_bytes();
+    let watch = Stopwatch::start();
+    std::thread::sleep(duration);
+    let idle = watch.stop();
+
+    let before = hosts.applied();
+    let leaders = InTurn { leaders: hosts.leaders().into(), writes: Arc::default() };
+    let sample = load(runtime.handle(), leaders.clone(), work, duration)?;
+    let writes = leaders.writes.load(Ordering::Relaxed);
+    wait_until_applied(&hosts, before.map(|before| before + writes))?;
+    runtime.block_on(hosts.stop());
+    Ok(sample
+        .with("idle_replica_kib", kept_bytes as f64 / 1024.0 / (3 * groups) as f64)
+        .with("idle_cpu_percent", 100.0 * idle.processor.as_secs_f64() / idle.wall.as_secs_f64()))
+}
+
+/// Nobody is fast because it does not work. Followers may apply the last writes a moment after they were answered.
+fn wait_until_applied(hosts: &impl Hosts, wanted: [u64; 3]) -> Result<(), Failure> {
+    let latest = Instant::now() + Duration::from_secs(10);
+    while hosts.applied() != wanted {
+        if latest < Instant::now() {
+            return Err(format!("{wanted:?} writes are to be applied, and {:?} are", hosts.applied()).into());
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
+}
+
+/// Writes to one group after the other.
+#[derive(Clone)]
+struct InTurn<L> {
+    leaders: Arc<[L]>,
+    writes: Arc<AtomicU64>,
+}
+
+impl<L: Client> Client for InTurn<L> {
+    async fn write(&self, payload: Payload) -> Result<(), Failure> {
+        let turn = self.writes.fetch_add(1, Ordering::Relaxed) as usize;
+        self.leaders[turn % self.leaders.len()].write(payload).await
+    }
+
+    async fn write_many(&self, _payloads: Vec<Payload>) -> Result<(), Failure> {
+        Err("writes to many groups are single ones".into())
+    }
+}

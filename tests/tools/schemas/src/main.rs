@@ -1,0 +1,87 @@
+//! Generates the code of the protocols. It stands beside their schemas, so that nobody else has to generate it, and a test holds
+//! it against them.
+//!
+//! After a change of a schema:
+//!
+//! ```sh
+//! cd tests/tools/schemas && cargo run
+//! ```
+
+#![forbid(unsafe_code)]
+
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tonic_prost_build::Builder;
+
+/// Generated files and their contents.
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+fn generate() -> Result<Files, Box<dyn Error>> {
+    let builder = tonic_prost_build::configure;
+    // `Bytes` fields are views of the received frame: nothing is copied to take it apart.
+    let raft = builder().bytes(".").codec_path("crate::codec::RequestCodec");
+    let mut kv = builder().btree_map(".").codec_path("crate::proto::LimitedCodec");
+    // What operators see is also printed as JSON.
+    let derive = "#[derive(serde::Serialize, serde::Deserialize)]";
+    for message in
+        ["NodeStatus", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "Latency", "Queues"]
+    {
+        kv = kv.message_attribute(format!(".kv.v1.{message}"), derive);
+    }
+    Ok(vec![
+        compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
+        compile(
+            "network-grpc/proto",
+            "openconsensus/v1/extension.proto",
+            "openconsensus.extension.v1.rs",
+            builder(),
+        )?,
+        compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
+        describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
+        compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
+        compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", builder())?,
+        describe("examples/shards/proto", "api.proto", "shards.api.v1.binpb")?,
+    ])
+}
+
+fn compile(
+    folder: &str,
+    schema: &str,
+    code: &str,
+    builder: Builder,
+) -> Result<(PathBuf, Vec<u8>), Box<dyn Error>> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(folder);
+    let out = tempfile::tempdir()?;
+    builder.out_dir(out.path()).compile_fds(protox::compile([schema], [&folder])?)?;
+    Ok((folder.join(code), fs::read(out.path().join(code))?))
+}
+
+/// The encoded `FileDescriptorSet` that server reflection serves.
+fn describe(directory: &str, schema: &str, output: &str) -> Result<(PathBuf, Vec<u8>), Box<dyn Error>> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(directory);
+    let mut compiler = protox::Compiler::new([&directory])?;
+    compiler.include_imports(true).open_file(schema)?;
+    Ok((directory.join(output), compiler.encode_file_descriptor_set()))
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    for (path, code) in generate()? {
+        fs::write(path, code)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_generated_code_is_what_the_schemas_say() {
+        for (path, code) in generate().unwrap() {
+            let is_equal = fs::read(&path).is_ok_and(|kept| kept == code);
+            assert!(is_equal, "{} is outdated: run `cargo run` in `tests/tools/schemas`", path.display());
+        }
+    }
+}
