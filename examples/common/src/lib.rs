@@ -11,6 +11,7 @@ pub mod export;
 pub mod format;
 pub mod import;
 pub mod logging;
+pub mod metrics;
 pub mod new_directory;
 pub mod outcome;
 pub mod program;

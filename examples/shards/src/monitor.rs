@@ -1,9 +1,9 @@
 //! Watches a host's storage, and serves `/metrics` and `/health`.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use cli_common::metrics::Scrape;
 use hyper::StatusCode;
 use kv::http::{Pages, Reply, reply, text};
 use openconsensus::{Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
@@ -100,11 +100,9 @@ impl<L: Logs> Monitor<L> {
 
     /// The number of series does not grow with the number of regions.
     async fn metrics(&self) -> String {
-        let (mut page, host) = (String::new(), self.server.id());
+        let (mut scrape, host) = (Scrape::default(), self.server.id().to_string());
         let mut gauge = |name: &str, help: &str, value: u64| {
-            // Writing to a string cannot fail.
-            let _ = writeln!(page, "# HELP shards_{name} {help}\n# TYPE shards_{name} gauge");
-            let _ = writeln!(page, "shards_{name}{{host=\"{host}\"}} {value}");
+            scrape.gauge(&format!("shards_{name}"), help, &[("host", &host)], value as f64);
         };
         let nodes: Vec<_> =
             self.server.host().nodes().iter().map(|(_, raft)| raft.metrics().latest()).collect();
@@ -144,7 +142,7 @@ impl<L: Logs> Monitor<L> {
         if let Some(overview) = self.server.overview().await {
             deployment_gauges(&overview, gauge);
         }
-        page
+        scrape.encode()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use cli_common::metrics::Scrape;
 use hyper::StatusCode;
 use metrics_facade::with_local_recorder;
 use openconsensus::Raft;
@@ -12,7 +13,7 @@ use serde_json::json;
 
 use super::health::Health;
 use super::recording::Recording;
-use super::usage::{Usage, write_tls};
+use super::usage::{Usage, add_tls};
 use crate::http::{Pages, Reply, reply, text};
 use crate::service::DiskBytes;
 
@@ -30,11 +31,11 @@ impl Pages for Exposition {
     async fn at(&self, path: &str) -> Reply {
         match path {
             "/metrics" => {
-                let mut page = self.render(self.usage.disk().await);
+                let mut scrape = self.collect(self.usage.disk().await);
                 if let Some(tls) = &self.tls {
-                    write_tls(self.raft.id(), &tls.status().await, &mut page);
+                    add_tls(&mut scrape, self.raft.id(), &tls.status().await);
                 }
-                text(StatusCode::OK, page)
+                text(StatusCode::OK, scrape.encode())
             }
             "/health" => self.health().await,
             "/" => text(StatusCode::OK, PLACES),
@@ -48,14 +49,15 @@ impl Exposition {
         Self { raft, exporter: Mutex::new(MetricsExporter::new()), usage, tls }
     }
 
-    /// Records when somebody asks, and not before: what is told is never older than the last publication.
-    fn render(&self, disk: DiskBytes) -> String {
+    /// Runs the exporter for each scrape, so that the samples are the latest that the node has published.
+    fn collect(&self, disk: DiskBytes) -> Scrape {
         let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
         let recording = Recording::default();
         let metrics = with_local_recorder(&recording, || exporter.record_latest(&self.raft.metrics()));
-        let mut page = recording.text();
-        self.usage.write(metrics.id, disk, &mut page);
-        page
+        let mut scrape = Scrape::default();
+        recording.add_to(&mut scrape);
+        self.usage.add_to(&mut scrape, metrics.id, disk);
+        scrape
     }
 
     async fn health(&self) -> Reply {

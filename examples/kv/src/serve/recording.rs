@@ -1,42 +1,73 @@
-//! `Recording`: what the exporter tells of a node, as text for Prometheus.
+//! `Recording`: a `metrics` recorder that captures one pass of the library's exporter for a scrape.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use metrics_facade::{
-    Counter, CounterFn, Gauge, GaugeFn, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
-};
+use cli_common::metrics::Scrape;
+use metrics_facade::atomics::AtomicU64;
+use metrics_facade::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use openconsensus::export::{SERIES, Series, SeriesKind};
 
-/// Takes in one recording. The exporter tells each value once, and whole, so that nothing has to be remembered between two.
+/// The exporter sets every series once per pass, to an absolute value, so nothing is kept between scrapes.
 #[derive(Default)]
 pub(super) struct Recording {
-    samples: Arc<Samples>,
+    samples: Mutex<BTreeMap<String, Vec<Sample>>>,
 }
 
-/// The lines with samples, by the name that they begin with.
-#[derive(Default)]
-struct Samples(Mutex<BTreeMap<String, String>>);
+struct Sample {
+    key: Key,
+    /// A counter's value, or the bits of a gauge's.
+    value: Arc<AtomicU64>,
+}
 
 impl Recording {
-    /// All that was recorded. The facade knows histograms only as values that it is told one by one, so that buckets, sum and
-    /// count are recorded as series of their own; Prometheus wants them to be one.
-    pub(super) fn text(&self) -> String {
-        let samples = self.samples.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut text = String::new();
+    /// Adds the recorded series to `scrape`. The exporter records a histogram as separate series, which are joined here.
+    pub(super) fn add_to(&self, scrape: &mut Scrape) {
+        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         for Series { name, kind, help, .. } in SERIES {
-            let parts: &[&str] = match kind {
-                SeriesKind::Gauge | SeriesKind::Counter => &[""],
-                SeriesKind::Histogram => &["_bucket", "_sum", "_count"],
-            };
-            let of_series: String =
-                parts.iter().filter_map(|part| samples.get(&format!("{name}{part}")).cloned()).collect();
-            if !of_series.is_empty() {
-                text += &format!("# HELP {name} {help}\n# TYPE {name} {}\n{of_series}", kind.name());
+            let named = |suffix: &str| samples.get(&format!("{name}{suffix}")).into_iter().flatten();
+            match kind {
+                SeriesKind::Gauge => {
+                    named("").for_each(|sample| scrape.gauge(name, help, &sample.labels(), sample.gauge()));
+                }
+                SeriesKind::Counter => named("")
+                    .for_each(|sample| scrape.counter(name, help, &sample.labels(), sample.count() as f64)),
+                SeriesKind::Histogram => {
+                    for sum in named("_sum") {
+                        let labels = sum.labels();
+                        let buckets = named("_bucket").filter_map(|bucket| match &bucket.labels()[..] {
+                            [own @ .., ("le", bound)] if own == labels => {
+                                Some((bound.parse().ok()?, bucket.count()))
+                            }
+                            _ => None,
+                        });
+                        scrape.histogram(name, help, &labels, &buckets.collect::<Vec<_>>(), sum.gauge());
+                    }
+                }
             }
         }
-        text
+    }
+
+    fn register(&self, key: &Key) -> Arc<AtomicU64> {
+        let value = Arc::<AtomicU64>::default();
+        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.entry(key.name().into()).or_default().push(Sample { key: key.clone(), value: value.clone() });
+        value
+    }
+}
+
+impl Sample {
+    fn labels(&self) -> Vec<(&str, &str)> {
+        self.key.labels().map(|label| (label.key(), label.value())).collect()
+    }
+
+    fn count(&self) -> u64 {
+        self.value.load(Ordering::Relaxed)
+    }
+
+    fn gauge(&self) -> f64 {
+        f64::from_bits(self.count())
     }
 }
 
@@ -47,58 +78,15 @@ impl Recorder for Recording {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::from_arc(Arc::new(Sample { key: key.clone(), samples: self.samples.clone() }))
+        Counter::from_arc(self.register(key))
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(Arc::new(Sample { key: key.clone(), samples: self.samples.clone() }))
+        Gauge::from_arc(self.register(key))
     }
 
     fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
-        // The exporter has none.
+        // The exporter does not use the facade's histograms.
         Histogram::noop()
-    }
-}
-
-/// A value that has not been told yet: 0 until then.
-struct Sample {
-    key: Key,
-    samples: Arc<Samples>,
-}
-
-impl Sample {
-    fn write(&self, value: impl Display) {
-        // Prometheus escapes quotes as Rust does.
-        let labels: Vec<_> =
-            self.key.labels().map(|label| format!("{}={:?}", label.key(), label.value())).collect();
-        let name = self.key.name();
-        let mut samples = self.samples.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let lines = samples.entry(name.to_owned()).or_default();
-        // A string takes everything.
-        let _ = writeln!(lines, "{name}{{{}}} {value}", labels.join(","));
-    }
-}
-
-impl CounterFn for Sample {
-    fn increment(&self, value: u64) {
-        self.write(value);
-    }
-
-    fn absolute(&self, value: u64) {
-        self.write(value);
-    }
-}
-
-impl GaugeFn for Sample {
-    fn increment(&self, value: f64) {
-        self.write(value);
-    }
-
-    fn decrement(&self, value: f64) {
-        self.write(-value);
-    }
-
-    fn set(&self, value: f64) {
-        self.write(value);
     }
 }

@@ -1,9 +1,9 @@
-//! What a node takes of its machine and how its clients fare, as samples for Prometheus.
+//! The metrics of a node's resource use, client requests and certificates.
 
-use std::fmt::{Display, Write as _};
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cli_common::metrics::Scrape;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::{GrpcNetwork, TlsStatus};
 use openconsensus_store_common::reserve::Room;
@@ -27,57 +27,42 @@ impl Usage {
         DiskBytes::of(&self.info).await
     }
 
-    /// As it is now.
-    pub(super) fn write(&self, node: u64, disk: DiskBytes, text: &mut String) {
-        let mut gauge = |name: &str, help: &str, samples: &[(&str, Option<u64>)]| {
-            let known = samples.iter().filter_map(|(labels, value)| Some((labels, (*value)?)));
-            let samples: String =
-                known.map(|(labels, value)| format!("{name}{{node=\"{node}\"{labels}}} {value}\n")).collect();
-            if !samples.is_empty() {
-                family(text, name, "gauge", help);
-                text.push_str(&samples);
-            }
-        };
-        let version = format!(",version=\"{}\"", env!("CARGO_PKG_VERSION"));
-        gauge("kv_build_info", "1, with the version of the program", &[(&version, Some(1))]);
+    pub(super) fn add_to(&self, scrape: &mut Scrape, node: u64, disk: DiskBytes) {
+        let id = node.to_string();
+        let label = ("node", id.as_str());
+        let version = [label, ("version", env!("CARGO_PKG_VERSION"))];
+        scrape.gauge("kv_build_info", "1, with the version of the program", &version, 1.0);
         let DiskBytes { log, state, snapshots, free } = disk;
-        let parts = [
-            (",part=\"log\"", Some(log)),
-            (",part=\"state\"", Some(state)),
-            (",part=\"snapshots\"", Some(snapshots)),
-        ];
-        gauge("kv_disk_bytes", "What the files of the node take", &parts);
-        gauge("kv_disk_free_bytes", "Free disk space, excluding the reserve", &[("", free)]);
+        for (part, bytes) in [("log", log), ("state", state), ("snapshots", snapshots)] {
+            scrape.gauge("kv_disk_bytes", "Size of the node's files", &[label, ("part", part)], bytes as f64);
+        }
         let is_in_use = self.info.reserve.room() != Room::Enough;
-        gauge(
-            "kv_disk_reserve_in_use",
-            "1 while the disk is nearly full and the node stores no more data, else 0",
-            &[("", Some(is_in_use.into()))],
-        );
-        gauge("process_resident_memory_bytes", "Resident memory", &[("", resident_bytes())]);
-        gauge("process_open_fds", "Open files and connections", &[("", open_files())]);
-        family(
-            text,
+        let gauges = [
+            ("kv_disk_free_bytes", "Free disk space, excluding the reserve", free),
+            (
+                "kv_disk_reserve_in_use",
+                "1 while the disk is nearly full and the node stores no more data, else 0",
+                Some(is_in_use.into()),
+            ),
+            ("process_resident_memory_bytes", "Resident memory", resident_bytes()),
+            ("process_open_fds", "Open files and connections", open_files()),
+        ];
+        add_gauges(scrape, node, &gauges);
+        scrape.counter(
             "kv_calls_refused_total",
-            "counter",
-            "Calls of other nodes that were refused: wrong address, cluster name, version or certificate",
+            "Calls from other nodes that were rejected: wrong address, cluster name, version or certificate",
+            &[label],
+            self.network.refused_calls().count as f64,
         );
-        // A string takes everything.
-        let _ = writeln!(
-            text,
-            "kv_calls_refused_total{{node=\"{node}\"}} {}",
-            self.network.refused_calls().count
-        );
-        family(text, "kv_requests_total", "counter", "Requests of clients, by how they ended");
-        self.outcomes.write(node, text);
+        self.outcomes.add_to(scrape, node);
     }
 }
 
-/// Appends the gauges of a node with TLS.
-pub(super) fn write_tls(node: u64, status: &TlsStatus, text: &mut String) {
+/// Adds the gauges of a node with TLS.
+pub(super) fn add_tls(scrape: &mut Scrape, node: u64, status: &TlsStatus) {
     let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let has_failed = status.error.is_some() || status.reload_error.is_some();
-    for (name, help, value) in [
+    let gauges = [
         (
             "kv_tls_certificate_expiry_timestamp_seconds",
             "When the node's certificate expires",
@@ -89,16 +74,17 @@ pub(super) fn write_tls(node: u64, status: &TlsStatus, text: &mut String) {
             "1 while a TLS file is invalid, expired or revoked, else 0",
             Some(has_failed.into()),
         ),
-    ] {
-        let Some(value) = value else { continue };
-        family(text, name, "gauge", help);
-        text.push_str(&format!("{name}{{node=\"{node}\"}} {value}\n"));
-    }
+    ];
+    add_gauges(scrape, node, &gauges);
 }
 
-fn family(text: &mut String, name: &str, kind: impl Display, help: &str) {
-    // A string takes everything.
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+/// Adds each (name, help, value) whose value is known.
+fn add_gauges(scrape: &mut Scrape, node: u64, gauges: &[(&str, &str, Option<u64>)]) {
+    for (name, help, value) in gauges {
+        if let Some(value) = value {
+            scrape.gauge(name, help, &[("node", &node.to_string())], *value as f64);
+        }
+    }
 }
 
 /// `None` where the system does not say.
@@ -144,8 +130,9 @@ mod tests {
         let usage = Usage::new(info, network, Outcomes::default());
         let disk = usage.disk().await;
         let in_use = || {
-            let mut text = String::new();
-            usage.write(7, disk, &mut text);
+            let mut scrape = Scrape::default();
+            usage.add_to(&mut scrape, 7, disk);
+            let text = scrape.encode();
             let value = |name: &str| {
                 let series = format!("{name}{{node=\"7\"}} ");
                 let line = text.lines().find_map(|line| line.strip_prefix(series.as_str()));

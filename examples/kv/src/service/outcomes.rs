@@ -1,8 +1,9 @@
 //! How many requests of clients have ended how.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
+
+use cli_common::metrics::Scrape;
 
 use crate::proto::failure::Kind;
 use crate::proto::{Answer, Failure};
@@ -21,17 +22,23 @@ impl Outcomes {
         *outcomes.entry(outcome).or_default() += 1;
     }
 
-    /// As samples for Prometheus.
-    pub fn write(&self, node: u64, text: &mut String) {
+    /// Adds the counts to `scrape`.
+    pub fn add_to(&self, scrape: &mut Scrape, node: u64) {
+        let node = node.to_string();
         for (call, outcomes) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             for (outcome, count) in outcomes {
-                // A string takes everything.
-                let _ = writeln!(
-                    text,
-                    "kv_requests_total{{node=\"{node}\",call=\"{call}\",outcome=\"{outcome}\"}} {count}"
-                );
+                let labels = [("node", node.as_str()), ("call", call), ("outcome", outcome)];
+                scrape.counter("kv_requests_total", "Client requests, by outcome", &labels, *count as f64);
             }
         }
+    }
+
+    /// Appends the counts as Prometheus samples, without a header.
+    #[deprecated(note = "use `add_to`")]
+    pub fn write(&self, node: u64, text: &mut String) {
+        let mut scrape = Scrape::default();
+        self.add_to(&mut scrape, node);
+        text.extend(scrape.encode().split_inclusive('\n').filter(|line| !line.starts_with('#')));
     }
 }
 
