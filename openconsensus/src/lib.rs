@@ -7,15 +7,7 @@
 //! The [`guide`] has a [tutorial](guide::getting_started), a [FAQ](guide::faq) and a [glossary](guide::glossary) that
 //! maps standard Raft terms to this API.
 //!
-//! # The write path
-//!
-//! 1. [`Raft::write`] queues the command. The node takes all queued commands as one batch, up to
-//!    [`Config::uncommitted_bytes_max`].
-//! 2. The leader replicates the batch concurrently with its own fsync (Raft thesis, 10.2.1). Commands that arrive
-//!    meanwhile form the next batch.
-//! 3. Each follower acknowledges after its fsync. The batch commits once it is durable on a quorum.
-//! 4. The state machine applies it, and each response goes to its caller.
-//!
+//! [`Raft::write`] returns once the command is durable on a quorum and applied on this node.
 //! After [`WriteError::Unknown`] a command may still commit, so a retry can apply it twice. A [`Session`] makes writes
 //! exactly-once.
 //!
