@@ -50,7 +50,7 @@ use crate::type_config::TypeConfig;
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use election::priority::Priorities;
-use election::transfer::OpenTransfer;
+use election::transfer::AwaitedTransfer;
 use fingerprint::fingerprint;
 use log::Log;
 use log::clock::LogClock;
@@ -61,10 +61,10 @@ use membership::identity::Joining;
 use quiesce::Activity;
 use read::PendingRead;
 use read::lease::Promise;
-use replication::follower::Heard;
+use replication::follower::LeaderContact;
 use replication::forward::Forwarded;
 use replication::leader::Leader;
-use replication::tick::GivenWay;
+use replication::tick::StallBackoff;
 use schemas::SchemaGate;
 pub(crate) use schemas::Verdict;
 use snapshot::Snapshots;
@@ -88,35 +88,35 @@ pub struct Engine<C: TypeConfig> {
     clock: LogClock,
     writes: Writes<C>,
     snapshots: Snapshots<C>,
-    /// In the order in which they came. Those of a leader are with its role.
+    /// Local reads that wait for a leader or its response, in order of arrival. A leader's are in [`Leader::reads`].
     reads: Vec<PendingRead>,
-    /// What this node has promised to a leader. Not part of its role: neither a later term nor another role undoes it.
+    /// The lease promise to a leader. It is not part of `role`, because it survives changes of role and term.
     promise: Option<Promise<C>>,
-    /// How often it has given up leadership because nothing was committed.
-    given_way: GivenWay,
-    /// What clients of this node want, and its leader was asked for and has not answered.
+    /// Lengthens the commit stall timeout after this node has stepped down because of a stall.
+    stall_backoff: StallBackoff,
+    /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
-    /// Changes of the membership that clients of this node wait for.
+    /// Membership changes that have started, and whose outcome local clients await.
     changes: Vec<PendingChange>,
-    /// Transfers whose outcome this node waits for while it does not lead.
-    open_transfers: Vec<OpenTransfer<C>>,
+    /// Leadership transfers whose outcome this node awaits while it is not the leader.
+    awaited_transfers: Vec<AwaitedTransfer<C>>,
     /// `None` in a group without election priorities.
     priorities: Option<Box<Priorities<C>>>,
     removal: Removal,
-    /// Nodes that are asked who they are before they become members.
+    /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
     schemas: SchemaGate<C>,
-    /// The last one whose messages were refused because they are not for this store, and when.
-    stranger: Option<Box<(Stranger<C>, Instant)>>,
-    /// The last one of them that an event has named, and when.
-    named_stranger: Option<Box<(Stranger<C>, Instant)>>,
-    /// Replies that wait for a write.
+    /// The latest sender whose message was rejected as misaddressed or invalid, and when.
+    rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
+    /// The latest such sender that was logged, and when.
+    logged_rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
+    /// Replies that wait for a write to become durable.
     held_replies: Vec<HeldReply<C>>,
     timers: Timers,
     rng: Rng,
-    /// Numbers campaigns, reads of the log and what is passed on to the leader, so that late answers are recognised.
-    next_number: u64,
-    /// Tells the requests of this node from those before its restart.
+    /// The latest id given to a campaign, log read, snapshot or forwarded request. Ids expose stale responses.
+    last_id: u64,
+    /// A random id that distinguishes this process's forwarded requests from those sent before a restart.
     process: u64,
     counters: Counters,
     effects: Outbox<C>,
@@ -127,22 +127,22 @@ pub struct Engine<C: TypeConfig> {
     activity: Activity,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
-    /// An operator wants this node to start no elections on its own.
+    /// The operator has paused automatic elections.
     elections_paused: bool,
-    /// An operator wants this node to send no periodic heartbeats.
+    /// The operator has paused periodic heartbeats.
     heartbeats_paused: bool,
-    /// The log storage has failed: nothing is said any more.
+    /// The log storage has failed. The engine sends no more messages, and fails all requests.
     failed: bool,
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, next_number, given_way, removal, elections_paused, heartbeats_paused, failed;
+    value: store, term, last_id, stall_backoff, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     part: role, log, writes, snapshots, timers, activity;
-    parts: reads, promise, forwarded, changes, open_transfers, priorities, joining, held_replies;
-    // The chance decides when elections are due, and nothing else after the start. Only people look at strangers, and only state
-    // machines at the time of day. Numbers are counted from that of the process. Only the driver enforces schemas.
-    nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, stranger, named_stranger, process,
+    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
+    // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
+    // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas.
+    nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas
 } }
 
@@ -162,11 +162,11 @@ pub enum WriteHold {
     },
 }
 
-/// What a node is doing, with the state that only this role has.
+/// A node's role, with the state that exists only in that role.
 #[derive(Clone, Debug)]
 enum Role<C: TypeConfig> {
-    /// With the leader of the current term, if it has been heard.
-    Follower(Option<Heard<C>>),
+    /// Holds the leader of the current term, once known.
+    Follower(Option<LeaderContact<C>>),
     PreCandidate(Campaign<C>),
     Candidate(Campaign<C>),
     Leader(Box<Leader<C>>),
@@ -184,8 +184,8 @@ impl<C: TypeConfig> Engine<C> {
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
         let log = Log::recover(&recovered)?;
         let mut rng = Rng::new(recovered.seed);
-        // Answers to reads that were forwarded before a restart must not be taken for answers to new ones.
-        let next_number = rng.next_u64() >> 1;
+        // Ids start at random, so that a response to a request from before a restart matches no new request.
+        let last_id = rng.next_u64() >> 1;
         let promise = Promise::after_start(&config, &recovered, now);
         let snapshots = Snapshots::new(recovered.snapshot, recovered.seed, now);
         let mut engine = Self {
@@ -201,21 +201,21 @@ impl<C: TypeConfig> Engine<C> {
             snapshots,
             reads: Vec::new(),
             promise,
-            given_way: GivenWay::default(),
+            stall_backoff: StallBackoff::default(),
             forwarded: Vec::new(),
             changes: Vec::new(),
-            open_transfers: Vec::new(),
+            awaited_transfers: Vec::new(),
             priorities: None,
             removal: Removal::default(),
             joining: None,
             schemas: SchemaGate::default(),
-            stranger: None,
-            named_stranger: None,
+            rejected_sender: None,
+            logged_rejected_sender: None,
             held_replies: Vec::new(),
             timers: Timers::default(),
             rng,
-            next_number,
-            process: next_number,
+            last_id,
+            process: last_id,
             counters: Counters::default(),
             effects: Outbox::new(),
             dirty: Dirty::All,
@@ -228,7 +228,7 @@ impl<C: TypeConfig> Engine<C> {
         };
         engine.restart_election_timer(now);
         if first_hard_state.is_some() {
-            engine.begin_elected(now);
+            engine.start_first_term(now);
         }
         engine.wake_others();
         engine.check_now();
@@ -244,18 +244,18 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty = Dirty::All;
     }
 
-    /// One transition: `input` happened at `now`. Time must not go back between calls.
+    /// Processes `input`, which happened at `now`. `now` must not decrease between calls.
     pub fn step(&mut self, now: Instant, input: Input<C>) {
         let before = self.before();
         self.clock.tick(now);
         self.effects.state_changed = true;
         self.dirty = self.dirty.max(Dirty::after(&input));
         if self.failed {
-            self.refuse(input);
+            self.fail_input(input);
         } else {
             self.note_activity(now, &input);
             self.dispatch(now, input);
-            self.schedule_owed(now);
+            self.schedule_duties(now);
         }
         self.check_step(now, before);
     }
@@ -265,11 +265,11 @@ impl<C: TypeConfig> Engine<C> {
         match input {
             Input::Timeout => self.on_timeout(now),
             Input::TimeOfDay { time } => self.on_time_of_day(time),
-            Input::LeaderLives { at } => self.on_leader_lives(at),
+            Input::LeaderLives { at } => self.on_leader_host_heartbeat(at),
             Input::HostSilent { host, heard_at } => self.on_host_silent(now, host, heard_at),
             Input::HostDown { host } => self.on_host_down(host),
             Input::HostUp { host } => self.on_host_up(now, host),
-            // That was done before any input is looked at.
+            // `note_activity` has already woken the node.
             Input::Wake => {}
             Input::Receive { from, message } => {
                 self.counters.received.count(&message, message.size_bytes());
@@ -317,8 +317,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// When to step with [`Input::Timeout`] at the latest, unless something else happens before. Stepping earlier does
-    /// no harm. `None` on an idle quiesced leader, and after [`Input::StorageFailed`].
+    /// The latest time at which to step with [`Input::Timeout`]. An earlier timeout is harmless, and any step may
+    /// change the deadline. `None` on an idle quiesced leader, and after [`Input::StorageFailed`].
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next()
     }
@@ -328,7 +328,7 @@ impl<C: TypeConfig> Engine<C> {
         self.log.membership()
     }
 
-    /// Whether writes should be kept back for the time being: [`write_hold`](Self::write_hold) says why.
+    /// Whether the driver should queue writes for now. [`write_hold`](Self::write_hold) gives the reason.
     pub fn holds_writes(&self) -> bool {
         self.write_hold().is_some()
     }
@@ -344,7 +344,7 @@ impl<C: TypeConfig> Engine<C> {
                 Timer::Election => self.on_election_timeout(now),
                 Timer::Tick => self.tick(now),
                 Timer::Read => self.on_read_timeout(now),
-                // What is due is built, or given up, when the effects are taken.
+                // These only trigger a collection of effects, which builds the snapshot or expires the requests.
                 Timer::Snapshot | Timer::Write => {}
                 Timer::Transfer => self.on_transfer_timeout(now),
                 Timer::Commit => self.on_commit_timeout(),
@@ -355,15 +355,15 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     fn on_persisted(&mut self, now: Instant, write: WriteId) {
-        let has_hung = self.hangs_on_its_disk(now);
+        let was_stalled = self.hangs_on_its_disk(now);
         let (term, messages) = (self.term, &mut self.effects.messages);
         self.writes.complete(now, write, &mut self.log, |peer, message| {
-            // What was promised in an earlier term is of no use to anyone now.
+            // A vote or acknowledgement of an earlier term is obsolete.
             if message.term == term {
                 messages.push((peer, message));
             }
         });
-        self.look_at_recovery(now, has_hung);
+        self.log_disk_recovery(now, was_stalled);
         if !self.held_replies.is_empty() {
             let writes = &self.writes;
             let done = self.held_replies.extract_if(.., |held| writes.is_done(held.until));
@@ -378,7 +378,7 @@ impl<C: TypeConfig> Engine<C> {
         self.effects.messages.push((to, Message::new(self.term, body)));
     }
 
-    /// Sends as soon as `until` is durable.
+    /// Sends the message once the write `until` is durable.
     #[inline(always)]
     fn send_after(&mut self, until: WriteId, to: C::NodeId, body: Body<C>) {
         let message = Message::new(self.term, body);
@@ -391,7 +391,7 @@ impl<C: TypeConfig> Engine<C> {
         self.effects.replies.push((request, reply));
     }
 
-    /// Replies as soon as `until` is durable, or `failure` if the storage fails before.
+    /// Sends `reply` once the write `until` is durable, or `failure` if the storage fails first.
     fn reply_after(&mut self, until: WriteId, request: RequestId, reply: Reply<C>, failure: Reply<C>) {
         if self.writes.is_done(until) {
             self.reply(request, reply);
@@ -400,9 +400,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    fn number(&mut self) -> u64 {
-        self.next_number += 1;
-        self.next_number
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint<C>> {

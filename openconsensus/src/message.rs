@@ -23,7 +23,7 @@ pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, S
 pub use transfer::{TransferAnswer, TransferRefusal};
 pub use write::{Condition, WriteAnswer};
 
-/// One message. Its sender and receiver are known to the network that carries it.
+/// A message between two nodes. The network knows its sender and receiver.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -39,13 +39,13 @@ pub struct Message<C: TypeConfig> {
     pub recipient: Recipient,
     /// The sending and receiving nodes, if the network connects [hosts](crate::Host).
     pub between: Option<Between<C>>,
-    /// The current term of the sender, also in a pre-vote: there the term that it would campaign in is one higher.
+    /// The sender's current term. A pre-vote carries it too, and not the next term, in which the sender would campaign.
     pub term: Term,
     /// The payload.
     pub body: Body<C>,
 }
 
-/// What a message says.
+/// The payload of a [`Message`].
 ///
 /// In the Raft paper the first two are RequestVote and its result, the next three AppendEntries and its result;
 /// etcd/raft calls them MsgPreVote/MsgVote, MsgApp and MsgHeartbeat.
@@ -63,7 +63,7 @@ pub struct Message<C: TypeConfig> {
 pub enum Body<C: TypeConfig> {
     /// A candidate asks for a vote, or whether it would get one (Raft paper 5.2, thesis 9.6).
     VoteRequest {
-        /// Pre-vote, vote, or vote in a transfer of leadership.
+        /// Pre-vote, vote, or vote in a leadership transfer.
         kind: VoteKind,
         /// The campaign id, echoed in the response.
         campaign: u64,
@@ -76,7 +76,7 @@ pub enum Body<C: TypeConfig> {
         kind: VoteKind,
         /// As in the request.
         campaign: u64,
-        /// Whether the vote is given.
+        /// Whether the vote is granted.
         granted: bool,
     },
     /// The leader's entries that follow `prev`; with no entries it asks whether `prev` matches.
@@ -99,8 +99,8 @@ pub enum Body<C: TypeConfig> {
         round: u64,
         /// The last committed entry. The receiver adopts it only if its log contains this entry (Log Matching).
         commit: LogId,
-        /// The last entry that the receiver has acknowledged to this leader; [`LogId::ZERO`] where that is none, or is purged
-        /// here. A receiver that lacks it has lost data.
+        /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is none or the
+        /// leader has purged it. A receiver that lacks this entry has lost data.
         matched: LogId,
     },
     /// The response to a `Heartbeat`.
@@ -154,7 +154,7 @@ pub enum Body<C: TypeConfig> {
     ChangeRequest {
         /// As in a `WriteRequest`.
         process: u64,
-        /// As in a `WriteRequest`. Both kinds are counted together.
+        /// As in a `WriteRequest`. Both kinds of request share one sequence.
         number: u64,
         /// What to change. Boxed, because it is large and rare.
         change: Box<MembershipChange<C>>,
@@ -228,7 +228,7 @@ pub enum VoteKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum AppendResult {
-    /// The receiver's log equals the leader's up to `matched`, and is durable up to there.
+    /// The receiver's log durably matches the leader's up to `matched`.
     Matched {
         /// The request's `prev.index` plus its number of entries.
         matched: Index,
@@ -237,28 +237,28 @@ pub enum AppendResult {
     Conflict {
         /// The request's `prev.index`.
         rejected: Index,
-        /// The last entry of the receiver at or before `rejected` whose term is not above that of `prev`: nothing
-        /// between it and `rejected` can match.
+        /// The receiver's last entry at or before `rejected` whose term is at most that of `prev`. No later entry can
+        /// match.
         hint: LogId,
     },
-    /// The sender of the append is not the leader any more: the term of this message says so.
+    /// The append came from a deposed leader. The response carries the later term.
     StaleTerm,
 }
 
-/// No term and no index of any cluster comes so far: a thousand million of them in a second take almost three hundred
-/// years. Whoever says so is broken, and counting on from there could overflow.
+/// The highest valid term or index. At a billion per second, reaching it takes almost 300 years. A higher value comes
+/// from a faulty peer, and counting on from it could overflow.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 
-/// No member of a cluster misses so many terms: with an election every 100 ms that takes 13 years. Whoever took over such a term
-/// would depose its leader, and spread the term to everybody else.
+/// The most terms that a member can have missed: 13 years of elections every 100 ms. A node that adopted a term further
+/// ahead would depose its leader, and spread that term through the cluster.
 pub(crate) const TERM_LEAP_MAX: u64 = 1 << 32;
 
-/// Whether a node that has come to the term `own` can hear of `term` from a cluster that it belongs to.
+/// Whether a node in the term `own` could receive `term` from its own cluster.
 fn is_in_reach(own: Term, term: Term) -> bool {
     term <= own.saturating_add(TERM_LEAP_MAX)
 }
 
-/// Whether some cluster can have come as far as all of these terms and indexes.
+/// Whether all these terms and indexes are in the valid range.
 fn are_possible(numbers: &[u64]) -> bool {
     numbers.iter().all(|number| *number <= NUMBER_MAX)
 }
@@ -268,8 +268,8 @@ fn is_possible(id: LogId) -> bool {
 }
 
 impl<C: TypeConfig> Body<C> {
-    /// Whether only a leader or a candidate says this.
-    pub(crate) fn is_led(&self) -> bool {
+    /// Whether only a leader or a candidate sends this message.
+    pub(crate) fn is_from_leader_or_candidate(&self) -> bool {
         match self {
             Self::VoteRequest { .. }
             | Self::Append { .. }
@@ -304,8 +304,8 @@ impl<C: TypeConfig> Message<C> {
         Self { recipient: Recipient::default(), between: None, term, body }
     }
 
-    /// Whether the cluster of a node in the term `own` can have come as far as the terms and indexes in it, and whether these fit each
-    /// other.
+    /// Whether a correct peer could send this to a node in the term `own`: its terms and indexes are in range, and
+    /// consistent with each other.
     pub(crate) fn is_possible(&self, own: Term) -> bool {
         let is_body_possible = match &self.body {
             Body::VoteRequest { last, .. } => is_possible(*last),
@@ -349,13 +349,14 @@ impl<C: TypeConfig> Message<C> {
         are_possible(&[self.term]) && is_in_reach(own, self.term) && is_body_possible
     }
 
-    /// Whether it must go back the way the question came. Whoever asks who this node is may be of another cluster and have the id of
-    /// a member. And as long as the log here does not name this node, it may begin with addresses of former times.
+    /// Whether this response must return by the route of its request, not to the address in the membership. An identity
+    /// request may come from another cluster that uses the same node id. And a log that does not name this node yet may
+    /// have only outdated addresses.
     pub(crate) fn goes_back(&self) -> bool {
         match self.body {
             Body::IdentityResponse { .. } => true,
             Body::IdentityRequest { .. } => false,
-            _ => self.recipient.cluster.is_none() && !self.body.is_led(),
+            _ => self.recipient.cluster.is_none() && !self.body.is_from_leader_or_candidate(),
         }
     }
 
@@ -370,7 +371,7 @@ impl<C: TypeConfig> Message<C> {
         }
     }
 
-    /// What limits in bytes count for a message besides its entries.
+    /// The size of a message without its entries, for byte limits.
     pub(crate) const OVERHEAD_BYTES: u64 = 64;
 
     /// The message's size for byte limits.

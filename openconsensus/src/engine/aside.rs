@@ -6,12 +6,12 @@ use crate::type_config::TypeConfig;
 use super::{Dirty, Engine};
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether such a message is of the current term, and meant for this store.
+    /// Whether a driver message is from a peer, of the current term, and addressed to this store.
     pub(crate) fn accepts_aside(&self, from: C::NodeId, message: &Message<C>) -> bool {
-        from != self.id && message.term == self.term && self.is_meant(message.recipient, false)
+        from != self.id && message.term == self.term && self.is_recipient(message.recipient, false)
     }
 
-    /// Adds such a message to the next effects, before the appends of any later entry.
+    /// Adds a driver message to the next effects, before the appends of any later entry.
     pub(crate) fn send_aside(&mut self, to: C::NodeId, body: Body<C>) {
         if !self.failed {
             self.dirty = self.dirty.max(Dirty::Outbox);

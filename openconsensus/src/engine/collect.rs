@@ -91,12 +91,12 @@ impl<C: TypeConfig> Engine<C> {
             self.address_messages();
             self.check_step(now, before);
             self.check_now();
-            hand_over(&mut self.effects.reads, &mut effects.reads);
-            hand_over(&mut self.effects.snapshots, &mut effects.snapshots);
-            hand_over(&mut self.effects.leadership, &mut effects.leadership);
+            move_items(&mut self.effects.reads, &mut effects.reads);
+            move_items(&mut self.effects.snapshots, &mut effects.snapshots);
+            move_items(&mut self.effects.leadership, &mut effects.leadership);
         }
-        hand_over(&mut self.effects.messages, &mut effects.messages);
-        hand_over(&mut self.effects.replies, &mut effects.replies);
+        move_items(&mut self.effects.messages, &mut effects.messages);
+        move_items(&mut self.effects.replies, &mut effects.replies);
         effects.state_changed = std::mem::take(&mut self.effects.state_changed);
     }
 
@@ -113,7 +113,8 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty != Dirty::Nothing
     }
 
-    /// A write is durable. That often releases only an acknowledgement, and lets the node commit, apply and evict nothing.
+    /// Marks the state as dirty after a write has become durable, if the node may now commit, apply or evict entries.
+    /// Often the write only releases an acknowledgement.
     pub(super) fn mark_persisted(&mut self) {
         if !self.is_steady
             || self.log.dispatched() < self.log.committed()
@@ -132,7 +133,7 @@ impl<C: TypeConfig> Engine<C> {
             Role::Leader(leader) => {
                 !leader.has_requests(self.log.membership())
                     && self.log.membership_at().log_id.index <= self.log.committed()
-                    && leader.peers.values().all(|peer| peer.leaves_at.is_none())
+                    && leader.peers.values().all(|peer| peer.removal_deadline.is_none())
             }
         };
         is_role_steady && !self.has_requests()
@@ -143,7 +144,7 @@ impl<C: TypeConfig> Engine<C> {
         !(self.reads.is_empty()
             && self.forwarded.is_empty()
             && self.changes.is_empty()
-            && self.open_transfers.is_empty())
+            && self.awaited_transfers.is_empty())
     }
 
     #[inline(never)]
@@ -151,10 +152,10 @@ impl<C: TypeConfig> Engine<C> {
         self.lead(now);
         self.forward_reads(now);
         self.forward_transfers(now);
-        self.give_up_forwarded(now);
-        self.conclude_changes(now);
-        self.look_at_standing();
-        self.tend_snapshots(now);
+        self.expire_forwarded(now);
+        self.resolve_changes(now);
+        self.update_was_member();
+        self.compact(now);
         self.is_steady = self.only_replicates() && !self.may_compact();
     }
 
@@ -171,7 +172,7 @@ impl<C: TypeConfig> Engine<C> {
             }
         }
         if let Role::Leader(leader) = &mut self.role {
-            leader.standstill.track(now, self.log.committed() < self.log.last().index);
+            leader.commit_stall.track(now, self.log.committed() < self.log.last().index);
         }
         if self.log.dispatched() < self.log.committed() {
             effects.apply = self.apply();
@@ -181,7 +182,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.trim_log();
         self.clock.observe(self.log.time());
-        self.schedule_owed(now);
+        self.schedule_duties(now);
     }
 }
 
@@ -194,7 +195,7 @@ fn lend<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
 
 /// Moves all items to the end of `to`, and leaves `from` without memory.
 #[inline]
-fn hand_over<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+fn move_items<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     #[cold]
     fn append<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
         to.append(&mut std::mem::take(from));
@@ -206,7 +207,7 @@ fn hand_over<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     }
 }
 
-/// `to` owns no memory. Both a swap and an assignment, which drops it, would cost a call.
+/// `to` must own no memory. Forgetting it saves the call that a swap, or the drop in an assignment, would cost.
 #[inline]
 fn move_buffer<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     debug_assert_eq!(to.capacity(), 0);

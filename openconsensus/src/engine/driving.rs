@@ -141,7 +141,7 @@
 //!             assert!(messages.is_empty(), "there are no peers");
 //!             self.replies.extend(replies.into_iter().map(|(_request, reply)| reply));
 //!             if let Some(apply) = apply {
-//!                 let last = apply.entries.last().expect("everything is in memory still");
+//!                 let last = apply.entries.last().expect("the entries are still in memory");
 //!                 self.state.extend(apply.entries.iter().filter_map(|entry| entry.payload.command().copied()));
 //!                 self.engine.step(now, Input::Applied { last });
 //!             }
@@ -183,15 +183,15 @@ mod tests {
         std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     }
 
-    /// What this page says.
+    /// The module documentation above.
     fn page() -> String {
         source("engine/driving.rs").lines().filter(|line| line.starts_with("//!")).collect()
     }
 
     /// The public fields of a struct, read from its source.
     fn fields(source: &str, declaration: &str) -> Vec<String> {
-        let (_, body) = source.split_once(declaration).expect("it is declared");
-        let (body, _) = body.split_once("\n}").expect("it ends");
+        let (_, body) = source.split_once(declaration).expect("the struct is declared");
+        let (body, _) = body.split_once("\n}").expect("the struct has a closing brace");
         let named = body.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(':'));
         named.map(|(name, _)| name.to_owned()).collect()
     }
@@ -204,19 +204,19 @@ mod tests {
         for effect in effects {
             assert!(
                 page.contains(&format!("| [`{effect}`](Effects::{effect}) |")),
-                "say what to do with `{effect}`"
+                "the table of effects lacks `{effect}`"
             );
         }
     }
 
     #[test]
-    fn what_the_engine_does_not_look_at_is_named() {
+    fn settings_that_the_engine_ignores_are_listed() {
         let page = page();
         let mut config = fields(&source("config.rs"), "pub struct Config {");
         config.extend(fields(&source("config.rs"), "pub struct Tuning {"));
         config.retain(|name| name != "tuning");
         assert!(20 <= config.len(), "{config:?}");
-        // The configuration has some code of its own for the engine.
+        // The engine reads some settings through methods of the configuration.
         let mut engine = source("config.rs");
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine")];
         while let Some(path) = paths.pop() {
@@ -232,7 +232,7 @@ mod tests {
             let is_named = page.contains(&format!("`{name}`"));
             assert_ne!(
                 is_used, is_named,
-                "the engine looks at `{name}` ({is_used}), or it is left to the driver ({is_named})"
+                "`{name}` must be either read by the engine ({is_used}) or listed as the driver's ({is_named})"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Everything that a driver must do for an engine, and in which order.
+//! The work that an engine asks its driver to do.
 
 use std::ops::Range;
 
@@ -250,9 +250,9 @@ mod tests {
     use super::*;
     use crate::testing::U64;
 
-    /// A driver of one's own may wait when there is nothing to do: what is left out here would be forgotten.
+    /// A custom driver may sleep when `is_empty` is true, and would then lose any field that it overlooks.
     #[test]
-    fn effects_are_empty_when_none_of_their_fields_asks_for_anything() {
+    fn is_empty_checks_every_field() {
         let is_empty = |fill: fn(&mut Effects<U64>)| {
             let mut effects = Effects::default();
             fill(&mut effects);

@@ -1,4 +1,4 @@
-//! Elections: pre-vote, votes, and the timeout that starts them.
+//! Leader election: the election timeout, pre-vote, voting and stepping down.
 
 pub(super) mod priority;
 pub(super) mod transfer;
@@ -15,47 +15,48 @@ use crate::type_config::TypeConfig;
 use super::timer::Timer;
 use super::{Engine, Reply, RequestId, Role, fingerprint, millis};
 
-/// One attempt to be elected. A set of voters, not a number: an answer that comes twice counts once, and answers to
-/// another campaign count nothing.
+/// One round of pre-votes or votes. Responses are kept as sets of voters, so a duplicate counts once. Responses with
+/// another campaign id are ignored.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign<C: TypeConfig> {
     id: u64,
     kind: VoteKind,
-    pub(super) begun: Instant,
+    pub(super) started_at: Instant,
     pub(super) granted: BTreeSet<C::NodeId>,
-    refused: BTreeSet<C::NodeId>,
-    /// The leader that has asked for it, if one has.
+    rejected: BTreeSet<C::NodeId>,
+    /// The leader whose `TimeoutNow` started this campaign, if any.
     pub(super) predecessor: Option<C::NodeId>,
-    /// Of a campaign for votes, who has answered the pre-vote before it; empty if there was none.
-    reached: BTreeSet<C::NodeId>,
-    /// Whether the next timeout has been drawn already, because nothing can come of this campaign.
-    is_hopeless: bool,
+    /// The voters that responded to the preceding pre-vote. Empty if there was none.
+    pre_vote_responders: BTreeSet<C::NodeId>,
+    /// The campaign cannot be won, and the election timer has already been shortened for that.
+    is_unwinnable: bool,
 }
 
 fingerprint! { Campaign<C> {
-    value: id, kind, is_hopeless;
-    past: begun;
+    value: id, kind, is_unwinnable;
+    past: started_at;
     node: predecessor;
-    node_set: granted, refused, reached
+    node_set: granted, rejected, pre_vote_responders
 } }
 
 impl<C: TypeConfig> Campaign<C> {
-    fn new(id: u64, kind: VoteKind, begun: Instant) -> Self {
+    fn new(id: u64, kind: VoteKind, started_at: Instant) -> Self {
         Self {
             id,
             kind,
-            begun,
+            started_at,
             granted: BTreeSet::new(),
-            refused: BTreeSet::new(),
-            reached: BTreeSet::new(),
-            is_hopeless: false,
+            rejected: BTreeSet::new(),
+            pre_vote_responders: BTreeSet::new(),
+            is_unwinnable: false,
             predecessor: None,
         }
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Draws a fresh timeout (Raft paper, 5.2: randomised so that split votes are rare and resolved quickly).
+    /// Draws a new election timeout. It is randomized so that split votes are rare and resolve quickly (Raft paper,
+    /// 5.2).
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
         let low = self.config.election_timeout_ms * 1000;
         let high = self.config.election_timeout_ms_max() * 1000;
@@ -67,16 +68,18 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_resting() {
             return self.wake(now, true);
         }
-        let is_free = !self.elections_paused && !self.is_bound_against(self.id, now);
-        if is_free && self.is_electable(now) {
+        let is_allowed = !self.elections_paused && !self.is_bound_against(self.id, now);
+        if is_allowed && self.is_electable(now) {
             self.campaign(now);
         } else {
-            self.sit_out(now);
+            self.skip_election(now);
         }
     }
 
-    /// No election is to begin: whoever led is silent, and nobody is asked any more. A leader at rest may have been out of reach.
-    fn sit_out(&mut self, now: Instant) {
+    /// Forgets the leader and abandons any campaign, without starting an election.
+    ///
+    /// A follower also wakes its peers, since the leader may have quiesced while this node was unreachable.
+    fn skip_election(&mut self, now: Instant) {
         if let Role::Follower(_) = self.role {
             self.restart_election_timer(now);
             self.wake_others();
@@ -85,22 +88,23 @@ impl<C: TypeConfig> Engine<C> {
         self.step_down(now);
     }
 
-    /// A campaign for votes may still be won: its term is spent already. Pre-votes have cost nothing.
+    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues, since it has already raised the
+    /// term.
     pub(super) fn on_pause_elections(&mut self, now: Instant, paused: bool) {
         self.elections_paused = paused;
         if paused && matches!(self.role, Role::PreCandidate(_)) {
-            self.sit_out(now);
+            self.skip_election(now);
         }
     }
 
-    /// Stickiness (thesis 4.2.3) is over with the knowledge of who leads.
+    /// Forgets the leader, which ends leader stickiness (thesis 4.2.3).
     pub(super) fn on_forget_leader(&mut self, request: RequestId) {
         let has_leases = self.config.lease_clock_drift_ppm_max.is_some();
         let reply = match &mut self.role {
-            // The promise to the leader would hold all the same: nothing may be said that looks otherwise.
+            // The lease promise would still bind this node, so reporting success would mislead the caller.
             Role::Follower(_) if has_leases => Reply::ForgetLeaderFailed(ForgetLeaderError::Leases),
-            Role::Follower(heard) => {
-                *heard = None;
+            Role::Follower(contact) => {
+                *contact = None;
                 Reply::LeaderForgotten
             }
             Role::PreCandidate(_) | Role::Candidate(_) => Reply::LeaderForgotten,
@@ -109,11 +113,11 @@ impl<C: TypeConfig> Engine<C> {
         self.reply(request, reply);
     }
 
-    /// Somebody asks for a campaign that begins with requests of this kind.
+    /// Handles an explicit request to campaign, starting with votes of `kind`.
     pub(super) fn on_campaign(&mut self, now: Instant, kind: VoteKind) {
         match self.role {
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                // Somebody knows better than whoever has said that this node was removed.
+                // The operator overrides a removal notice.
                 self.removal.revoke();
                 if !self.is_electable(now) {
                     return;
@@ -121,7 +125,7 @@ impl<C: TypeConfig> Engine<C> {
                 if self.is_bound_against(self.id, now) {
                     tracing::warn!(
                         name: "raft.campaign_refused", node = %self.id, term = self.term,
-                        "bound by a promise to a leader: no campaign"
+                        "not campaigning: bound by a lease promise to a leader"
                     );
                     self.counters.campaigns_refused += 1;
                     return;
@@ -131,15 +135,16 @@ impl<C: TypeConfig> Engine<C> {
                     VoteKind::Normal | VoteKind::Transfer => self.campaign_for_votes(now, kind),
                 }
             }
-            // Campaigning against oneself would only disturb.
+            // A leader that campaigned would only depose itself.
             Role::Leader(_) => {}
         }
     }
 
-    /// The leader asks this node to take over: no pre-vote, and voters need not doubt that the leader is gone.
+    /// Starts the campaign of a leadership transfer. It skips the pre-vote, and overrides the voters' leader
+    /// stickiness.
     pub(super) fn on_timeout_now(&mut self, now: Instant, from: C::NodeId) {
         let is_from_leader = match &self.role {
-            Role::Follower(heard) => heard.is_none_or(|heard| heard.leader == from),
+            Role::Follower(contact) => contact.is_none_or(|contact| contact.leader == from),
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => false,
         };
         if !is_from_leader {
@@ -151,28 +156,29 @@ impl<C: TypeConfig> Engine<C> {
                 campaign.predecessor = Some(from);
             }
         } else {
-            // The leader need not wait until the time for the transfer is over.
+            // Spares the leader the wait for its transfer timeout.
             self.send(from, Body::TimeoutNowDeclined);
         }
     }
 
-    /// Derived, never remembered: a voter that is not in the middle of replacing its state, and whose disk does not hang.
+    /// Whether this node may campaign: it is a voter that has no removal notice, is not installing a snapshot, and
+    /// whose disk is not stalled. The result is always derived from the current state.
     ///
-    /// A node that the membership in force no longer names may still be needed to commit that very membership (thesis
-    /// 4.2.2): with two voters, of which one is removed, only the removed one may have the entry. So a voter of the
-    /// committed membership is electable too; it does not count its own vote then.
+    /// A node that the effective membership removes may still be needed to commit that membership (thesis 4.2.2). For
+    /// example, if one of two voters is removed, it may be the only one that has the entry. So a voter of the committed
+    /// membership may campaign too, although its own vote does not count.
     pub(super) fn is_electable(&self, now: Instant) -> bool {
         let votes_in = |membership: &Membership<C>| {
             membership.is_voter(self.id) && membership.names(self.id, self.store)
         };
         let is_voter =
             votes_in(self.log.membership()) || votes_in(&self.log.committed_membership().membership);
-        let is_able = self.snapshots.installing.is_none() && !self.hangs_on_its_disk(now);
-        is_voter && !self.removal.is_told() && is_able
+        let is_healthy = self.snapshots.installing.is_none() && !self.hangs_on_its_disk(now);
+        is_voter && !self.removal.is_notified() && is_healthy
     }
 
-    /// Every timeout starts with a pre-vote, also that of a candidate who has already raised its term once: if it is cut
-    /// off, it raises it no further (thesis 9.6).
+    /// Starts with a pre-vote if those are enabled, even on a candidate that has already raised its term. A partitioned
+    /// node therefore stops raising its term (thesis 9.6).
     fn campaign(&mut self, now: Instant) {
         if self.config.tuning.pre_vote {
             self.campaign_for_pre_votes(now);
@@ -182,13 +188,13 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     fn campaign_for_pre_votes(&mut self, now: Instant) {
-        let mut campaign = Campaign::new(self.number(), VoteKind::Pre, now);
+        let mut campaign = Campaign::new(self.next_id(), VoteKind::Pre, now);
         campaign.granted.insert(self.id);
         self.end_role();
         self.role = Role::PreCandidate(campaign);
         self.restart_election_timer(now);
         self.request_votes();
-        self.look_at_votes(now);
+        self.tally_votes(now);
     }
 
     pub(super) fn campaign_for_votes(&mut self, now: Instant, kind: VoteKind) {
@@ -197,20 +203,21 @@ impl<C: TypeConfig> Engine<C> {
         self.voted_for = Some(self.id);
         self.writes.stage_hard_state();
         self.counters.elections_started += 1;
-        // Its own vote counts when it is durable, like any other.
-        self.role = Role::Candidate(Campaign::new(self.number(), kind, now));
+        // The candidate's own vote counts only once it is durable, like any other: see `count_own_vote`.
+        self.role = Role::Candidate(Campaign::new(self.next_id(), kind, now));
         self.restart_election_timer(now);
         self.request_votes();
     }
 
-    /// The group was split off, and this node begins in it. All have voted for its first leader already, and have not saved that yet.
-    pub(super) fn begin_elected(&mut self, now: Instant) {
+    /// Starts the first term of a split-off group. Every member starts with a vote for the designated first leader,
+    /// which it has yet to persist.
+    pub(super) fn start_first_term(&mut self, now: Instant) {
         self.writes.stage_hard_state();
         if self.voted_for == Some(self.id) {
             self.counters.elections_started += 1;
             let others = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
-            // It leads as soon as its own vote is durable. Otherwise it would begin this term a second time after a crash.
-            let campaign = Campaign::new(self.number(), VoteKind::Normal, now);
+            // It leads only once its own vote is durable. Otherwise it could crash and lead this term a second time.
+            let campaign = Campaign::new(self.next_id(), VoteKind::Normal, now);
             self.role = Role::Candidate(Campaign { granted: others, ..campaign });
         }
     }
@@ -222,7 +229,8 @@ impl<C: TypeConfig> Engine<C> {
         let voters: Vec<_> = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
         for voter in voters {
             let body = Body::VoteRequest { kind, campaign: id, last };
-            // The vote for itself must be durable before others are asked: after a crash it could vote twice.
+            // The request waits until the candidate's own vote is durable. Otherwise it could crash and vote twice in
+            // this term.
             self.send_after(self.writes.of_hard_state(), voter, body);
         }
     }
@@ -236,11 +244,11 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Candidate(campaign) = &mut self.role
             && campaign.granted.insert(id)
         {
-            self.look_at_votes(now);
+            self.tally_votes(now);
         }
     }
 
-    /// `term` is the sender's current term; with a pre-vote it asks about the term behind it.
+    /// `term` is the sender's current term. A pre-vote asks about `term + 1`.
     pub(super) fn on_vote_request(
         &mut self,
         now: Instant,
@@ -250,38 +258,39 @@ impl<C: TypeConfig> Engine<C> {
         campaign: u64,
         last: LogId,
     ) {
-        self.tell_if_removed(from, campaign);
-        let refusal = Body::VoteResponse { kind, campaign, granted: false };
-        // A store that is empty may have voted, and acknowledged entries, before it was emptied.
+        self.notify_if_removed(from, campaign);
+        let rejection = Body::VoteResponse { kind, campaign, granted: false };
+        // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         if self.log.membership().is_empty() {
-            return self.send(from, refusal);
+            return self.send(from, rejection);
         }
-        let keeps_to_leader = match kind {
+        let is_bound_to_leader = match kind {
             VoteKind::Pre | VoteKind::Normal => {
-                self.hears_leader_other_than(from, now) || self.is_bound_against(from, now)
+                self.has_leader_other_than(from, now) || self.is_bound_against(from, now)
             }
-            // The leader itself has asked for this election, and has no lease any more.
+            // The leader has requested this election, and has revoked its lease.
             VoteKind::Transfer => false,
         };
-        if term < self.term || keeps_to_leader {
-            return self.send(from, refusal);
+        if term < self.term || is_bound_to_leader {
+            return self.send(from, rejection);
         }
         if self.term < term {
             self.become_follower(now, term);
         }
-        // Raft paper, 5.4.1: the log of who is elected must be at least as up to date, by last term, then index.
+        // Election restriction (Raft paper, 5.4.1): the candidate's log must be at least as up to date as this one. Log
+        // ids compare by term, then index.
         let is_up_to_date = self.log.last() <= last;
         match kind {
-            // A pre-vote changes nothing here, neither vote nor timer.
+            // Granting a pre-vote changes neither the vote nor the election timer.
             VoteKind::Pre => {
-                // Where the disk hangs the vote itself would never come.
+                // With a stalled disk, this node could not persist the real vote.
                 let granted = is_up_to_date && !self.hangs_on_its_disk(now);
                 self.send(from, Body::VoteResponse { kind, campaign, granted });
             }
             VoteKind::Normal | VoteKind::Transfer => {
-                let is_free = self.voted_for.is_none_or(|candidate| candidate == from);
-                if !is_free || !is_up_to_date {
-                    return self.send(from, refusal);
+                let is_allowed = self.voted_for.is_none_or(|candidate| candidate == from);
+                if !is_allowed || !is_up_to_date {
+                    return self.send(from, rejection);
                 }
                 if self.voted_for.is_none() {
                     self.voted_for = Some(from);
@@ -294,20 +303,21 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Thesis 4.2.3: a node that hears from a leader does not help to depose it. A leader that knows that it has a
-    /// quorum does not either. The leader itself may ask: it has lost its leadership without our knowing.
-    fn hears_leader_other_than(&self, from: C::NodeId, now: Instant) -> bool {
+    /// Leader stickiness (thesis 4.2.3): a follower that has recently heard from its leader does not help to depose it,
+    /// and neither does a leader in contact with a quorum. A request from that leader itself is exempt, because it
+    /// shows that the leader has stepped down.
+    fn has_leader_other_than(&self, from: C::NodeId, now: Instant) -> bool {
         match &self.role {
-            Role::Follower(heard) => heard.is_some_and(|heard| {
-                heard.leader != from && now < heard.at + millis(self.config.election_timeout_ms)
+            Role::Follower(contact) => contact.is_some_and(|contact| {
+                contact.leader != from && now < contact.at + millis(self.config.election_timeout_ms)
             }),
             Role::PreCandidate(_) | Role::Candidate(_) => false,
-            // One that has lost its quorum must not keep others from electing another leader.
-            Role::Leader(_) => self.hears_quorum(now),
+            // A leader that has lost its quorum must not block the election of another.
+            Role::Leader(_) => self.has_quorum_contact(now),
         }
     }
 
-    /// Whether this is the campaign under way here.
+    /// Whether `id` is the id of this node's current campaign.
     pub(super) fn is_campaigning(&self, id: u64) -> bool {
         match &self.role {
             Role::PreCandidate(campaign) | Role::Candidate(campaign) => campaign.id == id,
@@ -330,21 +340,21 @@ impl<C: TypeConfig> Engine<C> {
         if granted {
             campaign.granted.insert(from);
         } else {
-            campaign.refused.insert(from);
+            campaign.rejected.insert(from);
         }
-        self.look_at_votes(now);
+        self.tally_votes(now);
     }
 
-    /// Counts the votes. Whose vote counts is for the candidate to decide, by the membership in force here.
-    fn look_at_votes(&mut self, now: Instant) {
+    /// Counts the votes against the candidate's effective membership, which alone decides whose vote counts.
+    fn tally_votes(&mut self, now: Instant) {
         let membership = self.log.membership();
         match &self.role {
             Role::PreCandidate(campaign) => {
                 if membership.is_quorum(|voter| campaign.granted.contains(&voter)) {
-                    let reached = campaign.granted.union(&campaign.refused).copied().collect();
+                    let pre_vote_responders = campaign.granted.union(&campaign.rejected).copied().collect();
                     self.campaign_for_votes(now, VoteKind::Normal);
                     if let Role::Candidate(campaign) = &mut self.role {
-                        campaign.reached = reached;
+                        campaign.pre_vote_responders = pre_vote_responders;
                     }
                 }
             }
@@ -352,26 +362,28 @@ impl<C: TypeConfig> Engine<C> {
                 if membership.is_quorum(|voter| campaign.granted.contains(&voter)) {
                     self.become_leader(now);
                 } else {
-                    self.look_at_refusals(now);
+                    self.retry_if_unwinnable(now);
                 }
             }
             Role::Follower(_) | Role::Leader(_) => {}
         }
     }
 
-    /// A candidate that was refused by so many that nothing can come of its campaign need not wait for the end of its
-    /// timeout. Mostly two nodes have split the vote then, and a third one is dead: whoever has not even answered the
-    /// pre-vote is not waited for. The next timeout is drawn at once, a shorter one. It is a fresh one for each of the
-    /// two (5.2), and the next campaign begins with a pre-vote, which does no harm if a leader has been elected.
-    fn look_at_refusals(&mut self, now: Instant) {
+    /// Retries early if the campaign cannot be won, instead of waiting for the full election timeout.
+    ///
+    /// Typically two candidates have split the vote and the third voter is down, so a voter that did not respond to the
+    /// pre-vote counts as a rejection. Each candidate draws a new, shorter timeout (Raft paper, 5.2). The retry starts
+    /// with a pre-vote, so it is harmless if a leader has been elected meanwhile.
+    fn retry_if_unwinnable(&mut self, now: Instant) {
         let membership = self.log.membership();
         let Role::Candidate(campaign) = &mut self.role else { return };
-        let is_lost = membership.is_lost(|voter| campaign.refused.contains(&voter));
-        let is_hopeless = membership.is_lost(|voter| {
-            campaign.refused.contains(&voter) || voter != self.id && !campaign.reached.contains(&voter)
+        let is_lost = membership.is_lost(|voter| campaign.rejected.contains(&voter));
+        let is_unwinnable = membership.is_lost(|voter| {
+            campaign.rejected.contains(&voter)
+                || voter != self.id && !campaign.pre_vote_responders.contains(&voter)
         });
-        if is_hopeless && !campaign.is_hopeless && !campaign.reached.is_empty() {
-            campaign.is_hopeless = true;
+        if is_unwinnable && !campaign.is_unwinnable && !campaign.pre_vote_responders.is_empty() {
+            campaign.is_unwinnable = true;
             let low = self.config.heartbeat_interval_ms() * 1000;
             let high = self.config.election_timeout_ms * 1000;
             let pause = std::time::Duration::from_micros(self.rng.between(low, high));
@@ -382,19 +394,19 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Leads, or campaigns, no more in this term.
+    /// Stops leading or campaigning, and stays in the current term.
     pub(super) fn step_down(&mut self, now: Instant) {
         self.become_follower(now, self.term);
     }
 
-    /// Follows nobody yet, in `term`.
+    /// Becomes a follower in `term`, with no known leader.
     pub(super) fn become_follower(&mut self, now: Instant, term: Term) {
-        assert!(self.term <= term, "term {} cannot fall to {term}", self.term);
+        assert!(self.term <= term, "term {} cannot decrease to {term}", self.term);
         self.wake(now, false);
         let had_timer = matches!(self.role, Role::Follower(_));
         self.end_role();
         if self.term < term {
-            // Only together with the term: a vote must never be forgotten within its term.
+            // The vote is cleared only when the term changes. A node must never forget its vote within a term.
             self.term = term;
             self.voted_for = None;
             self.writes.stage_hard_state();
@@ -405,13 +417,13 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Ends what belongs to the present role, in the term that it belongs to.
+    /// Cleans up the current role. Call it before changing the term, which the cleanup reports.
     fn end_role(&mut self) {
         if let Role::Leader(_) = self.role {
             self.end_leadership();
         }
         self.cancel_probation();
-        // What was sent to one leader is sent to the next.
+        // Forwarded reads will be sent again, to the next leader.
         self.reads.iter_mut().for_each(|read| read.sent = None);
     }
 }

@@ -11,7 +11,7 @@
 //! | none: entries have no timestamp | [`Input::TimeOfDay`] | the driver has a clock |
 //! | `Tick` | [`Input::Timeout`], at the latest at [`Engine::next_deadline`]; an early one is harmless | none: the driver has a timer |
 //! | `Campaign` | [`Input::Campaign`]: with pre-votes where they are configured | [`Raft::campaign`] |
-//! | `Propose` | [`Input::Write`], answered by [`Reply::Appended`] or [`Reply::NotLeader`] | [`Raft::write`] and [`Raft::write_many`], which return the response of the state machine |
+//! | `Propose` | [`Input::Write`], with the reply [`Reply::Appended`] or [`Reply::NotLeader`] | [`Raft::write`] and [`Raft::write_many`], which return the response of the state machine |
 //! | `ProposeConfChange` | [`Input::ChangeMembership`] | [`Raft::change_membership`], [`Raft::add_learner`], [`Raft::promote`]; return when the change is done |
 //! | `Step` | [`Input::Receive`] | [`Raft::receive`], called by the network |
 //! | `Ready` | [`Engine::take_effects`] | none: the driver executes effects |
@@ -19,7 +19,7 @@
 //! | `ApplyConfChange` | none: a membership takes effect when it is appended, and the engine reads it from its own log (Raft paper, section 6) | none |
 //! | `TransferLeadership` | [`Input::TransferLeadership`], with a reply when it ends | [`Raft::transfer_leadership`] |
 //! | `ForgetLeader` | [`Input::ForgetLeader`] | [`Raft::forget_leader`] |
-//! | `ReadIndex` | [`Input::Read`], answered by [`Reply::ReadReady`]; [`Input::ReadByLease`] for what `ReadOnlyLeaseBased` does | [`Raft::read`] and [`Raft::read_with`], which return when the state machine may be read |
+//! | `ReadIndex` | [`Input::Read`], with the reply [`Reply::ReadReady`]; [`Input::ReadByLease`] for what `ReadOnlyLeaseBased` does | [`Raft::read`] and [`Raft::read_with`], which return when the state machine may be read |
 //! | `Status` | [`Engine::metrics`], and cheap accessors for single values | [`Raft::metrics`], [`Raft::wait`] |
 //! | `ReportUnreachable` | [`Input::Unreachable`] | [`Raft::report_unreachable`], called by the network |
 //! | `ReportSnapshot` | [`Input::SnapshotSent`] | none: the result of [`RaftNetwork::send_snapshot`] |
@@ -36,9 +36,9 @@
 //!
 //! | etcd/raft | here |
 //! | --- | --- |
-//! | `MsgHup` | none: the deadline of an election is inside the engine; [`Input::Campaign`] by hand |
-//! | `MsgBeat` | none: the deadline of the next heartbeats is inside the engine |
-//! | `MsgProp` | [`Input::Write`]; from a follower to its leader [`Body::WriteRequest`], answered by [`Body::WriteResponse`]. Forwarded writes are deduplicated, and the client learns their outcome. A membership change is [`Input::ChangeMembership`], forwarded as [`Body::ChangeRequest`] and [`Body::ChangeResponse`] |
+//! | `MsgHup` | none: the election timer is inside the engine; [`Input::Campaign`] starts an election manually |
+//! | `MsgBeat` | none: the heartbeat timer is inside the engine |
+//! | `MsgProp` | [`Input::Write`]; from a follower to its leader [`Body::WriteRequest`] and [`Body::WriteResponse`]. Forwarded writes are deduplicated, and the client learns their outcome. A membership change is [`Input::ChangeMembership`], forwarded as [`Body::ChangeRequest`] and [`Body::ChangeResponse`] |
 //! | `MsgApp` | [`Body::Append`]; [`Body::Commit`] carries only the commit index and has no response |
 //! | `MsgAppResp` | [`Body::AppendResponse`] |
 //! | `MsgVote` | [`Body::VoteRequest`] with [`VoteKind::Normal`](crate::VoteKind::Normal), or [`VoteKind::Transfer`](crate::VoteKind::Transfer) in a leadership transfer |
@@ -49,7 +49,7 @@
 //! | `MsgUnreachable` | [`Input::Unreachable`] |
 //! | `MsgSnapStatus` | [`Input::SnapshotSent`] |
 //! | `MsgCheckQuorum` | none: a leader checks its quorum at each heartbeat interval |
-//! | `MsgTransferLeader` | [`Input::TransferLeadership`]; from a follower to its leader [`Body::TransferRequest`], answered by [`Body::TransferResponse`] |
+//! | `MsgTransferLeader` | [`Input::TransferLeadership`]; from a follower to its leader [`Body::TransferRequest`] and [`Body::TransferResponse`] |
 //! | `MsgTimeoutNow` | [`Body::TimeoutNow`]; the target may decline with [`Body::TimeoutNowDeclined`] |
 //! | `MsgReadIndex` | [`Input::Read`] and [`Input::ReadByLease`]; from a follower to its leader [`Body::ReadRequest`] |
 //! | `MsgReadIndexResp` | [`Body::ReadResponse`], and to the client [`Reply::ReadReady`] |
@@ -107,7 +107,7 @@ use crate::message::Body;
 mod tests {
     use std::collections::BTreeSet;
 
-    /// What the tables say: the comment at the head of this file.
+    /// The module documentation above, which has the tables.
     fn tables() -> &'static str {
         let source = include_str!("etcd.rs");
         source.split_once("\n\n").map(|(head, _)| head).expect("the code follows the comment")
@@ -121,8 +121,8 @@ mod tests {
     /// The variants of an enum, read from its source.
     fn variants(source: &str, name: &str) -> Vec<String> {
         let (_, body) =
-            source.split_once(&format!("pub enum {name}<C: TypeConfig> {{\n")).expect("it is an enum");
-        let (body, _) = body.split_once("\n}").expect("it ends");
+            source.split_once(&format!("pub enum {name}<C: TypeConfig> {{\n")).expect("the enum is declared");
+        let (body, _) = body.split_once("\n}").expect("the enum has a closing brace");
         let declared = body.lines().filter_map(|line| line.strip_prefix("    "));
         let named = declared.filter(|line| line.starts_with(char::is_uppercase));
         named.map(|line| line.chars().take_while(char::is_ascii_alphanumeric).collect()).collect()
@@ -149,7 +149,7 @@ mod tests {
         ];
         let rows = rows();
         for method in METHODS {
-            assert!(rows.contains(format!("`{method}`").as_str()), "no row says what {method} is here");
+            assert!(rows.contains(format!("`{method}`").as_str()), "the table lacks a row for {method}");
         }
     }
 
@@ -185,16 +185,16 @@ mod tests {
         for message in MESSAGES {
             assert!(
                 rows.contains(format!("`Msg{message}`").as_str()),
-                "no row says what Msg{message} is here"
+                "the table lacks a row for Msg{message}"
             );
         }
     }
 
     #[test]
-    fn every_input_and_every_message_of_ours_is_named() {
+    fn every_input_and_body_is_listed() {
         let inputs = variants(include_str!("input.rs"), "Input");
         let bodies = variants(include_str!("../message.rs"), "Body");
-        // The enums are read as they stand.
+        // Check that the parser finds variants at all.
         assert!(
             ["Timeout", "Receive", "SnapshotInstalled"].iter().all(|name| inputs.iter().any(|i| i == name))
         );
@@ -202,13 +202,7 @@ mod tests {
         let named = |kind: &str, name: &String| tables().contains(&format!("`{kind}::{name}`"));
         let inputs: Vec<_> = inputs.iter().filter(|name| !named("Input", name)).collect();
         let bodies: Vec<_> = bodies.iter().filter(|name| !named("Body", name)).collect();
-        assert!(
-            inputs.is_empty(),
-            "say in a table what etcd/raft has for the inputs {inputs:?}, or that it has none"
-        );
-        assert!(
-            bodies.is_empty(),
-            "say in a table what etcd/raft has for the messages {bodies:?}, or that it has none"
-        );
+        assert!(inputs.is_empty(), "the tables lack the inputs {inputs:?}");
+        assert!(bodies.is_empty(), "the tables lack the messages {bodies:?}");
     }
 }

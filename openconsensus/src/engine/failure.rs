@@ -1,4 +1,4 @@
-//! What an engine does when its log storage has failed: it has another node take over, answers everybody, and falls silent.
+//! Failure of the log storage: the engine steps down, fails all requests, and stops sending.
 
 use std::time::Instant;
 
@@ -8,14 +8,14 @@ use crate::type_config::TypeConfig;
 use super::{Engine, Input, Reply};
 
 impl<C: TypeConfig> Engine<C> {
-    /// To be called when writes have been completed: `has_hung` is what was the case before.
-    pub(super) fn look_at_recovery(&self, now: Instant, has_hung: bool) {
-        if has_hung && !self.hangs_on_its_disk(now) {
-            tracing::info!(name: "raft.disk_recovered", node = %self.id, term = self.term, "the log storage goes on");
+    /// Logs the end of a disk stall. Call it after a write has completed, with the state from before.
+    pub(super) fn log_disk_recovery(&self, now: Instant, was_stalled: bool) {
+        if was_stalled && !self.hangs_on_its_disk(now) {
+            tracing::info!(name: "raft.disk_recovered", node = %self.id, term = self.term, "log storage has recovered from a stall");
         }
     }
 
-    /// The disk is lost: hand leadership over, answer everyone, say nothing any more.
+    /// Steps down, fails all pending requests, and asks a successor to campaign. That is the engine's last message.
     pub(super) fn on_storage_failed(&mut self, now: Instant) {
         let term = self.term;
         let successor = self.leading().and_then(|(leader, cx)| leader.successor(&cx, now, 0));
@@ -23,36 +23,36 @@ impl<C: TypeConfig> Engine<C> {
         for read in std::mem::take(&mut self.reads) {
             self.reply(read.request, Reply::ReadFailed { leader: None });
         }
-        for asked in std::mem::take(&mut self.forwarded) {
-            self.reply(asked.request, asked.unanswered);
+        for forwarded in std::mem::take(&mut self.forwarded) {
+            self.reply(forwarded.request, forwarded.timeout_reply);
         }
-        self.give_up_changes();
-        self.give_up_transfers();
-        self.fail_operators();
+        self.fail_changes();
+        self.fail_awaited_transfers();
+        self.fail_storage_requests();
         self.failed = true;
         self.timers.stop_all();
-        // Nothing may leave that depends on what may not be on the disk.
+        // Queued messages may depend on state that is not durable.
         self.effects.messages.clear();
-        // That it leads no more depends on nothing.
+        // `TimeoutNow` depends on no durable state.
         if let Some(successor) = successor {
             self.effects.messages.push((successor, Message::new(term, Body::TimeoutNow)));
         }
     }
 
-    /// Whoever has asked for something that needs the storage.
-    fn fail_operators(&mut self) {
-        self.give_up_joining();
+    /// Fails the pending requests that need the storage.
+    fn fail_storage_requests(&mut self) {
+        self.abort_join();
         for held in std::mem::take(&mut self.held_replies) {
             self.reply(held.request, held.failure);
         }
         for request in self.snapshots.building.take().into_iter().flat_map(|building| building.requests) {
-            self.refuse(Input::BuildSnapshot { request });
+            self.fail_input(Input::BuildSnapshot { request });
         }
-        self.refuse_installing();
+        self.reject_pending_install();
     }
 
-    /// Answers requests after the storage has failed.
-    pub(super) fn refuse(&mut self, input: Input<C>) {
+    /// Fails a request that arrives after the storage has failed, and ignores other inputs.
+    pub(super) fn fail_input(&mut self, input: Input<C>) {
         let leader = None;
         let (request, reply) = match input {
             Input::Write { request, .. } => (request, Reply::NotLeader { leader }),
@@ -77,7 +77,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::PurgeLog { request, .. } => {
                 (request, Reply::PurgeFailed(crate::PurgeError::Fatal(crate::Fatal::Stopped)))
             }
-            Input::InstallSnapshot { request, .. } => (request, self.install_refused()),
+            Input::InstallSnapshot { request, .. } => (request, self.install_rejection()),
             Input::Timeout
             | Input::TimeOfDay { .. }
             | Input::LeaderLives { .. }

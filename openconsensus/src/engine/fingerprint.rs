@@ -1,5 +1,4 @@
-//! Fingerprints of engines, for programs that explore all states that a cluster can be in. They follow what is inside, so they
-//! are no part of the public interface.
+//! State fingerprints for model checkers. They mirror the engine's internals, so they are not part of the stable API.
 
 use std::hash::{Hash, Hasher};
 use std::mem::discriminant;
@@ -15,35 +14,36 @@ use super::effects::WriteId;
 use super::replication::peers::Peers;
 use super::{Engine, Role};
 
-/// Feeds engines, and what they say to each other, to a hasher, so that a program that explores states recognises those
-/// that it has seen.
+/// Hashes engines and their messages, so that a model checker recognizes states that it has visited.
 ///
-/// Two engines with one configuration whose fingerprints are equal do the same from then on, if time goes on in one
-/// of two ways only: by [`horizon`](Self::new) or more at once, or by so little that all small steps between two large
-/// ones together are less than any timeout but the interval of heartbeats, which every small step must reach. Then a
-/// time in the past is either recent or as good as infinitely long ago, and it does not matter for which moment before
-/// the horizon an election is set. So the chance that draws that moment is left out, and so are the counters, which
-/// only people look at.
+/// Two engines with the same configuration and fingerprint behave alike from then on, provided that time advances in
+/// only two ways:
 ///
-/// Nodes are fed by the names that `name` gives them. With the names exchanged, the fingerprint is that of an engine
-/// that has another place in the same cluster.
+/// * in a large step, of at least the [`horizon`](Self::new);
+/// * in a small step, of at least the heartbeat interval. All small steps between two large ones must add up to less
+///   than every other timeout.
+///
+/// A past time is then either recent or infinitely long ago, and the exact deadline of an election does not matter. So
+/// the fingerprint omits the random number generator. It also omits the counters, which affect no decision.
+///
+/// Node ids are hashed through `name`. Permuting the names gives the fingerprint of a symmetric state.
 pub struct Fingerprint<'a, C: TypeConfig> {
     now: Instant,
     horizon: Duration,
     name: &'a dyn Fn(C::NodeId) -> u64,
     hasher: &'a mut dyn Hasher,
-    /// The latest write that is done, and the one that is being put together.
+    /// The ids of the latest durable write and of the staged one.
     writes: [WriteId; 2],
 }
 
-/// What can be fed to a fingerprint: an engine, what it consists of, and what engines say to each other.
+/// An engine, a part of one, or a message that can be hashed into a [`Fingerprint`].
 pub trait Fingerprinted<C: TypeConfig> {
-    /// Feeds all that decides what an engine does.
+    /// Hashes everything that affects an engine's behaviour.
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>);
 }
 
-/// Makes a struct [`Fingerprinted`]. For each field it names the method of [`Fingerprint`] that feeds it, as in
-/// `fingerprint!(Heard<C> { node: leader; past: at })`. A field that is not named is an error of the compiler.
+/// Implements [`Fingerprinted`] for a struct. Each field is listed under the method of [`Fingerprint`] that hashes it,
+/// as in `fingerprint!(LeaderContact<C> { node: leader; past: at })`. Omitting a field is a compile error.
 macro_rules! fingerprint {
     ($type:ty { $($method:ident: $($field:ident),+);+ }) => {
         impl<C> $crate::engine::fingerprint::Fingerprinted<C> for $type
@@ -60,7 +60,7 @@ macro_rules! fingerprint {
 pub(super) use fingerprint;
 
 impl<'a, C: TypeConfig> Fingerprint<'a, C> {
-    /// A fingerprint at the time `now`, in which `horizon` is longer than any timeout.
+    /// Starts a fingerprint at the time `now`. `horizon` must be longer than every timeout.
     pub fn new(
         now: Instant,
         horizon: Duration,
@@ -70,17 +70,17 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
         Self { now, horizon, name, hasher, writes: [WriteId(0); 2] }
     }
 
-    /// Feeds a value in which no node is named.
+    /// Hashes a value that contains no node id.
     pub fn value(&mut self, value: impl Hash) {
         value.hash(&mut self.hasher);
     }
 
-    /// Feeds something that consists of several.
+    /// Hashes a composite value.
     pub fn part(&mut self, part: &impl Fingerprinted<C>) {
         part.fingerprint(self);
     }
 
-    /// Feeds any number of parts, in their order.
+    /// Hashes a sequence of composite values, in order.
     pub fn parts<'p, P: Fingerprinted<C> + 'p>(&mut self, parts: impl IntoIterator<Item = &'p P>) {
         for part in parts {
             self.value(true);
@@ -89,19 +89,19 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
         self.value(false);
     }
 
-    /// Feeds the name of a node, if there is one.
+    /// Hashes an optional node id, by its name.
     pub fn node(&mut self, id: &(impl Into<Option<C::NodeId>> + Copy)) {
         let id: Option<C::NodeId> = (*id).into();
         self.value(id.map(self.name));
     }
 
-    /// Feeds a set of nodes, whatever the order.
+    /// Hashes a set of node ids, independently of their order.
     pub(super) fn node_set<'n>(&mut self, ids: impl IntoIterator<Item = &'n C::NodeId>) {
         let names = self.by_name(ids.into_iter().map(|id| (id, ())));
         self.value(names);
     }
 
-    /// Feeds what belongs to each node.
+    /// Hashes a map from node ids to composite values.
     pub(super) fn by_node<'p, P: Fingerprinted<C> + 'p>(
         &mut self,
         parts: impl IntoIterator<Item = (&'p C::NodeId, &'p P)>,
@@ -113,7 +113,7 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
         self.value(u64::MAX);
     }
 
-    /// What belongs to each node, in the order of the names.
+    /// Replaces node ids with their names, and sorts by name.
     pub(super) fn by_name<'n, V>(
         &self,
         items: impl IntoIterator<Item = (&'n C::NodeId, V)>,
@@ -123,36 +123,36 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
         items
     }
 
-    /// Feeds whether something was long ago.
+    /// Hashes whether a time is older than the horizon.
     pub(super) fn past(&mut self, at: &(impl Into<Option<Instant>> + Copy)) {
         let at: Option<Instant> = (*at).into();
         self.value(at.map(|at| at + self.horizon <= self.now));
     }
 
-    /// Feeds whether a deadline is set and has come.
+    /// Hashes whether a deadline is set, and whether it has passed.
     pub(super) fn deadline(&mut self, at: &(impl Into<Option<Instant>> + Copy)) {
         let at: Option<Instant> = (*at).into();
         self.value(at.map(|at| at <= self.now));
     }
 
-    /// Feeds several of them.
+    /// Hashes several deadlines.
     pub(super) fn deadlines(&mut self, deadlines: &[Option<Instant>]) {
         deadlines.iter().for_each(|at| self.deadline(at));
     }
 
-    /// Feeds how far a write is from the one that is being put together: only the order of writes matters, and those that are
-    /// done are all alike.
+    /// Hashes a write id relative to the staged write. Only the order of writes matters, and all durable ones are
+    /// equivalent.
     pub(super) fn write(&mut self, write: &(impl Into<Option<WriteId>> + Copy)) {
         let [done, next] = self.writes;
         let write: Option<WriteId> = (*write).into();
         self.value(write.map(|write| next.0 - write.max(done).0));
     }
 
-    /// Feeds an engine whose effects have been taken.
+    /// Hashes an engine whose effects have been taken.
     ///
     /// # Panics
     ///
-    /// When there are effects that have not been taken.
+    /// If the engine has effects that have not been taken.
     pub fn engine(&mut self, engine: &Engine<C>)
     where
         C: TypeConfig<Command: Hash, Node: Hash>,
@@ -164,12 +164,12 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
         );
         self.writes = writes.done_and_next();
         self.part(engine);
-        // Limits in bytes for the whole log look at all of it, the others at what is not applied.
+        // Only limits on the size of the whole log depend on the sizes of applied entries.
         let after = if config.limits_log_bytes() { log.purged() } else { log.applied() };
         log.sizes().fingerprint(after.index, self);
     }
 
-    /// Feeds nothing: what is in it follows from the rest, or decides nothing.
+    /// Skips a field that follows from the others, or that affects no decision.
     pub(super) fn nothing<T>(&mut self, _: &T) {}
 }
 
@@ -177,7 +177,7 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Role<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         to.value(discriminant(self));
         match self {
-            Self::Follower(heard) => to.parts(heard),
+            Self::Follower(contact) => to.parts(contact),
             Self::PreCandidate(campaign) | Self::Candidate(campaign) => to.part(campaign),
             Self::Leader(leader) => to.part(&**leader),
         }
@@ -196,7 +196,7 @@ impl<C: TypeConfig, P: Fingerprinted<C>> Fingerprinted<C> for Box<P> {
     }
 }
 
-// What engines say to each other.
+// Messages and their contents.
 
 fingerprint!(Message<C> { value: recipient, term; part: body; nothing: between });
 fingerprint!(Entry<C> { value: log_id; part: payload; nothing: time });
@@ -227,7 +227,7 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
                 to.part(commands);
             }
             Self::WriteResponse { number, answer } => to.value((number, answer)),
-            // One request names one change, and all refusals are alike.
+            // The request determines the change, and all rejections are equivalent.
             Self::ChangeRequest { process, number, .. } => to.value((process, number)),
             Self::ChangeResponse { number, answer } => to.value((number, answer.as_ref().ok())),
             Self::TimeoutNow | Self::TimeoutNowDeclined => {}

@@ -1,4 +1,4 @@
-//! Everything that can happen to an engine.
+//! The events that a driver passes to an engine.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -188,14 +188,14 @@ pub enum Input<C: TypeConfig> {
     SnapshotBuildFailed {
         /// The effect id.
         id: SnapshotId,
-        /// Why.
+        /// The cause.
         error: AnyError,
     },
     /// The snapshot for a [`SnapshotEffect::Send`](super::SnapshotEffect::Send) is corrupt or missing. Ends the transfer.
     SnapshotUnreadable {
         /// The effect id.
         id: SnapshotId,
-        /// The last entry of the snapshot that was read; `None` when not even that is known.
+        /// The last entry of the unreadable snapshot, if known.
         last: Option<LogId>,
     },
     /// A transfer that [`SnapshotEffect::Send`](super::SnapshotEffect::Send) asked for has ended.

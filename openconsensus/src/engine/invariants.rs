@@ -1,4 +1,4 @@
-//! What must hold now, and between two steps.
+//! Run-time assertions on the engine's state and transitions.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use crate::type_config::TypeConfig;
 use super::timer::Timer;
 use super::{Engine, Role};
 
-/// What a step is compared with.
+/// The values from before a step that `check_step` compares against.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Before<C: TypeConfig> {
     term: Term,
@@ -29,18 +29,18 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// What no transition may do. Cheap, so it is looked at in release builds too.
+    /// Asserts the invariants of a transition. It is cheap, so release builds run it too.
     #[inline(always)]
     pub(super) fn check_step(&self, time: Instant, before: Before<C>) {
         let now = self.before();
-        let has_grown = before.term <= now.term
+        let is_monotonic = before.term <= now.term
             && before.committed <= now.committed
             && before.applied <= now.applied
             && before.purged <= now.purged;
         let keeps_vote =
             before.voted_for == now.voted_for || before.term < now.term || before.voted_for.is_none();
-        if !(has_grown && keeps_vote) {
-            self.report_regression(before, has_grown);
+        if !(is_monotonic && keeps_vote) {
+            self.report_regression(before, is_monotonic);
         }
         if let Role::Leader(_) = self.role {
             assert!(self.voted_for == Some(self.id), "leader of term {} without its own vote", self.term);
@@ -53,26 +53,22 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     #[cold]
-    fn report_regression(&self, before: Before<C>, has_grown: bool) -> ! {
-        assert!(
-            has_grown,
-            "something fell that may only grow: it was {before:?}, and is {:?}",
-            self.before()
-        );
+    fn report_regression(&self, before: Before<C>, is_monotonic: bool) -> ! {
+        assert!(is_monotonic, "a term or index has decreased: it was {before:?}, and is {:?}", self.before());
         panic!("the vote of term {} changed from {:?} to {:?}", self.term, before.voted_for, self.voted_for);
     }
 
-    /// What holds in every state.
+    /// Asserts the invariants of a state.
     pub(super) fn check_now(&self) {
         let log = &self.log;
         let (purged, applied, dispatched) = (log.purged().index, log.applied().index, log.dispatched());
         let (committed, stable, written, last) =
             (log.committed(), log.stable(), log.written(), log.last().index);
-        let is_handed_on =
+        let is_apply_ordered =
             purged <= applied && applied <= dispatched && dispatched <= committed && committed <= last;
-        let is_kept = dispatched <= stable && stable <= written && written <= last;
+        let is_write_ordered = dispatched <= stable && stable <= written && written <= last;
         assert!(
-            is_handed_on && is_kept,
+            is_apply_ordered && is_write_ordered,
             "the log is out of order: purged {purged}, applied {applied}, dispatched {dispatched}, committed {committed}, \
              stable {stable}, written {written}, last {last}"
         );

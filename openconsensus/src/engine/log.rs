@@ -1,4 +1,4 @@
-//! The log as the engine sees it: recent entries in memory, the terms of all of them, and the cursors.
+//! The engine's view of the log: the terms of all entries, the recent entries themselves, and the cursors.
 
 pub(super) mod clock;
 pub(super) mod recovered;
@@ -25,20 +25,20 @@ use tail::{Sizes, Tail};
 /// stable ≤ written ≤ last,   committed ≤ last
 /// ```
 ///
-/// `committed` may be ahead of `stable` (a quorum has what this disk has not yet, thesis 10.2.1), but nothing is
-/// applied here before it is stable here: otherwise a crash could leave a state that is ahead of its log.
+/// `committed` may exceed `stable`, because a quorum of other nodes can have an entry first (thesis 10.2.1). But an
+/// entry is applied only once it is locally durable. Otherwise a crash could leave the state machine ahead of the log.
 #[derive(Clone, Debug)]
 pub(super) struct Log<C: TypeConfig> {
     last: LogId,
-    /// Handed to the log storage.
+    /// The last index submitted to the log storage.
     written: Index,
-    /// Durable here.
+    /// The last index that is locally durable.
     stable: Index,
     committed: Index,
-    /// Handed to the state machine.
+    /// The last index submitted to the state machine.
     dispatched: Index,
     applied: LogId,
-    /// The time of the latest entry that was ever in it.
+    /// The latest timestamp of any entry that has been in the log.
     time: LogTime,
     /// The purged entry, then the first entry of each later term, in order. Never empty.
     terms: Vec<LogId>,
@@ -52,26 +52,26 @@ fingerprint! { Log<C> {
     value: last, written, stable, committed, dispatched, applied, terms;
     part: tail;
     parts: memberships;
-    // Fed by the engine, which knows how much of it decides anything. The time decides nothing here.
+    // `Fingerprint::engine` hashes the part of `sizes` that matters. Timestamps affect no decision.
     nothing: sizes, time
 } }
 
 impl<C: TypeConfig> Log<C> {
-    /// The place before the first entry.
+    /// The last purged entry, which precedes the first entry.
     pub(super) fn purged(&self) -> LogId {
         self.terms[0]
     }
 
-    /// Where the latest term in the log begins, as far as that is known.
+    /// The first known entry of the log's last term.
     fn last_start(&self) -> LogId {
-        *self.terms.last().expect("the purged entry is always there")
+        *self.terms.last().expect("`terms` is never empty")
     }
 
     pub(super) fn last(&self) -> LogId {
         self.last
     }
 
-    /// Leaders write no earlier time on the entries that follow.
+    /// The latest timestamp in the log. Later entries never get an earlier one.
     pub(super) fn time(&self) -> LogTime {
         self.time
     }
@@ -100,84 +100,84 @@ impl<C: TypeConfig> Log<C> {
         self.tail.bytes()
     }
 
-    /// How many bytes lie between any two entries.
+    /// The sizes of index ranges.
     pub(super) fn sizes(&self) -> &Sizes {
         &self.sizes
     }
 
-    /// The bytes of all entries behind `after`; `None` when some of them are not in memory.
-    pub(super) fn recent_bytes_behind(&self, after: Index) -> Option<u64> {
+    /// The size of all entries after `after`, or `None` if some of them are not in memory.
+    pub(super) fn recent_bytes_after(&self, after: Index) -> Option<u64> {
         (self.tail.start() <= after + 1).then(|| self.sizes.between(after, self.last.index))
     }
 
-    /// Bytes of entries that are not committed, or not durable here, whoever has appended them.
+    /// The size of the entries that are uncommitted or not locally durable, including those of earlier leaders.
     pub(super) fn uncommitted_bytes(&self) -> u64 {
         self.sizes.between(self.committed.min(self.stable), self.last.index)
     }
 
-    /// Bytes of entries that the state machine has before it.
+    /// The size of the entries that the state machine has been given but has not applied.
     pub(super) fn unapplied_bytes(&self) -> u64 {
         self.sizes.between(self.applied.index, self.dispatched)
     }
 
-    /// The membership in force: the latest in the log, be it committed or not (Raft paper, section 6).
+    /// The effective membership: the latest in the log, committed or not (Raft paper, section 6).
     pub(super) fn membership(&self) -> &Membership<C> {
         &self.membership_at().membership
     }
 
     pub(super) fn membership_at(&self) -> &MembershipAt<C> {
-        self.memberships.last().expect("there is always a membership, if only the empty one")
+        self.memberships.last().expect("`memberships` is never empty")
     }
 
-    /// The latest membership that is committed for certain.
+    /// The latest membership that is known to be committed.
     ///
-    /// The commit index may be older than the truth after a restart. But no change begins before the one before it is
-    /// committed, so all memberships but the last one in a log are.
+    /// The commit index may be stale after a restart. But a change starts only once the previous one is committed, so
+    /// every membership in the log except the last is committed.
     pub(super) fn committed_membership(&self) -> &MembershipAt<C> {
-        let behind = self.memberships.partition_point(|at| at.log_id.index <= self.committed);
+        let after = self.memberships.partition_point(|at| at.log_id.index <= self.committed);
         // The first one is applied, so there is always one at or before the commit index.
-        &self.memberships[behind.max(self.memberships.len() - 1).max(1) - 1]
+        &self.memberships[after.max(self.memberships.len() - 1).max(1) - 1]
     }
 
-    /// Whether one of the memberships that are still known names a node with this store.
+    /// Whether any membership that the log still tracks names this node id with this store.
     pub(super) fn has_named(&self, id: C::NodeId, store: StoreId) -> bool {
         self.memberships.iter().any(|at| at.membership.names(id, store))
     }
 
-    /// The term of the entry at `index`, if it is known: from the purged entry to the last.
+    /// The term of the entry at `index`. It is known from the purged entry to the last.
     #[inline]
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         if self.last.index < index {
             return None;
         }
-        // Most questions are about the end of the log.
+        // Most lookups are near the end of the log.
         let last = self.last_start();
         if last.index <= index {
             return Some(last.term);
         }
-        let behind = self.terms.partition_point(|start| start.index <= index);
-        behind.checked_sub(1).map(|place| self.terms[place].term)
+        let after = self.terms.partition_point(|start| start.index <= index);
+        after.checked_sub(1).map(|position| self.terms[position].term)
     }
 
     pub(super) fn log_id_at(&self, index: Index) -> Option<LogId> {
         self.term_at(index).map(|term| LogId { term, index })
     }
 
-    /// Whether this very entry is in the log, or just before it.
+    /// Whether `id` is in the log, or is the last purged entry.
     pub(super) fn contains(&self, id: LogId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }
 
-    /// Whether the entry `id` is neither here nor purged.
+    /// Whether `id` is missing from the log, although its index is not purged.
     pub(super) fn lacks(&self, id: LogId) -> bool {
         self.purged().index < id.index && !self.contains(id)
     }
 
-    /// Whether no log can hold both `id` and what is committed here: another entry is committed in its place, or the later of
-    /// the two is of an earlier term. Of what is purged, only the last entry is known.
+    /// Whether no valid log can contain both `id` and this node's committed prefix. Either another entry is committed
+    /// at that index, or terms would decrease along the log. Of the purged entries, only the last is known.
     pub(super) fn contradicts_committed(&self, id: LogId) -> bool {
         let known = id.index.clamp(self.purged().index, self.committed);
-        let term = self.term_at(known).expect("what is committed and not purged is in the log");
+        let term = self.term_at(known).expect("a committed, unpurged entry is in the log");
         match id.index.cmp(&known) {
             Ordering::Less => term < id.term,
             Ordering::Equal => term != id.term,
@@ -185,9 +185,11 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// The last entry at or before `index` whose term is at most `term`: entries behind it cannot match a log that has
-    /// `term` at `index`. `None` when that lies before the purged entry. Both sides of a conflict skip whole terms with
-    /// it, so that the match is found in as many round trips as there are terms (Raft paper, 5.3).
+    /// The last entry at or before `index` whose term is at most `term`, or `None` if it precedes the purged entry. No
+    /// later entry can match a log that has `term` at `index`.
+    ///
+    /// After a conflict, both leader and follower use this to skip whole terms. Finding the match therefore takes at
+    /// most one round trip per term (Raft paper, 5.3).
     pub(super) fn last_not_above(&self, index: Index, term: Term) -> Option<LogId> {
         let mut end = index.min(self.last.index);
         for start in self.terms.iter().rev() {
@@ -202,7 +204,7 @@ impl<C: TypeConfig> Log<C> {
         None
     }
 
-    /// Adds entries behind the last one.
+    /// Appends entries, which must directly follow the last one.
     pub(super) fn append(&mut self, entries: Entries<C>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         check_order(self.last, first);
@@ -225,8 +227,8 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// Removes the entries at and after `from`. They conflict with the leader's, so none of them is committed.
-    /// Returns whether any of them had been handed to the log storage.
+    /// Removes the entries at and after `from`. They conflict with the leader's, so none of them is committed. Returns
+    /// whether any of them had been submitted to the log storage.
     pub(super) fn truncate(&mut self, from: Index) -> bool {
         assert!(
             self.committed < from,
@@ -235,10 +237,10 @@ impl<C: TypeConfig> Log<C> {
         );
         self.tail.truncate(from);
         let kept = from - 1;
-        self.sizes.truncate_behind(kept);
-        self.last = self.log_id_at(kept).expect("what precedes an uncommitted entry is in the log");
+        self.sizes.truncate_after(kept);
+        self.last = self.log_id_at(kept).expect("the entry before an uncommitted one is in the log");
         self.terms.retain(|start| start.index < from);
-        // The membership before an uncommitted one comes back in force.
+        // Truncating a membership makes the previous one effective again.
         while from <= self.membership_at().log_id.index {
             self.memberships.pop();
         }
@@ -248,8 +250,8 @@ impl<C: TypeConfig> Log<C> {
         was_written
     }
 
-    /// Forgets the entries up to `upto`. When it is not in the log, or the log does not reach it, all entries go and
-    /// the log starts behind it.
+    /// Purges the entries up to and including `upto`. If that is beyond the last entry, the log becomes empty and
+    /// continues after it.
     pub(super) fn purge(&mut self, upto: LogId) {
         if upto.index <= self.purged().index {
             return;
@@ -271,7 +273,7 @@ impl<C: TypeConfig> Log<C> {
         self.written = self.written.max(upto.index);
     }
 
-    /// The state machine has the state of a snapshot now.
+    /// Updates the cursors after the state machine has installed a snapshot.
     pub(super) fn install(&mut self, state: AppliedState<C>) {
         let AppliedState { last_applied: last, time, membership } = state;
         self.purge(last);
@@ -279,7 +281,7 @@ impl<C: TypeConfig> Log<C> {
         self.committed = self.committed.max(last.index);
         self.dispatched = last.index;
         self.applied = last;
-        // What a snapshot contains is durable, although this log never held it.
+        // The snapshot's entries are durable, even if this log never held them.
         self.stable = self.stable.max(last.index);
         self.memberships.retain(|at| last.index < at.log_id.index);
         self.memberships.insert(0, membership);
@@ -290,7 +292,7 @@ impl<C: TypeConfig> Log<C> {
         self.committed = self.committed.max(index);
     }
 
-    /// Everything appended so far has been handed to the log storage.
+    /// Returns the entries not yet submitted to the log storage, and marks them as submitted.
     #[inline]
     pub(super) fn take_unwritten(&mut self) -> Entries<C> {
         if !self.has_unwritten() {
@@ -328,7 +330,7 @@ impl<C: TypeConfig> Log<C> {
     pub(super) fn applied_to(&mut self, last: LogId) {
         assert!(
             self.applied.index <= last.index && last.index <= self.dispatched,
-            "applied {last} was never handed out: {} was",
+            "applied {last} is out of order: dispatched up to {}",
             self.dispatched
         );
         self.applied = last;
@@ -339,12 +341,12 @@ impl<C: TypeConfig> Log<C> {
         self.memberships.drain(..older.saturating_sub(1));
     }
 
-    /// Entries from `from` on, as many as fit into `bytes_max`, at least one. `None` when they are not in memory.
+    /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if they are not in memory.
     pub(super) fn recent(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         self.tail.from(from, bytes_max)
     }
 
-    /// The part of `range` that is in memory: its end, possibly nothing.
+    /// The suffix of `range` that is in memory, possibly empty.
     pub(super) fn recent_range(&self, range: Range<Index>) -> Entries<C> {
         self.tail.range(range)
     }
@@ -380,7 +382,8 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// Lets go of the oldest entries in memory beyond `bytes_max`, but of none that the log storage could not return.
+    /// Evicts the oldest entries from memory until `bytes_max` is met. Entries that are not durable stay, because the
+    /// log storage could not return them.
     pub(super) fn shrink_tail(&mut self, bytes_max: u64) {
         if bytes_max < self.tail.bytes() {
             self.tail.shrink(bytes_max, self.stable);

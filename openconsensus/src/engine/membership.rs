@@ -1,4 +1,7 @@
-//! Who is a member: the first membership, changes of it, one at a time, and how a node that was removed learns it.
+//! Membership changes on the leader, and how a removed node learns of its removal.
+//!
+//! A membership takes effect when it is appended. Only one change is in progress at a time, and a change of more than
+//! one voter goes through joint consensus.
 
 pub(super) mod change;
 pub(super) mod identity;
@@ -22,8 +25,7 @@ use super::{Engine, millis};
 pub(super) const NO_CAMPAIGN: u64 = 0;
 
 impl<C: TypeConfig> Leader<C> {
-    /// The nodes that `change` makes members and that are none yet, with the way to reach them. Refuses a change that cannot be
-    /// made, before anybody is asked.
+    /// The nodes that `change` adds, with their addresses. Rejects an invalid change before any of them is contacted.
     pub(super) fn newcomers(
         &self,
         cx: &Context<'_, C>,
@@ -39,7 +41,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Appends the membership that `change` begins with, and returns its entry. `stores` are those of its new members.
+    /// Appends the first membership of `change`, and returns its log id. `stores` has the store ids of the new members.
     pub(super) fn begin_change(
         &self,
         cx: &mut Context<'_, C>,
@@ -53,7 +55,7 @@ impl<C: TypeConfig> Leader<C> {
         Ok(cx.append_one(Payload::Membership(membership)))
     }
 
-    /// The rules that make a change safe, whatever it is.
+    /// Checks the safety rules that apply to every change.
     pub(super) fn may_change(
         &self,
         cx: &Context<'_, C>,
@@ -62,8 +64,8 @@ impl<C: TypeConfig> Leader<C> {
         if self.transfer.is_some() {
             return Err(ChangeMembershipError::Transferring);
         }
-        // A change in a term without a committed entry may divide the cluster: two leaders could each change the same
-        // membership without knowing of each other.
+        // The leader must first commit an entry of its own term. Otherwise two leaders could make different changes to
+        // the same membership, unaware of each other, and end up with disjoint quorums.
         if cx.log.committed() < self.term_start {
             return Err(ChangeMembershipError::NotReady);
         }
@@ -79,8 +81,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// The membership that the change begins with: the last one already where at most one voter changes, a joint one
-    /// otherwise.
+    /// The first membership of `change`: the final one if at most one voter changes, and a joint one otherwise.
     fn plan(
         &self,
         cx: &Context<'_, C>,
@@ -89,10 +90,10 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Result<Membership<C>, ChangeMembershipError<C>> {
         let current = cx.log.membership();
         let (mut voters, mut nodes) = (current.voters().clone(), current.nodes().clone());
-        self.carry_out(cx, change, &mut voters, &mut nodes)?;
+        self.apply_change(cx, change, &mut voters, &mut nodes)?;
         let mut goal = BTreeSet::new();
         match change {
-            // It says nothing of voters, so the goal of an earlier change stays.
+            // These leave the voters alone, so the goal of an earlier change remains.
             MembershipChange::AddLearners(_) | MembershipChange::UpdateNodes(_) => {
                 goal.clone_from(current.goal());
                 nodes.retain(|id, _| !current.retiring().contains(id));
@@ -114,17 +115,17 @@ impl<C: TypeConfig> Leader<C> {
         if voters.is_empty() {
             return Err(ChangeMembershipError::NoVoters);
         }
-        self.check_quorum_lives(cx, now, &voters)?;
+        self.check_quorum_responsive(cx, now, &voters)?;
         if matches!(change, MembershipChange::Set { .. }) && !goal.is_empty() {
-            self.check_quorum_lives(cx, now, &goal)?;
+            self.check_quorum_responsive(cx, now, &goal)?;
         }
         let next =
             if goal.is_empty() { current.toward(voters, nodes) } else { current.with_goal(goal, nodes) };
         if next == *current { Err(ChangeMembershipError::Empty) } else { Ok(next) }
     }
 
-    /// Makes `voters` and `nodes`, which are those of now, what they are when the change is done.
-    fn carry_out(
+    /// Applies `change` to `voters` and `nodes`, which start as the current ones.
+    fn apply_change(
         &self,
         cx: &Context<'_, C>,
         change: &MembershipChange<C>,
@@ -171,9 +172,9 @@ impl<C: TypeConfig> Leader<C> {
         Ok(())
     }
 
-    /// A membership whose voters are silent could commit nothing, not even the change that would repair it. A change that
-    /// makes that no worse is let through: removing dead voters is how it is repaired.
-    fn check_quorum_lives(
+    /// Rejects new voters without a responsive quorum: they could commit nothing, not even a change that repairs them.
+    /// A change that does not make this worse is allowed, because removing dead voters is that repair.
+    fn check_quorum_responsive(
         &self,
         cx: &Context<'_, C>,
         now: Instant,
@@ -182,9 +183,13 @@ impl<C: TypeConfig> Leader<C> {
         let current = cx.log.membership().voters();
         // A learner is promoted only while it responds (`check_caught_up`), so only current voters can be unreachable then.
         let silent = |voters: &BTreeSet<C::NodeId>| -> BTreeSet<C::NodeId> {
-            voters.intersection(current).copied().filter(|id| self.is_silent(cx.config, now, *id)).collect()
+            voters
+                .intersection(current)
+                .copied()
+                .filter(|id| self.is_unresponsive(cx.config, now, *id))
+                .collect()
         };
-        // How many more voters may fall silent before nothing can be committed.
+        // How many more voters may fail before the quorum is lost.
         let spare = |voters: &BTreeSet<C::NodeId>, silent: usize| {
             let majority = voters.len() / 2 + 1;
             (voters.len() - silent).cast_signed() - majority.cast_signed()
@@ -197,11 +202,11 @@ impl<C: TypeConfig> Leader<C> {
         Ok(())
     }
 
-    /// Whether a node has not answered this leader for twice the longest election timeout.
-    fn is_silent(&self, config: &ValidConfig, now: Instant, id: C::NodeId) -> bool {
+    /// Whether a node has not responded to this leader for twice the maximum election timeout.
+    fn is_unresponsive(&self, config: &ValidConfig, now: Instant, id: C::NodeId) -> bool {
         let Some(progress) = self.peers.get(&id) else { return false };
-        let patience = millis(2 * config.election_timeout_ms_max());
-        progress.contact.unwrap_or(self.since) + patience <= now
+        let timeout = millis(2 * config.election_timeout_ms_max());
+        progress.contact.unwrap_or(self.since) + timeout <= now
     }
 
     fn check_role(
@@ -218,19 +223,19 @@ impl<C: TypeConfig> Leader<C> {
         Err(ChangeMembershipError::WrongRole { id, is_voter })
     }
 
-    /// A member that came back without its data, or whose address leads elsewhere, is told apart from one that is merely slow.
+    /// Reports a member that has lost its data or whose address is wrong, so that it is not mistaken for a slow one.
     fn check_store(&self, cx: &Context<'_, C>, id: C::NodeId) -> Result<(), ChangeMembershipError<C>> {
-        let Some(impostor) = self.peers.get(&id).and_then(|progress| progress.impostor) else {
+        let Some(wrong_store) = self.peers.get(&id).and_then(|progress| progress.wrong_store) else {
             return Ok(());
         };
         let ours = cx.log.membership().cluster();
-        Err(ChangeMembershipError::Join(match impostor.cluster {
+        Err(ChangeMembershipError::Join(match wrong_store.cluster {
             Some(cluster) => JoinError::NotEmpty { id, cluster, ours },
             None => JoinError::IdUsed { id },
         }))
     }
 
-    /// Thesis 4.2.1: a voter that lacks much of the log, or is not there at all, would stop the cluster from committing.
+    /// A new voter that lags far behind or is unresponsive could keep the cluster from committing (thesis 4.2.1).
     fn check_caught_up(
         &self,
         cx: &Context<'_, C>,
@@ -250,15 +255,15 @@ impl<C: TypeConfig> Leader<C> {
         Ok(())
     }
 
-    /// Whether all of `voters` vote already or may be promoted.
+    /// Whether each of `voters` is already a voter, or may be promoted.
     fn have_caught_up(&self, cx: &Context<'_, C>, now: Instant, voters: &BTreeSet<C::NodeId>) -> bool {
         let current = cx.log.membership();
         let is_ready = |id| current.is_member(id) && self.check_caught_up(cx, now, id).is_ok();
         voters.difference(current.voters()).all(|id| is_ready(*id))
     }
 
-    /// Takes the next step of a change, whoever began it: leaves a joint membership once it is committed, and lets the voters to
-    /// be vote once they have caught up.
+    /// Takes the next step of a change, even one that an earlier leader started. It leaves joint consensus once the
+    /// joint membership is committed, and promotes the voters of the goal once they have caught up.
     pub(super) fn advance_membership_change(&self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, at) = (cx.log.committed(), cx.log.membership_at());
         if committed < at.log_id.index || committed < self.term_start {
@@ -270,7 +275,7 @@ impl<C: TypeConfig> Leader<C> {
         } else if !at.membership.goal().is_empty() && self.transfer.is_none() {
             let (goal, membership) = (at.membership.goal(), &at.membership);
             // A voter may have failed while the learners caught up.
-            if self.have_caught_up(cx, now, goal) && self.check_quorum_lives(cx, now, goal).is_ok() {
+            if self.have_caught_up(cx, now, goal) && self.check_quorum_responsive(cx, now, goal).is_ok() {
                 let mut nodes = membership.nodes().clone();
                 nodes.retain(|id, _| !membership.retiring().contains(id));
                 let next = membership.toward(goal.clone(), nodes);
@@ -279,15 +284,15 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Whether this node is no voter any more and has led the change to its end (thesis 4.2.2).
+    /// Whether a committed membership no longer has this leader as a voter, so that it must step down (thesis 4.2.2).
     pub(super) fn has_removed_itself(&self, cx: &Context<'_, C>) -> bool {
         let at = cx.log.membership_at();
         at.log_id.index <= cx.log.committed() && !at.membership.is_voter(cx.id)
     }
 
-    /// Makes sure that a successor has everything and tells it to take over. This node leads until that has happened: nobody
-    /// waits for an election. Returns whether there is one.
-    pub(super) fn leave(&mut self, cx: &mut Context<'_, C>, now: Instant) -> bool {
+    /// Starts a transfer away from a leader that is no longer a voter. It leads until the transfer ends, which avoids
+    /// an election timeout. Returns whether a transfer is in progress.
+    pub(super) fn transfer_before_leaving(&mut self, cx: &mut Context<'_, C>, now: Instant) -> bool {
         if self.transfer.is_none()
             && let Some(successor) = self.best_target(cx, now)
         {
@@ -297,9 +302,10 @@ impl<C: TypeConfig> Leader<C> {
         self.transfer.is_some()
     }
 
-    /// Tells a leader that has removed itself and handed over to this node that it need lead no longer. Nobody else would:
-    /// it is no member. If this is lost, it learns so from the answers to its next heartbeat.
-    pub(super) fn relieve(&self, cx: &mut Context<'_, C>, predecessor: Option<C::NodeId>) {
+    /// Sends one heartbeat to a predecessor that has removed itself, so that it learns of the new term and steps down.
+    /// As a non-member it gets no other messages. If this one is lost, it learns from the responses to its own next
+    /// heartbeat.
+    pub(super) fn notify_predecessor(&self, cx: &mut Context<'_, C>, predecessor: Option<C::NodeId>) {
         if let Some(predecessor) = predecessor.filter(|id| !cx.log.membership().is_member(*id)) {
             let (round, commit) = (self.round, cx.commit());
             cx.send(predecessor, Body::Heartbeat { round, commit, matched: LogId::ZERO });
@@ -307,25 +313,25 @@ impl<C: TypeConfig> Leader<C> {
     }
 }
 
-/// What a node knows of its own removal, beside the membership in force.
+/// What a node knows about its own removal, in addition to its log.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Removal {
-    /// Some membership in the log has named this node since it was started.
+    /// A membership in the log has named this node at some time since it started.
     pub(super) was_member: bool,
-    /// A member has said that this committed membership, a later one than any in the log here, does not name this node. It
-    /// was away when that was decided.
-    told: Option<LogId>,
+    /// A committed membership that excludes this node, as reported by a member. This node missed the change, so its log
+    /// has only earlier memberships.
+    notice: Option<LogId>,
 }
 
 impl Removal {
-    /// Whether this node has been told that it is no member.
-    pub(super) fn is_told(&self) -> bool {
-        self.told.is_some()
+    /// Whether a member has notified this node of its removal.
+    pub(super) fn is_notified(&self) -> bool {
+        self.notice.is_some()
     }
 
-    /// A leader speaks to this node, or an operator wants it to campaign: what it was told is out of date.
+    /// Discards the notice, because a leader has contacted this node or an operator has asked it to campaign.
     pub(super) fn revoke(&mut self) {
-        self.told = None;
+        self.notice = None;
     }
 }
 
@@ -333,7 +339,7 @@ impl<C: TypeConfig> Engine<C> {
     /// This node's membership status. It is [`Removed`](Standing::Removed) only once the removal is committed: until then the entry
     /// may be truncated, or need this node to be committed (thesis 4.2.2).
     pub fn standing(&self) -> Standing {
-        if self.removal.is_told() {
+        if self.removal.is_notified() {
             return Standing::Removed;
         }
         let standing_in = |membership: &Membership<C>| {
@@ -350,7 +356,7 @@ impl<C: TypeConfig> Engine<C> {
         })
     }
 
-    /// Whether this is a member that sends no vote requests, in response to which it would be told of its removal.
+    /// Whether this is a member that sends no vote requests, and so would never get a removal notice in response.
     fn never_campaigns(&self) -> bool {
         match self.standing() {
             Standing::Learner => true,
@@ -359,8 +365,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Called at an election timeout without a campaign: the leader may be silent because it has removed this node. A member that
-    /// knows so responds to the wake-up with `Removed`.
+    /// Called at an election timeout without a campaign. The leader may be silent because it has removed this node, in
+    /// which case a member responds to the wake-up message with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
         // `wake_others` has sent the same message.
         let has_asked = self.activity.is_watched && self.log.membership().is_member(self.id);
@@ -371,15 +377,18 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn look_at_standing(&mut self) {
+    pub(super) fn update_was_member(&mut self) {
         if !self.removal.was_member {
             self.removal.was_member = self.log.has_named(self.id, self.store);
         }
     }
 
-    /// Tells a node that asks for votes that it is no member. It may have been away when it was removed, and would ask for
-    /// ever. Its request is answered all the same, by log and term alone: whoever asks decides whose vote counts.
-    pub(super) fn tell_if_removed(&mut self, from: C::NodeId, campaign: u64) {
+    /// Sends a removal notice if `from` is no longer a member. It may have missed its removal, and would campaign
+    /// forever.
+    ///
+    /// Its vote request is still decided by term and log alone, because the candidate's membership determines whose
+    /// vote counts.
+    pub(super) fn notify_if_removed(&mut self, from: C::NodeId, campaign: u64) {
         let committed = self.log.committed_membership();
         let is_member = committed.membership.is_member(from) || self.log.membership().is_member(from);
         if !is_member && !committed.membership.is_empty() {
@@ -388,11 +397,12 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A member says that this node is none. It is believed only by a campaign or a leaderless node that never campaigns, and not where a later
-    /// membership is known here: then the node was added again, and whoever says so does not know it yet.
+    /// Handles a removal notice. It is accepted only in response to the current campaign, or to the wake-up message of
+    /// a leaderless node that never campaigns. It is ignored if this node knows a later membership: then the node was
+    /// added again, and the sender does not know that yet.
     ///
-    /// Nothing is lost when a node believes it that has been added again since and does not know that. It lacks an entry
-    /// that is committed, so it could not win an election; and the leader, who has the entry, speaks to it.
+    /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks a
+    /// committed entry, so it could not win an election, and the leader's next message revokes the notice.
     pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
         let has_asked = campaign == NO_CAMPAIGN && self.never_campaigns() && self.leader().is_none();
         // An id with a store is never added again, so any committed membership after one that names it is proof. The effective
@@ -408,7 +418,7 @@ impl<C: TypeConfig> Engine<C> {
             node = %self.id, by = %membership, told_by = %from,
             "this node was removed from the cluster, and does not campaign any more"
         );
-        self.removal.told = Some(membership);
+        self.removal.notice = Some(membership);
         self.step_down(now);
     }
 }

@@ -1,4 +1,4 @@
-//! What an engine keeps in memory. One of thousands on a host keeps only what it still needs.
+//! Releases memory that an engine no longer needs, since a host may run thousands of engines.
 
 use crate::type_config::TypeConfig;
 
@@ -27,7 +27,7 @@ impl<C: TypeConfig> Engine<C> {
         self.held_replies.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.forwarded.shrink_to_fit();
-        self.open_transfers.shrink_to_fit();
+        self.awaited_transfers.shrink_to_fit();
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.shrink_to_fit();
             leader.rounds.keep_latest();

@@ -1,7 +1,8 @@
 //! Quiescence: an idle group sends no heartbeats, and relies on those between its hosts.
 //!
-//! An idle leader sends [`Rest::Offered`] instead of a heartbeat. A follower with the same log accepts and stops expecting heartbeats.
-//! The leader quiesces once each peer has accepted or is silent. The driver then monitors the hosts in [`Engine::relies_on`].
+//! An idle leader sends a quiesce request ([`Rest::Offered`]) instead of a heartbeat. A follower with the same log
+//! accepts it and stops expecting heartbeats. The leader quiesces once each peer has accepted or is unresponsive. The
+//! driver then monitors the hosts in [`Engine::relies_on`].
 //!
 //! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. Any other request wakes the node, as does
 //! a change of its term or role. A node that wakes for a local reason also wakes its peers, so that their election timers run together.
@@ -32,18 +33,18 @@ pub(super) struct Activity {
     /// The time of the last request, from a client or a peer.
     last: Instant,
     /// The time of the last local request.
-    asked: Instant,
+    last_local: Instant,
     /// This follower has woken, and has not heard from its leader since.
     awaits_leader: bool,
     /// See [`Engine::quiescence_epoch`].
     epoch: u64,
 }
 
-fingerprint!(Activity { value: is_watched, is_quiesced, awaits_leader; past: last, asked; nothing: epoch });
+fingerprint!(Activity { value: is_watched, is_quiesced, awaits_leader; past: last, last_local; nothing: epoch });
 
 impl Activity {
     pub(super) fn new(is_watched: bool, now: Instant) -> Self {
-        Self { is_watched, is_quiesced: false, last: now, asked: now, awaits_leader: false, epoch: 0 }
+        Self { is_watched, is_quiesced: false, last: now, last_local: now, awaits_leader: false, epoch: 0 }
     }
 
     fn set_quiesced(&mut self, is_quiesced: bool) {
@@ -101,15 +102,15 @@ impl<C: TypeConfig> Engine<C> {
     /// nodes agree on whether they list each other, except while a message is in flight.
     pub fn quiesced_peers(&self) -> Vec<C::NodeId> {
         match self.role {
-            Role::Follower(Some(heard)) if self.is_resting() => vec![heard.leader],
-            _ => self.peers_that(|presence| matches!(presence, Presence::Accepted | Presence::Quiesced)),
+            Role::Follower(Some(contact)) if self.is_resting() => vec![contact.leader],
+            _ => self.peers_with(|presence| matches!(presence, Presence::Accepted | Presence::Quiesced)),
         }
     }
 
     /// The silent members without which this leader has quiesced. It probes them once per maximum election timeout, until they respond
     /// or the driver reports [`Input::HostDown`].
     pub fn absent_peers(&self) -> Vec<C::NodeId> {
-        self.peers_that(Presence::is_absent)
+        self.peers_with(Presence::is_absent)
     }
 
     /// A number that changes whenever [`is_resting`](Self::is_resting), [`quiesced_peers`](Self::quiesced_peers) or
@@ -118,9 +119,9 @@ impl<C: TypeConfig> Engine<C> {
         self.activity.epoch
     }
 
-    fn peers_that(&self, fits: impl Fn(Presence) -> bool) -> Vec<C::NodeId> {
+    fn peers_with(&self, predicate: impl Fn(Presence) -> bool) -> Vec<C::NodeId> {
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.iter());
-        peers.filter(|(_, peer)| fits(peer.presence)).map(|(id, _)| *id).collect()
+        peers.filter(|(_, peer)| predicate(peer.presence)).map(|(id, _)| *id).collect()
     }
 
     /// Records a request, and wakes the node unless it can serve the request while quiesced.
@@ -131,7 +132,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_local = match input {
             // A removed node must not keep the group awake.
             Input::Receive { from, message }
-                if !message.body.is_led() && !self.log.membership().is_member(*from) =>
+                if !message.body.is_from_leader_or_candidate() && !self.log.membership().is_member(*from) =>
             {
                 return;
             }
@@ -140,7 +141,7 @@ impl<C: TypeConfig> Engine<C> {
         };
         self.activity.last = now;
         if is_local {
-            self.activity.asked = now;
+            self.activity.last_local = now;
         }
         if !self.serves_quiesced(input) {
             self.wake(now, is_local);
@@ -158,13 +159,13 @@ impl<C: TypeConfig> Engine<C> {
                 Body::ReadRequest { by_lease, .. } => message.term == self.term && !(by_lease && has_leases),
                 _ => false,
             },
-            (Role::Follower(Some(heard)), Input::Receive { from, message }) => {
+            (Role::Follower(Some(contact)), Input::Receive { from, message }) => {
                 let is_routine = match &message.body {
                     // A membership may remove the leader while its host stays alive.
                     Body::Append { entries, .. } => !entries.has_memberships(),
                     body => matches!(body, Body::Commit { .. } | Body::Rest(Rest::Offered { .. })),
                 };
-                is_routine && heard.leader == *from && message.term == self.term
+                is_routine && contact.leader == *from && message.term == self.term
             }
             _ => false,
         }
@@ -183,14 +184,14 @@ impl<C: TypeConfig> Engine<C> {
         if self.as_leader().is_some() {
             return self.lose_host(now, host, heard_at);
         }
-        self.on_leader_lives(heard_at);
+        self.on_leader_host_heartbeat(heard_at);
         self.wake(now, true);
     }
 
-    pub(super) fn on_rest(&mut self, now: Instant, from: C::NodeId, rest: Rest) {
+    pub(super) fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, rest: Rest) {
         match rest {
-            Rest::Offered { round, last } => self.on_offer(now, from, round, last),
-            Rest::Begun { round, last } => self.on_acceptance(now, from, round, last),
+            Rest::Offered { round, last } => self.on_quiesce_request(now, from, round, last),
+            Rest::Begun { round, last } => self.on_quiesce_ack(now, from, round, last),
             Rest::Over => {
                 if let Some((leader, _)) = self.leading() {
                     leader.on_awake(from);

@@ -11,65 +11,66 @@ use crate::message::Body;
 use crate::type_config::TypeConfig;
 
 use super::fingerprint::fingerprint;
-use super::replication::follower::Heard;
-use super::replication::leader::{Asker, Context, Leader};
+use super::replication::follower::LeaderContact;
+use super::replication::leader::{Context, Leader, Requester};
 use super::timer::Timer;
 use super::{Engine, Reply, RequestId, Role, millis};
 
-/// A read of a client of this node that waits for a leader, or for its answer.
+/// A local read on a node that is not the leader. It waits for a leader, or for the leader's response.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRead {
     pub(super) request: RequestId,
     deadline: Instant,
-    /// A leader with a lease need not ask anybody.
+    /// The leader may serve it from its lease, without a heartbeat round.
     by_lease: bool,
-    /// The number by which the leader was asked for it, and for all others of its kind that had come. `None` until then.
+    /// The id of the `ReadRequest` that covers it. Reads with the same `by_lease` share a request. `None` until it is
+    /// sent.
     pub(super) sent: Option<u64>,
 }
 
-/// A read that a leader has to confirm.
+/// A read that waits on the leader until a quorum confirms the leadership.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderRead<C: TypeConfig> {
-    asker: Asker<C>,
-    /// Then a read of a peer is given up without an answer: the peer asks again, and does not for ever.
+    requester: Requester<C>,
+    /// A peer's read expires without a response. The peer retries until its own deadline.
     deadline: Instant,
     by_lease: bool,
-    /// The round that confirms it: one that begins after the read has arrived.
+    /// The first heartbeat round that can confirm it: the first to start after the read arrived.
     round: u64,
     index: Index,
 }
 
 fingerprint!(PendingRead { value: request, by_lease, sent; deadline: deadline });
-fingerprint!(LeaderRead<C> { part: asker; deadline: deadline; value: by_lease, round, index });
+fingerprint!(LeaderRead<C> { part: requester; deadline: deadline; value: by_lease, round, index });
 
 impl<C: TypeConfig> Leader<C> {
-    /// Answers a read by the lease, or fixes its index now; the round that confirms it begins later.
+    /// Serves a read from the lease, or records its read index and queues it for the next heartbeat round.
     fn read(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
-        asker: Asker<C>,
+        requester: Requester<C>,
         deadline: Instant,
         by_lease: bool,
     ) {
         let committed = cx.log.committed();
         if by_lease && self.lease_left(cx.id, cx.config, cx.log, now).is_some() {
             cx.counters.reads_by_lease += 1;
-            return answer(cx, asker, committed);
+            return respond(cx, requester, committed);
         }
-        // A new leader may not know the latest commit yet, but whatever was committed stands before its first entry.
+        // A new leader may not know the latest commit index yet, but every committed entry precedes its first entry.
         let index = committed.max(self.term_start);
-        self.reads.push_back(LeaderRead { asker, deadline, by_lease, round: self.round + 1, index });
+        self.reads.push_back(LeaderRead { requester, deadline, by_lease, round: self.round + 1, index });
     }
 
-    /// One round for all reads that have come since the last one began, and one round at a time. The next tick begins
-    /// another if it is lost. Nobody wakes for it if the group rests.
-    pub(super) fn start_read_round(&mut self, cx: &mut Context<'_, C>, now: Instant, is_resting: bool) {
+    /// Starts one heartbeat round for all reads that have arrived since the previous round. It waits until that round
+    /// is confirmed; if it is lost, the next tick starts another. A quiesced group stays quiesced.
+    pub(super) fn start_read_round(&mut self, cx: &mut Context<'_, C>, now: Instant, is_quiesced: bool) {
         let is_wanted = self.reads.back().is_some_and(|read| self.round < read.round);
         // A quiesced leader has no next tick to replace a lost round, so it waits only for rounds that confirm a read.
-        let is_first = || is_resting && self.reads.front().is_some_and(|read| self.round < read.round);
+        let is_first = || is_quiesced && self.reads.front().is_some_and(|read| self.round < read.round);
         if is_wanted && (is_first() || self.round <= self.confirmed_round(cx)) {
-            self.send_heartbeats(cx, now, is_resting);
+            self.send_heartbeats(cx, now, is_quiesced);
         }
     }
 
@@ -78,7 +79,7 @@ impl<C: TypeConfig> Leader<C> {
         self.reads.front()?.deadline.checked_sub(millis(config.tuning.read_timeout_ms))
     }
 
-    /// The latest round that a quorum has answered in this term. This node answers itself.
+    /// The latest heartbeat round that a quorum has acknowledged in this term. The leader acknowledges its own rounds.
     fn confirmed_round(&self, cx: &Context<'_, C>) -> u64 {
         cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
             _ if id == cx.id => self.round,
@@ -96,15 +97,15 @@ impl<C: TypeConfig> Leader<C> {
             && let Some(read) = self.reads.pop_front()
         {
             cx.counters.reads_by_round += 1;
-            answer(cx, read.asker, read.index);
+            respond(cx, read.requester, read.index);
         }
     }
 }
 
-fn answer<C: TypeConfig>(cx: &mut Context<'_, C>, asker: Asker<C>, index: Index) {
-    match asker {
-        Asker::Here(request) => cx.reply(request, Reply::ReadReady { index }),
-        Asker::Peer { peer, id } => cx.send(peer, Body::ReadResponse { read: id, index }),
+fn respond<C: TypeConfig>(cx: &mut Context<'_, C>, requester: Requester<C>, index: Index) {
+    match requester {
+        Requester::Local(request) => cx.reply(request, Reply::ReadReady { index }),
+        Requester::Peer { peer, id } => cx.send(peer, Body::ReadResponse { read: id, index }),
     }
 }
 
@@ -113,40 +114,42 @@ impl<C: TypeConfig> Engine<C> {
         let deadline = now + millis(self.config.tuning.read_timeout_ms);
         self.timers.set_earlier(Timer::Read, deadline);
         match self.leading() {
-            Some((leader, mut cx)) => leader.read(&mut cx, now, Asker::Here(request), deadline, by_lease),
+            Some((leader, mut cx)) => {
+                leader.read(&mut cx, now, Requester::Local(request), deadline, by_lease)
+            }
             None => self.reads.push(PendingRead { request, deadline, by_lease, sent: None }),
         }
     }
 
     pub(super) fn on_read_request(&mut self, now: Instant, from: C::NodeId, read: u64, by_lease: bool) {
         let deadline = now + millis(self.config.tuning.read_timeout_ms);
-        let asker = Asker::Peer { peer: from, id: read };
+        let requester = Requester::Peer { peer: from, id: read };
         let Some((leader, mut cx)) = self.leading() else { return };
         leader.expedite_commit(from, cx.log.committed());
-        // Asked again: the first one began no later, and its answer will do.
-        if leader.reads.iter().all(|read| read.asker != asker) {
-            leader.read(&mut cx, now, asker, deadline, by_lease);
+        // Ignore a retransmission. The original also arrived after the peer's reads began, so its response serves them.
+        if leader.reads.iter().all(|read| read.requester != requester) {
+            leader.read(&mut cx, now, requester, deadline, by_lease);
             self.timers.set_earlier(Timer::Read, deadline);
         }
     }
 
-    /// When the oldest read was asked for that still waits for a leader.
-    pub(super) fn unanswered_since(&self) -> Option<Instant> {
+    /// When the oldest read that still waits for a leader's response arrived.
+    pub(super) fn oldest_pending_read(&self) -> Option<Instant> {
         let timeout = millis(self.config.tuning.read_timeout_ms);
         self.reads.iter().map(|read| read.deadline).min()?.checked_sub(timeout)
     }
 
-    /// Asks the leader for the reads that it has not been asked for yet, those of one kind as one.
+    /// Forwards the unsent reads to the leader: one request for all lease reads, and one for all others.
     pub(super) fn forward_reads(&mut self, now: Instant) {
-        // New ones stand behind those that were sent.
+        // Unsent reads are at the end.
         if self.reads.last().is_none_or(|read| read.sent.is_some()) {
             return;
         }
-        let Role::Follower(Some(Heard { leader, .. })) = self.role else { return };
+        let Role::Follower(Some(LeaderContact { leader, .. })) = self.role else { return };
         for by_lease in [false, true] {
             let is_new = |read: &PendingRead| read.sent.is_none() && read.by_lease == by_lease;
             if self.reads.iter().any(is_new) {
-                let id = self.number();
+                let id = self.next_id();
                 self.reads.iter_mut().filter(|read| is_new(read)).for_each(|read| read.sent = Some(id));
                 self.send(leader, Body::ReadRequest { read: id, by_lease });
             }
@@ -154,19 +157,20 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set_earlier(Timer::Read, now + self.retry_after());
     }
 
-    /// After so long the leader is asked again: message or answer may be lost. The answer to either will do.
+    /// How long to wait before resending a request to the leader. The response to either copy completes it.
     pub(super) fn retry_after(&self) -> std::time::Duration {
         millis(2 * self.config.heartbeat_interval_ms())
     }
 
-    /// Whatever was asked for before it is answered too. But who wants a round of messages does not take a lease for proof.
+    /// Completes the reads of request `id` and of all earlier requests. A response that may have come from the lease
+    /// completes only lease reads.
     pub(super) fn on_read_response(&mut self, id: u64, index: Index) {
-        let asked = self.reads.iter().find(|read| read.sent == Some(id));
-        let Some(by_lease) = asked.map(|read| read.by_lease) else { return };
-        let is_answered =
+        let requested = self.reads.iter().find(|read| read.sent == Some(id));
+        let Some(by_lease) = requested.map(|read| read.by_lease) else { return };
+        let is_covered =
             |read: &mut PendingRead| read.sent.is_some_and(|sent| sent <= id) && (read.by_lease || !by_lease);
-        let answered = self.reads.extract_if(.., is_answered);
-        self.effects.replies.extend(answered.map(|read| (read.request, Reply::ReadReady { index })));
+        let completed = self.reads.extract_if(.., is_covered);
+        self.effects.replies.extend(completed.map(|read| (read.request, Reply::ReadReady { index })));
     }
 
     pub(super) fn on_read_timeout(&mut self, now: Instant) {
@@ -175,7 +179,7 @@ impl<C: TypeConfig> Engine<C> {
         for request in self.take_expired_reads(now) {
             self.reply(request, Reply::ReadFailed { leader: leader.clone() });
         }
-        // The answer to the latest of each kind does for all before it.
+        // Resend only the latest request of each kind: its response also completes the earlier ones.
         for by_lease in [false, true] {
             let of_kind = self.reads.iter().filter(|read| read.by_lease == by_lease);
             let Some(read) = of_kind.filter_map(|read| read.sent).max() else { continue };
@@ -197,29 +201,29 @@ impl<C: TypeConfig> Engine<C> {
         let mut expired: Vec<_> = expired.map(|read| read.request).collect();
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.retain(|read| {
-                let is_over = read.deadline <= now;
-                if let (true, Asker::Here(request)) = (is_over, read.asker) {
+                let is_expired = read.deadline <= now;
+                if let (true, Requester::Local(request)) = (is_expired, read.requester) {
                     expired.push(request);
                 }
-                !is_over
+                !is_expired
             });
         }
         expired
     }
 
-    /// This node leads now, so it confirms its own reads itself.
-    pub(super) fn take_up_reads(&mut self, now: Instant) {
+    /// Moves the local reads to the leader's queue, after this node has become leader.
+    pub(super) fn adopt_reads(&mut self, now: Instant) {
         let reads = std::mem::take(&mut self.reads);
         let Some((leader, mut cx)) = self.leading() else { return };
         for PendingRead { request, deadline, by_lease, .. } in reads {
-            leader.read(&mut cx, now, Asker::Here(request), deadline, by_lease);
+            leader.read(&mut cx, now, Requester::Local(request), deadline, by_lease);
         }
     }
 
-    /// This node no longer leads: its own reads wait for the next leader, peers ask there themselves.
-    pub(super) fn take_back_reads(&mut self, reads: VecDeque<LeaderRead<C>>) {
-        for LeaderRead { asker, deadline, by_lease, .. } in reads {
-            if let Asker::Here(request) = asker {
+    /// Keeps the local reads of a leader that has stepped down, for the next leader. Peers resend their own.
+    pub(super) fn requeue_reads(&mut self, reads: VecDeque<LeaderRead<C>>) {
+        for LeaderRead { requester, deadline, by_lease, .. } in reads {
+            if let Requester::Local(request) = requester {
                 self.reads.push(PendingRead { request, deadline, by_lease, sent: None });
             }
         }

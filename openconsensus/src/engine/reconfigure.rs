@@ -1,4 +1,4 @@
-//! Other timeouts and limits for an engine that runs.
+//! Changes of timeouts and limits at run time.
 
 use std::time::Instant;
 
@@ -12,18 +12,19 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_reconfigure(&mut self, now: Instant, config: ValidConfig) {
         let checked = self.config.change(config.clone().into());
         assert!(checked.is_ok(), "a configuration that was not made with ValidConfig::change: {checked:?}");
-        let pace = |config: &ValidConfig| {
+        let timeouts = |config: &ValidConfig| {
             (config.election_timeout_ms, config.election_timeout_ms_max(), config.heartbeat_interval_ms())
         };
-        let keeps_pace = pace(&self.config) == pace(&config);
+        let keeps_timeouts = timeouts(&self.config) == timeouts(&config);
         self.config = config;
-        // Who changes a limit again and again must not put off an election.
-        if keeps_pace {
+        // Repeated changes of a limit must not postpone an election.
+        if keeps_timeouts {
             return;
         }
-        // The timers were set by the old timeouts, and may be far away.
+        // The timers were set from the old timeouts, and may be too far in the future.
         if let Role::Leader(leader) = &mut self.role {
-            // What was heard so far came at the old pace, and may look like silence now.
+            // Contact times reflect the old heartbeat interval, and could look like a lost quorum under the new
+            // timeout.
             leader.since = now;
             self.timers.set(Timer::Tick, now);
         } else {

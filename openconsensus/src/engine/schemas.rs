@@ -1,6 +1,7 @@
 //! The leader's gate for schema versions: it holds local and forwarded requests until the driver has asked the nodes concerned.
 //!
-//! A verdict and its append happen in one step. So of a new command and an old node, the second to arrive finds the first in the log.
+//! A verdict and its append happen in one step. So if a command of a new version races with the join of an old node,
+//! the check of the second finds the first in the log.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -12,16 +13,16 @@ use crate::schema::rules;
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
-use super::replication::leader::Asker;
+use super::replication::leader::Requester;
 use super::{Engine, Input, Reply};
 
-/// It stays open in an engine that an application drives, which has no way to report schemas.
+/// The gate is not enforced under a custom driver, which has no way to report schemas.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SchemaGate<C: TypeConfig> {
     is_enforced: bool,
     /// The highest version that this node has applied, or has appended during its current leadership.
     version: u32,
-    /// New members have identified themselves, and the driver has not been told.
+    /// New members have identified themselves, and the driver has yet to take their check.
     pub(super) has_newcomers: bool,
     /// `None` unless a write is held.
     held: Option<Box<Held<C>>>,
@@ -38,7 +39,7 @@ struct Held<C: TypeConfig> {
 
 #[derive(Clone, Debug)]
 struct HeldWrite<C: TypeConfig> {
-    asker: Asker<C>,
+    requester: Requester<C>,
     commands: Entries<C>,
     condition: Option<Condition>,
     version: u32,
@@ -49,9 +50,9 @@ struct HeldWrite<C: TypeConfig> {
 /// Whether the members support a version.
 pub(crate) enum Verdict {
     Supported,
-    /// With the nodes that hold it back.
+    /// Names the nodes that lack the version.
     Unsupported(String),
-    /// The leader can tell once it has applied the entries of earlier terms.
+    /// The leader cannot decide until it has applied the entries of earlier terms.
     TooEarly,
 }
 
@@ -62,11 +63,12 @@ impl<C: TypeConfig> SchemaGate<C> {
     }
 
     /// Whether an earlier write of the same node is held. A later one must not overtake it.
-    fn holds_write_of(&self, asker: Asker<C>) -> bool {
-        let node = |asker| if let Asker::<C>::Peer { peer, .. } = asker { Some(peer) } else { None };
+    fn holds_write_of(&self, requester: Requester<C>) -> bool {
+        let node =
+            |requester| if let Requester::<C>::Peer { peer, .. } = requester { Some(peer) } else { None };
         self.held
             .as_ref()
-            .is_some_and(|held| held.writes.iter().any(|write| node(write.asker) == node(asker)))
+            .is_some_and(|held| held.writes.iter().any(|write| node(write.requester) == node(requester)))
     }
 
     fn hold(&mut self, write: HeldWrite<C>) {
@@ -110,33 +112,33 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Appends, holds or rejects the commands of a local or forwarded write.
     #[inline]
-    pub(super) fn submit_write(&mut self, asker: Asker<C>, commands: Commands<C>) {
+    pub(super) fn submit_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
         // Both conditions are constant for an application with one version.
         let version = commands.version();
         let is_new = 1 < version && self.schemas.version < version;
-        let must_follow = 1 < C::SCHEMA.newest() && self.schemas.holds_write_of(asker);
+        let must_follow = 1 < C::SCHEMA.newest() && self.schemas.holds_write_of(requester);
         if (is_new || must_follow) && self.schemas.is_enforced && self.as_leader().is_some() {
-            self.hold_write(asker, commands, version);
+            self.hold_write(requester, commands, version);
         } else {
-            self.append_write(asker, commands);
+            self.append_write(requester, commands);
         }
     }
 
     #[cold]
-    fn hold_write(&mut self, asker: Asker<C>, commands: Commands<C>, version: u32) {
+    fn hold_write(&mut self, requester: Requester<C>, commands: Commands<C>, version: u32) {
         // A leader that has removed itself is not among the members.
         if let Err(reason) = rules::check_members(version, [(self.id, &Ok(C::SCHEMA))]) {
-            return self.reject_version(asker, version, reason);
+            return self.reject_version(requester, version, reason);
         }
         let bytes = self.schemas.held.as_ref().map_or(0, |held| held.bytes);
         let limit = self.config.uncommitted_bytes_max;
         // The write queue bounds local writes.
-        if limit <= bytes && matches!(asker, Asker::Peer { .. }) {
-            return self.respond_to_write(asker, WriteAnswer::Busy { bytes, limit });
+        if limit <= bytes && matches!(requester, Requester::Peer { .. }) {
+            return self.respond_to_write(requester, WriteAnswer::Busy { bytes, limit });
         }
         let condition = commands.condition();
         self.schemas.hold(HeldWrite {
-            asker,
+            requester,
             commands: commands.into(),
             condition,
             version,
@@ -148,7 +150,7 @@ impl<C: TypeConfig> Engine<C> {
     /// [`on_members_checked`](Self::on_members_checked).
     pub(crate) fn take_member_check(&mut self) -> Option<u64> {
         self.schemas.held.as_ref().filter(|held| held.check.is_none())?;
-        let check = self.number();
+        let check = self.next_id();
         let held = self.schemas.held.as_mut()?;
         held.check = Some((check, self.log.membership_at().log_id));
         held.writes.iter_mut().for_each(|write| write.is_covered = true);
@@ -169,7 +171,7 @@ impl<C: TypeConfig> Engine<C> {
         // Advances the clock, and marks the effects as due.
         self.step(now, Input::Wake);
         for write in held.writes {
-            let verdict = if self.schemas.holds_write_of(write.asker) {
+            let verdict = if self.schemas.holds_write_of(write.requester) {
                 None
             } else if write.version <= self.schema_version() {
                 Some(Verdict::Supported)
@@ -178,26 +180,28 @@ impl<C: TypeConfig> Engine<C> {
             };
             match verdict {
                 Some(Verdict::Supported) => self.append_held(write),
-                Some(Verdict::Unsupported(reason)) => self.reject_version(write.asker, write.version, reason),
-                Some(Verdict::TooEarly) => self.respond_to_write(write.asker, WriteAnswer::NotLeader),
+                Some(Verdict::Unsupported(reason)) => {
+                    self.reject_version(write.requester, write.version, reason)
+                }
+                Some(Verdict::TooEarly) => self.respond_to_write(write.requester, WriteAnswer::NotLeader),
                 None => self.schemas.hold(write),
             }
         }
     }
 
-    fn append_held(&mut self, HeldWrite { asker, commands, condition, version, .. }: HeldWrite<C>) {
+    fn append_held(&mut self, HeldWrite { requester, commands, condition, version, .. }: HeldWrite<C>) {
         let commands = commands.into_commands().expect("the driver does not clone its engine");
         let last = self.log.last();
-        self.append_write(asker, commands.only_if(condition));
+        self.append_write(requester, commands.only_if(condition));
         if self.log.last() != last {
             self.schemas.version = self.schemas.version.max(version);
         }
     }
 
-    fn reject_version(&mut self, asker: Asker<C>, version: u32, reason: String) {
-        match asker {
-            Asker::Here(request) => self.reply(request, Reply::SchemaUnsupported { version, reason }),
-            Asker::Peer { peer, id } => self.reject_forwarded_write(peer, id, reason),
+    fn reject_version(&mut self, requester: Requester<C>, version: u32, reason: String) {
+        match requester {
+            Requester::Local(request) => self.reply(request, Reply::SchemaUnsupported { version, reason }),
+            Requester::Peer { peer, id } => self.reject_forwarded_write(peer, id, reason),
         }
     }
 
@@ -205,7 +209,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn reset_schema_gate(&mut self) {
         self.schemas.version = 1;
         for write in self.schemas.held.take().into_iter().flat_map(|held| held.writes) {
-            self.respond_to_write(write.asker, WriteAnswer::NotLeader);
+            self.respond_to_write(write.requester, WriteAnswer::NotLeader);
         }
     }
 }

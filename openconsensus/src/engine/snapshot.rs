@@ -1,5 +1,5 @@
-//! Snapshots of this node, and the log behind them: when one is built, what becomes of those that cannot be built, read or
-//! sent, and what is purged.
+//! Snapshot policy and log compaction: when to build a snapshot, how to recover from a failed build or transfer, and
+//! how much of the log to purge.
 
 pub(super) mod apply;
 
@@ -18,32 +18,32 @@ use super::snapshot::apply::Installing;
 use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
 
-/// After a failed build the next one waits for so long, doubled with each further failure.
+/// The back-off after a failed build. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 1000;
-/// The longest wait is this power of two of the shortest.
+/// The back-off doubles at most this often.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
-/// A purge that is held back for a peer goes on in steps of so many entries.
+/// While a lagging peer holds back compaction, each purge removes at least this many entries.
 const PURGE_ENTRIES_MIN: Index = 1024;
 
-/// What is known of snapshots here.
+/// The node's current snapshot, and any build or installation in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshots<C: TypeConfig> {
-    /// The last entry of the current snapshot; [`LogId::ZERO`] when there is none that can be read. Whatever relies on a
-    /// snapshot, a purge above all, asks for this.
+    /// The last entry of the current snapshot, or [`LogId::ZERO`] if there is no readable one. Everything that relies
+    /// on a snapshot, above all a purge, must check this.
     pub(super) last: LogId,
-    /// What the current snapshot covers. After a start only its last entry is known.
+    /// The metadata of the current snapshot. After a restart only `last` is known.
     pub(super) meta: Option<SnapshotMeta<C>>,
-    /// When it was built or installed, or the node was started.
+    /// When the current snapshot was built or installed, or else when the node started.
     pub(super) since: Instant,
     pub(super) building: Option<Building>,
-    /// How many builds have failed, or had to be repeated, since a snapshot was last known to be good.
+    /// The number of failed builds and unreadable snapshots since a snapshot was last known to be intact.
     failures: u32,
-    /// No snapshot is built by itself before this time.
+    /// The end of the back-off for automatic builds.
     not_before: Option<Instant>,
-    /// Makes snapshots early, by another part on each node.
+    /// Seeds the jitter of the snapshot thresholds.
     seed: u64,
-    /// Nothing is applied while the state is being replaced.
+    /// No entries are applied during an installation.
     pub(super) installing: Option<Box<Installing<C>>>,
 }
 
@@ -74,16 +74,16 @@ impl<C: TypeConfig> Snapshots<C> {
         }
     }
 
-    /// The limit that counts for the next snapshot. It is a little lower than `limit`, so that nodes that apply the same entries do
-    /// not build at the same time.
-    fn early(&self, config: &ValidConfig, limit: u64) -> u64 {
+    /// The threshold for the next snapshot: `limit` less a random jitter, so that nodes that apply the same entries do
+    /// not all build at once.
+    fn jittered(&self, config: &ValidConfig, limit: u64) -> u64 {
         let percent =
             Rng::new(self.seed ^ self.last.index).between(0, config.tuning.snapshot_jitter_percent + 1);
-        let early = u128::from(limit) * u128::from(percent) / 100;
-        (limit - early as u64).max(1)
+        let jitter = u128::from(limit) * u128::from(percent) / 100;
+        (limit - jitter as u64).max(1)
     }
 
-    /// There is another current snapshot.
+    /// Makes `meta` the current snapshot.
     pub(super) fn replace(&mut self, meta: SnapshotMeta<C>, now: Instant) {
         self.last = meta.last;
         self.meta = Some(meta);
@@ -91,7 +91,7 @@ impl<C: TypeConfig> Snapshots<C> {
         self.not_before = None;
     }
 
-    /// The snapshot that failed is built again: the first time at once if `is_at_once`, then later and later.
+    /// Schedules another build, with exponential back-off. With `is_at_once`, the first retry is immediate.
     fn retry_later(&mut self, now: Instant, is_at_once: bool) {
         let doublings = self.failures.min(RETRY_DOUBLINGS_MAX);
         let wait = if is_at_once && self.failures == 0 { 0 } else { RETRY_MS_MIN << doublings };
@@ -101,7 +101,7 @@ impl<C: TypeConfig> Snapshots<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// A cheap test for whether [`tend_snapshots`](Self::tend_snapshots) may have work. It errs towards `true`.
+    /// A cheap test for whether [`compact`](Self::tend_snapshots) may have work. It errs towards `true`.
     pub(super) fn may_compact(&self) -> bool {
         let (config, bytes) = (&*self.config, self.log.sizes().all());
         let (snapshot, purged) = (self.snapshots.last.index, self.log.purged().index);
@@ -115,8 +115,8 @@ impl<C: TypeConfig> Engine<C> {
             || config.tuning.log_keep_bytes < bytes
     }
 
-    /// Builds a snapshot when it is time, and purges what is no longer needed.
-    pub(super) fn tend_snapshots(&mut self, now: Instant) {
+    /// Builds a snapshot if one is due, and purges the entries that are no longer needed.
+    pub(super) fn compact(&mut self, now: Instant) {
         if !self.may_compact() {
             return self.timers.stop(Timer::Snapshot);
         }
@@ -130,31 +130,31 @@ impl<C: TypeConfig> Engine<C> {
         self.purge(now);
     }
 
-    /// When the next snapshot is to be built by itself, as far as is known now.
+    /// When the next automatic snapshot is due, given the current state.
     fn snapshot_due(&self, now: Instant) -> Option<Instant> {
         let Snapshots { last, since, building, not_before, installing, .. } = &self.snapshots;
         let (last, applied) = (last.index, self.log.applied().index);
         if building.is_some() || installing.is_some() || applied <= last {
             return None;
         }
-        let early = |limit| self.snapshots.early(&self.config, limit);
-        // A log that is purged without a snapshot behind it could not help a peer that is new.
+        let jittered = |limit| self.snapshots.jittered(&self.config, limit);
+        // The log is purged beyond any readable snapshot, so a new peer could not catch up.
         let is_missing = last < self.log.purged().index;
-        let has_grown = |limit| early(limit) <= applied - last;
-        let has_grown_in_bytes = |limit| early(limit) <= self.log.sizes().between(last, applied);
+        let has_grown = |limit| jittered(limit) <= applied - last;
+        let has_grown_in_bytes = |limit| jittered(limit) <= self.log.sizes().between(last, applied);
         let due = if is_missing
             || self.config.snapshot_after_entries.is_some_and(has_grown)
             || self.config.snapshot_after_bytes.is_some_and(has_grown_in_bytes)
         {
             now
         } else {
-            *since + millis(early(self.config.tuning.snapshot_after_ms?))
+            *since + millis(jittered(self.config.tuning.snapshot_after_ms?))
         };
         Some(not_before.map_or(due, |not_before| due.max(not_before)))
     }
 
     fn build_snapshot(&mut self, requests: Vec<RequestId>) {
-        let id = SnapshotId(self.number());
+        let id = SnapshotId(self.next_id());
         self.snapshots.building = Some(Building { id, requests });
         self.effects.snapshots.push(SnapshotEffect::Build { id });
     }
@@ -184,7 +184,8 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.snapshots_built += 1;
         // A later one may have been installed meanwhile.
         if self.snapshots.last.index <= meta.last.index {
-            // A snapshot that replaces a damaged one may be damaged too: it is good when it has been sent.
+            // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once it has been
+            // sent.
             if self.snapshots.last != LogId::ZERO {
                 self.snapshots.failures = 0;
             }
@@ -195,7 +196,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A snapshot could not be built, because the disk is full, say: everything is as before, and it is tried again.
+    /// Schedules a retry after a failed build, say on a full disk. The previous snapshot stays current.
     pub(super) fn on_snapshot_build_failed(&mut self, now: Instant, id: SnapshotId, error: &AnyError) {
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_failed += 1;
@@ -205,8 +206,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The current snapshot could not be sent because it cannot be read here. It is as good as none, so that nothing is purged
-    /// behind it, and another one takes its place.
+    /// Handles a transfer that failed because the snapshot is unreadable here. The node then counts as having no
+    /// snapshot, so it purges nothing more and builds a new one.
     pub(super) fn on_snapshot_unreadable(&mut self, now: Instant, id: SnapshotId, last: Option<LogId>) {
         // It may have been replaced since.
         let is_current = last.is_none_or(|last| last == self.snapshots.last);
@@ -247,10 +248,11 @@ impl<C: TypeConfig> Engine<C> {
                 let has_all = matches!(progress.state(), ProgressState::Snapshot { pending, .. } if *pending <= installed);
                 progress.on_matched(installed, purged);
                 if matches!(progress.state(), ProgressState::Snapshot { .. }) {
-                    // It has less than the log still holds: the next one will do.
+                    // The peer still needs purged entries, so it will get another snapshot.
                     progress.probe();
                     if !has_all {
-                        // It needed nothing of this one, and waits for its disk: the same again would not help it.
+                        // The peer has already committed this snapshot's entries, and is waiting for its disk.
+                        // Resending at once would not help.
                         progress.not_before = Some(now + millis(retry_ms));
                     }
                 }
@@ -262,7 +264,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Purges what lies behind the snapshot, less what is kept for peers.
+    /// Purges the log up to the snapshot, except for the entries retained for lagging peers.
     pub(super) fn purge(&mut self, now: Instant) {
         if self.snapshots.installing.is_some() {
             return;
@@ -276,11 +278,11 @@ impl<C: TypeConfig> Engine<C> {
         }
         let bound = snapshot.saturating_sub(self.config.tuning.log_hold_entries_max);
         let timeout_ms = 2 * self.config.election_timeout_ms_max();
-        let needed = self.needed_by_peers(|progress| progress.has_heard_within(timeout_ms, now));
+        let needed = self.needed_by_peers(|progress| progress.is_alive_within(timeout_ms, now));
         let upto = wanted.min(needed.max(bound)).min(self.log.applied().index);
-        // Every purge is a write: not one for each entry that a peer comes on.
-        let is_worth_it = upto == wanted || upto == bound || purged + PURGE_ENTRIES_MIN <= upto;
-        if upto <= purged || !is_worth_it {
+        // Each purge costs a write, so do not purge for every entry that a lagging peer acknowledges.
+        let is_worthwhile = upto == wanted || upto == bound || purged + PURGE_ENTRIES_MIN <= upto;
+        if upto <= purged || !is_worthwhile {
             return;
         }
         if let Some(upto) = self.log.log_id_at(upto) {
@@ -293,12 +295,13 @@ impl<C: TypeConfig> Engine<C> {
         self.writes.stage_purge(upto);
     }
 
-    /// The index behind which peers need entries: those that are being sent a snapshot, and those for which `is_kept` is true.
+    /// The index after which peers still need entries. It covers the peers that are receiving a snapshot, and those
+    /// that `is_kept` selects.
     fn needed_by_peers(&self, is_kept: impl Fn(&Progress) -> bool) -> Index {
         let Role::Leader(leader) = &self.role else { return Index::MAX };
         let needed = |progress: &Progress| match progress.state() {
             ProgressState::Snapshot { pending, .. } => *pending,
-            // While it is probed, nothing may be known of what it has: it may need anything that is still there.
+            // The match index of a probed peer may be 0, since it may need any entry that is left.
             ProgressState::Replicate | ProgressState::Probe if is_kept(progress) => progress.matched(),
             ProgressState::Replicate | ProgressState::Probe => Index::MAX,
         };
@@ -306,7 +309,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_purge_log(&mut self, request: RequestId, upto: Index) {
-        match self.purge_by_hand(upto) {
+        match self.purge_manually(upto) {
             Ok(upto) => {
                 let until = self.writes.of_all(&self.log);
                 let failure = Reply::PurgeFailed(PurgeError::Fatal(Fatal::Stopped));
@@ -316,8 +319,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Purges up to `upto`, whatever is kept for peers that are late. Returns how far the log is purged then.
-    fn purge_by_hand(&mut self, upto: Index) -> Result<LogId, PurgeError> {
+    /// Purges up to `upto` on an operator's request, even if lagging peers need the entries. Returns the last purged
+    /// entry.
+    fn purge_manually(&mut self, upto: Index) -> Result<LogId, PurgeError> {
         if upto <= self.log.purged().index {
             return Ok(self.log.purged());
         }
@@ -332,8 +336,7 @@ impl<C: TypeConfig> Engine<C> {
         if needed < upto {
             return Err(PurgeError::Sending { upto, snapshot: needed });
         }
-        let upto =
-            self.log.log_id_at(upto).expect("what a snapshot contains and is not purged is in the log");
+        let upto = self.log.log_id_at(upto).expect("an unpurged entry of the snapshot is in the log");
         self.purge_to(upto);
         Ok(upto)
     }

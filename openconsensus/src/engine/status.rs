@@ -1,4 +1,4 @@
-//! What an operator can see of an engine.
+//! Accessors and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::replication::leader::Leader;
 use super::{Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {
-    /// What this node does at present.
+    /// This node's current role.
     pub fn role(&self) -> RoleName {
         match &self.role {
             Role::Follower(_) => RoleName::Follower,
@@ -24,7 +24,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The timeouts and limits that it goes by.
+    /// The current configuration.
     pub fn config(&self) -> &ValidConfig {
         &self.config
     }
@@ -34,10 +34,10 @@ impl<C: TypeConfig> Engine<C> {
         self.term
     }
 
-    /// Who leads in the current term, as far as this node knows.
+    /// The leader of the current term, if known.
     pub fn leader(&self) -> Option<C::NodeId> {
         match &self.role {
-            Role::Follower(heard) => heard.map(|heard| heard.leader),
+            Role::Follower(contact) => contact.map(|contact| contact.leader),
             Role::PreCandidate(_) | Role::Candidate(_) => None,
             Role::Leader(_) => Some(self.id),
         }
@@ -53,7 +53,7 @@ impl<C: TypeConfig> Engine<C> {
         self.log.last()
     }
 
-    /// Entries up to here are durable on this node.
+    /// The highest index that is durable on this node.
     pub fn stable(&self) -> Index {
         self.log.stable()
     }
@@ -63,7 +63,7 @@ impl<C: TypeConfig> Engine<C> {
         matches!(self.role, Role::Leader(_)).then_some(self.term)
     }
 
-    /// Entries up to here are known to be committed.
+    /// The commit index, as far as this node knows it.
     pub fn committed(&self) -> Index {
         self.log.committed()
     }
@@ -73,8 +73,8 @@ impl<C: TypeConfig> Engine<C> {
         self.log.applied()
     }
 
-    /// On a leader, up to where the log of `peer` is known to equal its own, durably. `None` on other nodes, and for
-    /// who is no peer.
+    /// The match index of `peer`: its log durably equals the leader's up to there. `None` if this node is not the
+    /// leader, or does not track that peer.
     pub fn matched(&self, peer: C::NodeId) -> Option<Index> {
         self.as_leader()?.peers.get(&peer).map(|progress| progress.matched())
     }
@@ -84,18 +84,18 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.last
     }
 
-    /// What has happened since start.
+    /// Event counts since start-up.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Everything that an operator can see. Of the queues only those of the engine: a driver adds its own. `fatal` is `None`: the engine knows of no failure but that of the storage,
-    /// and of that not the reason.
+    /// The node's metrics. `queues` covers only the engine's queues, and a driver adds its own. `fatal` is always
+    /// `None`, because only the driver knows the cause of a failure.
     pub fn metrics(&self, now: Instant) -> RaftMetrics<C> {
         RaftMetrics {
             id: self.id,
             store: self.store,
-            stranger: self.latest_stranger(now),
+            stranger: self.recent_rejected_sender(now),
             role: self.role(),
             is_resting: self.is_settled(now),
             term: self.term,
@@ -140,8 +140,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn leader_contact(&self) -> Option<Instant> {
-        let Role::Follower(heard) = &self.role else { return None };
-        heard.map(|heard| heard.at)
+        let Role::Follower(contact) = &self.role else { return None };
+        contact.map(|contact| contact.at)
     }
 
     fn peer_metrics(&self, leader: &Leader<C>, now: Instant) -> BTreeMap<C::NodeId, PeerMetrics> {
@@ -151,15 +151,15 @@ impl<C: TypeConfig> Engine<C> {
                 matched: progress.matched(),
                 next: progress.next(),
                 lag_entries: self.log.last().index - progress.matched(),
-                lag_bytes: self.log.recent_bytes_behind(progress.matched()),
+                lag_bytes: self.log.recent_bytes_after(progress.matched()),
                 inflight_appends: progress.inflight_appends(),
                 inflight_bytes: progress.inflight_bytes(),
                 contact_ms: progress.contact.map(|contact| ms_since(contact, now)),
                 unreachable: progress.is_unreachable,
-                replaced: progress.impostor.is_some_and(|impostor| impostor.cluster.is_none()),
-                other_cluster: progress.impostor.and_then(|impostor| impostor.cluster),
+                replaced: progress.wrong_store.is_some_and(|wrong_store| wrong_store.cluster.is_none()),
+                other_cluster: progress.wrong_store.and_then(|wrong_store| wrong_store.cluster),
                 active: !progress.presence.is_absent()
-                    && progress.has_heard_within(self.config.election_timeout_ms_max(), now),
+                    && progress.is_alive_within(self.config.election_timeout_ms_max(), now),
             };
             (*id, metrics)
         });

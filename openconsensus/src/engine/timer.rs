@@ -1,25 +1,25 @@
-//! The table of deadlines, and the chance that keeps those of different nodes apart.
+//! The engine's timers, and the random number generator that spreads election timeouts.
 
 use std::time::Instant;
 
 use super::fingerprint;
 
-/// What a deadline is for.
+/// The purpose of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
-    /// Start an election, or start it again.
+    /// Start or restart an election.
     Election,
-    /// Do what a leader does from time to time.
+    /// Run the leader's periodic work.
     Tick,
-    /// Ask the leader again about reads, or give them up.
+    /// Resend or expire reads.
     Read,
-    /// Give up waiting for what the leader says, or for the end of a change of the membership.
+    /// Expire forwarded requests, and waits for the outcome of a membership change.
     Write,
-    /// Build a snapshot because of its age, or try again to build one.
+    /// Build a snapshot because the last one is old, or retry a failed build.
     Snapshot,
-    /// Ask the leader again to transfer its leadership, or give up waiting for who leads next.
+    /// Resend or expire requests for a leadership transfer.
     Transfer,
-    /// Ask nodes again who they are, or give up.
+    /// Resend identity requests, or abort the handshake.
     Join,
     /// Announce a commit index that no append has carried.
     Commit,
@@ -27,7 +27,7 @@ pub(super) enum Timer {
     Settle,
 }
 
-/// In the order in which they are looked at when several are due.
+/// The order in which timers fire when several are due.
 const TIMERS: [Timer; 9] = [
     Timer::Election,
     Timer::Tick,
@@ -86,9 +86,9 @@ impl Timers {
     fn running(&self) -> impl Iterator<Item = (Timer, Instant)> {
         let mut left = self.set;
         std::iter::from_fn(move || {
-            let place = left.trailing_zeros() as usize;
+            let slot = left.trailing_zeros() as usize;
             left &= left.checked_sub(1)?;
-            Some((TIMERS[place], self.deadlines[place]?))
+            Some((TIMERS[slot], self.deadlines[slot]?))
         })
     }
 
@@ -98,7 +98,7 @@ impl Timers {
         self.running().map(|(_, at)| at).reduce(|next, at| if at < next { at } else { next })
     }
 
-    /// Takes one timer whose deadline has come.
+    /// Stops and returns one expired timer.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<Timer> {
         let (due, _) = self.running().find(|(_, at)| *at <= now)?;
         self.stop(due);
@@ -106,7 +106,7 @@ impl Timers {
     }
 }
 
-/// The only source of chance in the engine. SplitMix64: small, fast, and good enough to keep election timeouts apart.
+/// The engine's only source of randomness. SplitMix64 is small, fast, and good enough to spread election timeouts.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Rng {
     state: u64,
@@ -125,7 +125,7 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from `low` to below `high`; `low` when that range is empty.
+    /// A number in `low..high`, or `low` if that range is empty.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         let width = high.saturating_sub(low).max(1);
         low + self.next_u64() % width
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timer_is_due_once_and_not_before_its_deadline() {
+    fn timer_fires_once_at_its_deadline() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut timers = Timers::default();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_stay_in_their_range_and_differ_between_seeds() {
+    fn rng_stays_in_range_and_depends_on_seed() {
         let draw = |seed| {
             let mut rng = Rng::new(seed);
             (0..100).map(|_| rng.between(150, 300)).collect::<Vec<_>>()

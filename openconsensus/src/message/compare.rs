@@ -27,7 +27,7 @@ pub enum Compare {
         number: u64,
         /// The newest schema version that it supports.
         schema: u32,
-        /// How far that request has come.
+        /// The progress of that request.
         status: DigestStatus,
     },
     /// The leader reports the result, for the member's metrics.

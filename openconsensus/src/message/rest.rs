@@ -1,4 +1,4 @@
-//! Multi-Raft messages: routing, quiescence and host heartbeats.
+//! The messages of quiescence, and host heartbeats.
 
 use crate::entry::LogId;
 use crate::type_config::TypeConfig;

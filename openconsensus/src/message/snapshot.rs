@@ -20,7 +20,7 @@ use super::{are_possible, is_in_reach, is_possible};
 pub struct SnapshotMeta<C: TypeConfig> {
     /// The last entry whose effect it contains.
     pub last: LogId,
-    /// The time of that entry.
+    /// The timestamp of that entry.
     pub time: LogTime,
     /// The membership as of `last`, never a later one.
     pub membership: MembershipAt<C>,
@@ -28,7 +28,7 @@ pub struct SnapshotMeta<C: TypeConfig> {
     pub size_bytes: Option<u64>,
 }
 
-/// What a leader sends ahead of the bytes of a snapshot (InstallSnapshot of the Raft paper, section 7).
+/// The header that precedes the bytes of a snapshot (InstallSnapshot in section 7 of the Raft paper).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -67,14 +67,14 @@ pub struct SnapshotPart {
 }
 
 impl SnapshotPart {
-    /// Whether it can be the first that a receiver hears of a transfer.
+    /// Whether this part starts a transfer.
     pub(crate) fn is_first(&self) -> bool {
         self.start == 0 && !self.is_question
     }
 }
 
 impl<C: TypeConfig> InstallSnapshot<C> {
-    /// Whether the cluster of a node in the term `own` can have such a snapshot.
+    /// Whether a correct leader could send this to a node in the term `own`.
     pub(crate) fn is_possible(&self, own: Term) -> bool {
         let (last, membership) = (self.meta.last, self.meta.membership.log_id);
         let is_in_order = last.term <= self.term && membership <= last && membership.index <= last.index;
@@ -107,7 +107,7 @@ pub struct ReceivedSnapshot {
 }
 
 impl InstallSnapshotResponse {
-    /// Whether the cluster of a node in the term `own` can have come as far as the term in it.
+    /// Whether a correct peer could send this to a node in the term `own`.
     pub(crate) fn is_possible(&self, own: Term) -> bool {
         are_possible(&[self.term]) && is_in_reach(own, self.term)
     }

@@ -18,7 +18,7 @@ pub enum TransferAnswer<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// There is nothing to do: the node that was named leads.
+    /// The requested target is already the leader.
     Leads {
         /// The node.
         leader: C::NodeId,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::replication::leader::Asker;
+use crate::engine::replication::leader::Requester;
 use crate::engine::{Engine, fingerprint, millis};
 use crate::type_config::TypeConfig;
 
@@ -20,7 +20,7 @@ use probation::Probation;
 
 /// Marks the ids of a probation's pre-vote and transfer request. Other ids count up from 63 random bits. A node that does not know the
 /// mark treats the request as an operator's.
-const MARK: u64 = 1 << 63;
+const PROBATION_BIT: u64 = 1 << 63;
 
 /// The first back-off, in maximum election timeouts. A leader that was elected by a transfer keeps its leadership as long.
 const BACKOFF_TIMEOUTS: u64 = 100;
@@ -38,7 +38,7 @@ pub(in crate::engine) struct Priorities<C: TypeConfig> {
     probation: Option<Probation<C>>,
 }
 
-/// Until when a voter may not take leadership by priority.
+/// The period in which a voter may not take leadership by priority.
 #[derive(Clone, Copy, Debug)]
 struct Backoff {
     until: Instant,
@@ -49,8 +49,8 @@ fingerprint!(Priorities<C> { node: incumbent; past: since; by_node: backoffs; pa
 fingerprint!(Backoff { value: doublings; deadline: until });
 
 /// Whether a campaign id or transfer id belongs to a probation.
-pub(in crate::engine) fn is_marked(id: u64) -> bool {
-    id & MARK != 0
+pub(in crate::engine) fn is_probation_id(id: u64) -> bool {
+    id & PROBATION_BIT != 0
 }
 
 fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
@@ -63,7 +63,7 @@ impl<C: TypeConfig> Priorities<C> {
         let was_stable = self.since + backoff_period(config, DOUBLINGS_MAX) <= now;
         let doublings = match self.backoffs.get(&self.incumbent).filter(|_| !was_stable) {
             None => 0,
-            // It had won an ordinary election. A burst of those counts as one failure.
+            // It won an ordinary election during its back-off. A burst of those counts as one failure.
             Some(last) if now < last.until => last.doublings,
             Some(last) => (last.doublings + 1).min(DOUBLINGS_MAX),
         };
@@ -120,7 +120,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A voter has passed its probation. It needs no rejection: it asks again after another probation.
+    /// Handles the request of a voter that has passed its probation. A rejection needs no response: the voter asks
+    /// again after another probation.
     pub(in crate::engine) fn on_priority_request(&mut self, now: Instant, from: C::NodeId, transfer: u64) {
         if self.as_leader().is_none() {
             return;
@@ -131,7 +132,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         let Some((leader, mut cx)) = self.leading() else { return };
-        leader.take_transfer(&mut cx, now, Asker::Peer { peer: from, id: transfer }, Some(from));
+        leader.request_transfer(&mut cx, now, Requester::Peer { peer: from, id: transfer }, Some(from));
         if self.transfer_target() == Some(from) {
             tracing::info!(
                 name: "raft.priority.transfer", node = %self.id, term = self.term, voter = %from,

@@ -1,10 +1,16 @@
-//! Transfer of leadership (thesis 3.10): on the leader that gives it up, and on nodes that ask for it or wait for its end.
+//! Leadership transfer (thesis 3.10).
+//!
+//! The leader holds new writes, waits until the target has its whole log, and sends it `TimeoutNow`. The target then
+//! campaigns at once. [`Transfer`] is the leader's state for this.
+//!
+//! Only the next election shows whether a transfer has succeeded. A node that waits for that result keeps an
+//! [`AwaitedTransfer`]: either the old leader after it has stepped down, or a follower that has forwarded a request.
 
 use std::time::Instant;
 
 use crate::engine::fingerprint::fingerprint;
-use crate::engine::replication::follower::Heard;
-use crate::engine::replication::leader::{Asker, Context, Leader};
+use crate::engine::replication::follower::LeaderContact;
+use crate::engine::replication::leader::{Context, Leader, Requester};
 use crate::engine::replication::progress::ProgressState;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, millis};
@@ -13,51 +19,52 @@ use crate::error::{LeaderHint, TransferError};
 use crate::message::{Body, TransferAnswer, TransferRefusal};
 use crate::type_config::TypeConfig;
 
-/// A transfer under way, on the node that still leads. Writes are kept back meanwhile.
+/// A transfer in progress on the leader, which holds new writes until it ends.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Transfer<C: TypeConfig> {
-    /// `None` if the leader leaves: the committed membership does not let it vote.
-    asker: Option<Asker<C>>,
+    /// `None` if the leader started it because the committed membership no longer has it as a voter.
+    requester: Option<Requester<C>>,
     target: C::NodeId,
     deadline: Instant,
-    /// Whether the target has been told to campaign.
-    is_told: bool,
+    /// The target may be campaigning, so the transfer can no longer be cancelled or redirected.
+    is_timeout_now_sent: bool,
 }
 
-/// What a peer was told of a transfer that it has asked for.
+/// The rejection of a peer's transfer request, kept so that a retransmission gets the same response.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::engine) struct RefusedTransfer<C: TypeConfig> {
+pub(in crate::engine) struct RejectedTransfer<C: TypeConfig> {
     transfer: u64,
-    refusal: TransferRefusal<C>,
+    rejection: TransferRefusal<C>,
 }
 
-/// A transfer whose outcome a node that does not lead waits for: who leads next decides.
+/// A transfer whose outcome a node awaits while it is not the leader. The next leader's identity decides the outcome.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct OpenTransfer<C: TypeConfig> {
-    /// The client of this node that waits for it, if one does.
+pub(in crate::engine) struct AwaitedTransfer<C: TypeConfig> {
+    /// The local client to reply to, if any.
     request: Option<RequestId>,
-    /// Who is to lead, as asked for or as the leader has chosen.
+    /// The intended leader, as requested or as chosen by the old leader.
     target: Option<C::NodeId>,
     deadline: Instant,
-    /// Which leader was asked: this node itself, if it led then. Not set while none is known.
-    sent: Option<Sent<C>>,
+    /// `None` until a leader is known, and the request has been sent to it.
+    sent: Option<SentRequest<C>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sent<C: TypeConfig> {
-    /// Names the request; a late answer to an earlier one is recognised by it.
+struct SentRequest<C: TypeConfig> {
+    /// The request id, which exposes stale responses. It is 0 if `leader` is this node, which started the transfer
+    /// itself.
     id: u64,
     term: Term,
     leader: C::NodeId,
 }
 
-fingerprint!(Transfer<C> { value: is_told; node: target; deadline: deadline; parts: asker });
-fingerprint!(RefusedTransfer<C> { value: transfer; part: refusal });
-fingerprint!(OpenTransfer<C> { value: request; node: target; deadline: deadline; parts: sent });
-fingerprint!(Sent<C> { value: id, term; node: leader });
+fingerprint!(Transfer<C> { value: is_timeout_now_sent; node: target; deadline: deadline; parts: requester });
+fingerprint!(RejectedTransfer<C> { value: transfer; part: rejection });
+fingerprint!(AwaitedTransfer<C> { value: request; node: target; deadline: deadline; parts: sent });
+fingerprint!(SentRequest<C> { value: id, term; node: leader });
 
 impl<C: TypeConfig> Leader<C> {
-    /// A peer passes a request on. It asks again when it hears nothing, and is told the same then.
+    /// Handles a forwarded request. The peer retransmits it until the outcome is known, so this is idempotent.
     pub(in crate::engine) fn on_transfer_request(
         &mut self,
         cx: &mut Context<'_, C>,
@@ -66,29 +73,33 @@ impl<C: TypeConfig> Leader<C> {
         transfer: u64,
         target: Option<C::NodeId>,
     ) {
-        let asker = Asker::Peer { peer: from, id: transfer };
-        let refused = self.refused_transfers.get(&from).filter(|refused| refused.transfer == transfer);
-        if let Some(refused) = refused {
-            self.answer_transfer(cx, asker, TransferAnswer::Refused(refused.refusal));
-        } else if let Some(begun) = self.transfer.as_ref().filter(|begun| begun.asker == Some(asker)) {
-            let target = begun.target;
-            self.answer_transfer(cx, asker, TransferAnswer::Begun { target });
+        let requester = Requester::Peer { peer: from, id: transfer };
+        let rejected = self.rejected_transfers.get(&from).filter(|rejected| rejected.transfer == transfer);
+        if let Some(rejected) = rejected {
+            self.respond_to_transfer(cx, requester, TransferAnswer::Refused(rejected.rejection));
+        } else if let Some(current) =
+            self.transfer.as_ref().filter(|current| current.requester == Some(requester))
+        {
+            let target = current.target;
+            self.respond_to_transfer(cx, requester, TransferAnswer::Begun { target });
         } else {
-            self.take_transfer(cx, now, asker, target);
+            self.request_transfer(cx, now, requester, target);
         }
     }
 
-    /// Begins a transfer unless it could not succeed. Until the target of the one under way has been told to campaign, whoever
-    /// names another target takes its place, and whoever names the leader itself calls it off.
-    pub(in crate::engine) fn take_transfer(
+    /// Starts a transfer, or rejects it if it could not succeed.
+    ///
+    /// Until `TimeoutNow` has been sent, a request for another target replaces the transfer in progress, and a request
+    /// that names the leader itself cancels it.
+    pub(in crate::engine) fn request_transfer(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
-        asker: Asker<C>,
+        requester: Requester<C>,
         target: Option<C::NodeId>,
     ) {
         let answer = match self.choose_target(cx, now, target) {
-            Err(refusal) => TransferAnswer::Refused(refusal),
+            Err(rejection) => TransferAnswer::Refused(rejection),
             Ok(target) => {
                 if let Some(Transfer { target, .. }) = self.transfer {
                     self.end_transfer(cx, TransferRefusal::TimedOut { target });
@@ -96,12 +107,12 @@ impl<C: TypeConfig> Leader<C> {
                 if target == cx.id {
                     TransferAnswer::Leads { leader: target }
                 } else {
-                    self.begin_transfer(cx, now, Some(asker), target);
+                    self.begin_transfer(cx, now, Some(requester), target);
                     TransferAnswer::Begun { target }
                 }
             }
         };
-        self.answer_transfer(cx, asker, answer);
+        self.respond_to_transfer(cx, requester, answer);
     }
 
     fn choose_target(
@@ -110,10 +121,10 @@ impl<C: TypeConfig> Leader<C> {
         now: Instant,
         target: Option<C::NodeId>,
     ) -> Result<C::NodeId, TransferRefusal<C>> {
-        if let Some(Transfer { target: present, asker, is_told, .. }) = self.transfer
-            && (is_told || asker.is_none() || target.is_none_or(|target| target == present))
+        if let Some(Transfer { target: current, requester, is_timeout_now_sent, .. }) = self.transfer
+            && (is_timeout_now_sent || requester.is_none() || target.is_none_or(|target| target == current))
         {
-            return Err(TransferRefusal::InProgress { target: present });
+            return Err(TransferRefusal::InProgress { target: current });
         }
         let target = target.or_else(|| self.best_target(cx, now)).ok_or(TransferRefusal::NoTarget)?;
         if target != cx.id {
@@ -122,14 +133,14 @@ impl<C: TypeConfig> Leader<C> {
         Ok(target)
     }
 
-    /// Whether a node could take over soon, as far as is known here.
+    /// Checks that `target` could take over soon, as far as the leader knows.
     fn check_target(
         &self,
         cx: &Context<'_, C>,
         now: Instant,
         target: C::NodeId,
     ) -> Result<(), TransferRefusal<C>> {
-        // One that votes in the outgoing set alone would have to hand over again as soon as the change is done.
+        // A voter of only the outgoing set would have to transfer leadership again when joint consensus ends.
         if !cx.log.membership().voters().contains(&target) {
             return Err(TransferRefusal::NotAVoter { target });
         }
@@ -137,7 +148,7 @@ impl<C: TypeConfig> Leader<C> {
         if progress.alive_at(now).unwrap_or(self.since) + millis(cx.config.election_timeout_ms_max()) <= now {
             return Err(TransferRefusal::NotActive { target });
         }
-        // What is in flight will have arrived soon; what is not sent yet waits for that.
+        // Entries in flight will arrive soon, so only unsent ones count as lag.
         let unsent = (cx.log.last().index + 1).saturating_sub(progress.next());
         let needs_snapshot = matches!(progress.state(), ProgressState::Snapshot { .. })
             || cx.log.log_id_at(progress.next() - 1).is_none();
@@ -148,7 +159,7 @@ impl<C: TypeConfig> Leader<C> {
         Ok(())
     }
 
-    /// The other voter that can take over, as far as is known, and has most of the log.
+    /// The most up-to-date other voter, preferring those that pass [`check_target`](Self::check_target).
     pub(in crate::engine) fn best_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
         let voters = cx.log.membership().voters().iter().copied().filter(|voter| *voter != cx.id);
         voters.max_by_key(|voter| {
@@ -161,67 +172,73 @@ impl<C: TypeConfig> Leader<C> {
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
-        asker: Option<Asker<C>>,
+        requester: Option<Requester<C>>,
         target: C::NodeId,
     ) {
         let deadline = now + millis(cx.config.tuning.transfer_timeout_ms);
-        self.transfer = Some(Transfer { asker, target, deadline, is_told: false });
+        self.transfer = Some(Transfer { requester, target, deadline, is_timeout_now_sent: false });
         cx.counters.transfers_begun += 1;
     }
 
-    fn answer_transfer(&mut self, cx: &mut Context<'_, C>, asker: Asker<C>, answer: TransferAnswer<C>) {
-        match (asker, answer) {
-            (Asker::Here(_), TransferAnswer::Begun { .. }) => {}
-            (Asker::Here(request), TransferAnswer::Leads { leader }) => {
+    fn respond_to_transfer(
+        &mut self,
+        cx: &mut Context<'_, C>,
+        requester: Requester<C>,
+        answer: TransferAnswer<C>,
+    ) {
+        match (requester, answer) {
+            (Requester::Local(_), TransferAnswer::Begun { .. }) => {}
+            (Requester::Local(request), TransferAnswer::Leads { leader }) => {
                 cx.reply(request, Reply::Transferred { leader });
             }
-            (Asker::Here(request), TransferAnswer::Refused(refusal)) => {
-                let error = TransferError::of(refusal, cx.log.membership());
+            (Requester::Local(request), TransferAnswer::Refused(rejection)) => {
+                let error = TransferError::of(rejection, cx.log.membership());
                 cx.reply(request, Reply::TransferFailed(error));
             }
-            (Asker::Peer { peer, id: transfer }, answer) => {
-                if let TransferAnswer::Refused(refusal) = answer {
-                    self.refused_transfers.insert(peer, RefusedTransfer { transfer, refusal });
+            (Requester::Peer { peer, id: transfer }, answer) => {
+                if let TransferAnswer::Refused(rejection) = answer {
+                    self.rejected_transfers.insert(peer, RejectedTransfer { transfer, rejection });
                 }
                 cx.send(peer, Body::TransferResponse { transfer, answer });
             }
         }
     }
 
-    /// Tells the target to campaign once it has the whole log.
+    /// Sends `TimeoutNow` once the target has the whole log.
     pub(in crate::engine) fn drive_transfer(&mut self, cx: &mut Context<'_, C>) {
-        let Some(Transfer { target, is_told: false, .. }) = self.transfer else { return };
+        let Some(Transfer { target, is_timeout_now_sent: false, .. }) = self.transfer else { return };
         if self.peers.get(&target).is_some_and(|progress| progress.matched() == cx.log.last().index) {
             self.send_timeout_now(cx, target);
         }
     }
 
-    /// The message may have been lost. The log can grow meanwhile, by the entry that ends a joint membership.
+    /// Resends a `TimeoutNow` that may have been lost. It checks the target's log again, because the leader may since
+    /// have appended the entry that ends joint consensus.
     pub(in crate::engine) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
-        if let Some(Transfer { target, is_told: true, .. }) = self.transfer
+        if let Some(Transfer { target, is_timeout_now_sent: true, .. }) = self.transfer
             && self.peers.get(&target).is_some_and(|peer| peer.matched() == cx.log.last().index)
         {
             self.send_timeout_now(cx, target);
         }
     }
 
-    /// Asks a node to campaign, whatever the voters have promised. The only place that does: nobody can hand over leadership
-    /// and keep the lease.
+    /// Tells `target` to campaign. That election overrides the voters' lease promises, so this revokes the lease for
+    /// the remainder of the term. A node that remains leader must send `TimeoutNow` only through this function.
     pub(in crate::engine) fn send_timeout_now(&mut self, cx: &mut Context<'_, C>, target: C::NodeId) {
-        self.lease_is_given_up = true;
+        self.is_lease_revoked = true;
         if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.target == target) {
-            transfer.is_told = true;
+            transfer.is_timeout_now_sent = true;
         }
         cx.send(target, Body::TimeoutNow);
     }
 
-    /// Whether the target of a transfer has been told to campaign.
-    pub(in crate::engine) fn has_told_target(&self) -> bool {
-        self.transfer.as_ref().is_some_and(|transfer| transfer.is_told)
+    /// Whether the transfer in progress has reached `TimeoutNow`.
+    pub(in crate::engine) fn has_sent_timeout_now(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.is_timeout_now_sent)
     }
 
-    /// The target of the transfer under way if that takes too long, or if the target is silent: nobody can write until it has
-    /// ended.
+    /// The target of the transfer in progress, if the deadline has passed or the target is unresponsive. Such a
+    /// transfer must be aborted, because it blocks all writes.
     pub(in crate::engine) fn failed_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
         let Transfer { target, deadline, .. } = *self.transfer.as_ref()?;
         let timeout = millis(cx.config.election_timeout_ms);
@@ -230,12 +247,15 @@ impl<C: TypeConfig> Leader<C> {
         (deadline <= now || contact + timeout <= now).then_some(target)
     }
 
-    /// The transfer under way comes to nothing. Returns whether it was to let this leader leave.
-    fn end_transfer(&mut self, cx: &mut Context<'_, C>, refusal: TransferRefusal<C>) -> bool {
-        let Some(Transfer { asker, .. }) = self.transfer.take() else { return false };
+    /// Aborts the transfer in progress. Returns whether the leader must step down anyway, because it is no longer a
+    /// voter.
+    fn end_transfer(&mut self, cx: &mut Context<'_, C>, rejection: TransferRefusal<C>) -> bool {
+        let Some(Transfer { requester, .. }) = self.transfer.take() else { return false };
         cx.counters.transfers_failed += 1;
-        asker.into_iter().for_each(|asker| self.answer_transfer(cx, asker, TransferAnswer::Refused(refusal)));
-        asker.is_none()
+        requester.into_iter().for_each(|requester| {
+            self.respond_to_transfer(cx, requester, TransferAnswer::Refused(rejection))
+        });
+        requester.is_none()
     }
 }
 
@@ -247,129 +267,133 @@ impl<C: TypeConfig> Engine<C> {
         target: Option<C::NodeId>,
     ) {
         if let Some((leader, mut cx)) = self.leading() {
-            return leader.take_transfer(&mut cx, now, Asker::Here(request), target);
+            return leader.request_transfer(&mut cx, now, Requester::Local(request), target);
         }
-        // Time to find a leader, for the transfer there, and for this node to hear who leads then.
+        // Allows time to find a leader, for its transfer, and for this node to hear from the next leader.
         let timeout = self.config.tuning.transfer_timeout_ms + self.config.election_timeout_ms_max();
         let deadline = now + 2 * millis(timeout);
-        self.await_next_leader(OpenTransfer { request: Some(request), target, deadline, sent: None });
+        self.await_next_leader(AwaitedTransfer { request: Some(request), target, deadline, sent: None });
     }
 
-    /// Whoever leads instead of this node is not to be troubled.
+    /// Transfers leadership before a shutdown. A follower does not forward this, since its shutdown needs no transfer.
     pub(in crate::engine) fn on_hand_over(&mut self, now: Instant, request: RequestId) {
         if let Some((leader, mut cx)) = self.leading() {
-            leader.take_transfer(&mut cx, now, Asker::Here(request), None);
+            leader.request_transfer(&mut cx, now, Requester::Local(request), None);
         } else {
             let leader = self.leader_hint();
             self.reply(request, Reply::TransferFailed(TransferError::NotLeader { leader }));
         }
     }
 
-    /// To whom this node, which leads, is handing over.
+    /// The target of the transfer in progress on this leader.
     pub(in crate::engine) fn transfer_target(&self) -> Option<C::NodeId> {
         self.as_leader()?.transfer.as_ref().map(|transfer| transfer.target)
     }
 
-    /// A leader goes on as if nothing had been asked, unless it has to leave anyway: its committed membership has no place
-    /// for it, and the others elect somebody.
-    pub(in crate::engine) fn fail_transfer(&mut self, now: Instant, refusal: TransferRefusal<C>) {
+    /// Aborts the transfer and resumes normal operation. A leader that is no longer a voter steps down instead, and
+    /// leaves the others to hold an election.
+    pub(in crate::engine) fn fail_transfer(&mut self, now: Instant, rejection: TransferRefusal<C>) {
         let Some((leader, mut cx)) = self.leading() else { return };
-        if leader.end_transfer(&mut cx, refusal) {
+        if leader.end_transfer(&mut cx, rejection) {
             self.step_down(now);
         }
     }
 
-    /// A late one, of an earlier transfer to the same target in this term, ends the present one early: its client asks again.
+    /// The message has no transfer id. A delayed one, from an earlier transfer to the same target in this term, aborts
+    /// the current transfer too. That is safe, and the client can retry.
     pub(in crate::engine) fn on_timeout_now_declined(&mut self, now: Instant, from: C::NodeId) {
         if self.transfer_target() == Some(from) {
             self.fail_transfer(now, TransferRefusal::Declined { target: from });
         }
     }
 
-    fn await_next_leader(&mut self, open: OpenTransfer<C>) {
-        self.timers.set_earlier(Timer::Transfer, open.deadline);
-        self.open_transfers.push(open);
+    fn await_next_leader(&mut self, awaited: AwaitedTransfer<C>) {
+        self.timers.set_earlier(Timer::Transfer, awaited.deadline);
+        self.awaited_transfers.push(awaited);
     }
 
-    /// A transfer has ended the leadership of this node, or something else has meanwhile.
+    /// Awaits the outcome of `transfer`, which was in progress when this node stopped leading, for whatever reason.
     pub(in crate::engine) fn await_transfer(&mut self, transfer: &Transfer<C>) {
-        let request = match transfer.asker {
-            Some(Asker::Here(request)) => Some(request),
-            // It hears the new leader itself.
-            Some(Asker::Peer { .. }) | None => None,
+        let request = match transfer.requester {
+            Some(Requester::Local(request)) => Some(request),
+            // A peer that requested it will hear from the new leader directly.
+            Some(Requester::Peer { .. }) | None => None,
         };
         let deadline = transfer.deadline + millis(self.config.election_timeout_ms_max());
-        let sent = Some(Sent { id: 0, term: self.term, leader: self.id });
-        self.await_next_leader(OpenTransfer { request, target: Some(transfer.target), deadline, sent });
+        let sent = Some(SentRequest { id: 0, term: self.term, leader: self.id });
+        self.await_next_leader(AwaitedTransfer { request, target: Some(transfer.target), deadline, sent });
     }
 
-    /// To whom this node was handing over when its leadership ended, until it is known who leads next.
-    fn told_successor(&self) -> Option<C::NodeId> {
-        let led = |open: &&OpenTransfer<C>| open.sent.is_some_and(|sent| sent.leader == self.id);
-        self.open_transfers.iter().find(led)?.target
+    /// The target of the transfer during which this node stopped leading, until the next leader is known.
+    fn expected_successor(&self) -> Option<C::NodeId> {
+        let was_own = |awaited: &&AwaitedTransfer<C>| awaited.sent.is_some_and(|sent| sent.leader == self.id);
+        self.awaited_transfers.iter().find(was_own)?.target
     }
 
-    /// Whether this node has just handed over its leadership, and will soon hear who leads. One that was removed will not.
+    /// Whether this node has just transferred its leadership, and will soon hear from the next leader. A removed node
+    /// will not.
     pub(in crate::engine) fn awaits_next_leader(&self) -> bool {
-        self.told_successor().is_some() && self.log.membership().is_member(self.id)
+        self.expected_successor().is_some() && self.log.membership().is_member(self.id)
     }
 
-    /// Where writes belong that this node does not take: whom it hands over to, whom it follows, or whom it has told to take
-    /// over.
+    /// Where to redirect a rejected write: to the target of the transfer in progress, the known leader, or the target
+    /// of the transfer that ended this node's leadership.
     pub(in crate::engine) fn next_leader_hint(&self) -> Option<LeaderHint<C>> {
-        let id = self.transfer_target().or(self.leader()).or_else(|| self.told_successor())?;
+        let id = self.transfer_target().or(self.leader()).or_else(|| self.expected_successor())?;
         Some(LeaderHint { id, node: self.log.membership().node(id).cloned() })
     }
 
-    /// Asks the leader for what nobody has been asked for yet.
+    /// Sends the transfer requests that have not been sent yet, if a leader is known.
     pub(in crate::engine) fn forward_transfers(&mut self, now: Instant) {
-        if self.open_transfers.iter().all(|open| open.sent.is_some()) {
+        if self.awaited_transfers.iter().all(|awaited| awaited.sent.is_some()) {
             return;
         }
-        let Role::Follower(Some(Heard { leader, .. })) = self.role else { return };
+        let Role::Follower(Some(LeaderContact { leader, .. })) = self.role else { return };
         let term = self.term;
-        let mut transfers = std::mem::take(&mut self.open_transfers);
-        for open in transfers.iter_mut().filter(|open| open.sent.is_none()) {
-            let id = self.number();
-            open.sent = Some(Sent { id, term, leader });
-            self.send(leader, Body::TransferRequest { transfer: id, target: open.target });
+        let mut transfers = std::mem::take(&mut self.awaited_transfers);
+        for awaited in transfers.iter_mut().filter(|awaited| awaited.sent.is_none()) {
+            let id = self.next_id();
+            awaited.sent = Some(SentRequest { id, term, leader });
+            self.send(leader, Body::TransferRequest { transfer: id, target: awaited.target });
         }
-        self.open_transfers = transfers;
+        self.awaited_transfers = transfers;
         self.timers.set_earlier(Timer::Transfer, now + self.retry_after());
     }
 
     pub(in crate::engine) fn on_transfer_timeout(&mut self, now: Instant) {
-        let expired: Vec<_> = self.open_transfers.extract_if(.., |open| open.deadline <= now).collect();
-        expired.into_iter().for_each(|open| self.give_up(&open));
+        let expired: Vec<_> =
+            self.awaited_transfers.extract_if(.., |awaited| awaited.deadline <= now).collect();
+        expired.into_iter().for_each(|awaited| self.fail_awaited_transfer(&awaited));
         let (leader, term) = (self.leader(), self.term);
-        let asked = self.open_transfers.iter().filter_map(|open| open.sent.zip(Some(open.target)));
-        let again = asked.filter(|(sent, _)| sent.term == term && Some(sent.leader) == leader);
-        for (Sent { id, leader, .. }, target) in again.collect::<Vec<_>>() {
+        let pending =
+            self.awaited_transfers.iter().filter_map(|awaited| awaited.sent.zip(Some(awaited.target)));
+        let retries = pending.filter(|(sent, _)| sent.term == term && Some(sent.leader) == leader);
+        for (SentRequest { id, leader, .. }, target) in retries.collect::<Vec<_>>() {
             self.send(leader, Body::TransferRequest { transfer: id, target });
         }
-        if let Some(deadline) = self.open_transfers.iter().map(|open| open.deadline).min() {
+        if let Some(deadline) = self.awaited_transfers.iter().map(|awaited| awaited.deadline).min() {
             self.timers.set_earlier(Timer::Transfer, deadline.min(now + self.retry_after()));
         }
     }
 
-    /// Nobody has been heard to lead.
-    fn give_up(&mut self, open: &OpenTransfer<C>) {
+    /// Fails a transfer whose outcome this node has not learned.
+    fn fail_awaited_transfer(&mut self, awaited: &AwaitedTransfer<C>) {
         let leader = self.leader_hint();
-        let error = match (open.sent, open.target) {
+        let error = match (awaited.sent, awaited.target) {
             (None, _) => TransferError::NotLeader { leader },
             (Some(sent), Some(target)) if sent.leader == self.id => TransferError::Failed { target, leader },
             (Some(_), _) => TransferError::NotAnswered { leader },
         };
-        self.conclude(open, Reply::TransferFailed(error));
+        self.resolve_transfer(awaited, Reply::TransferFailed(error));
     }
 
-    fn conclude(&mut self, open: &OpenTransfer<C>, reply: Reply<C>) {
-        if open.sent.is_some_and(|sent| sent.leader == self.id) {
+    fn resolve_transfer(&mut self, awaited: &AwaitedTransfer<C>, reply: Reply<C>) {
+        if awaited.sent.is_some_and(|sent| sent.leader == self.id) {
             let has_succeeded = matches!(reply, Reply::Transferred { .. });
             self.counters.transfers_succeeded += u64::from(has_succeeded);
             self.counters.transfers_failed += u64::from(!has_succeeded);
         }
-        open.request.into_iter().for_each(|request| self.reply(request, reply.clone()));
+        awaited.request.into_iter().for_each(|request| self.reply(request, reply.clone()));
     }
 
     pub(in crate::engine) fn on_transfer_response(
@@ -378,58 +402,61 @@ impl<C: TypeConfig> Engine<C> {
         transfer: u64,
         answer: TransferAnswer<C>,
     ) {
-        let is_asked = |sent: Sent<C>| sent.id == transfer && sent.leader == from;
-        let place = self.open_transfers.iter().position(|open| open.sent.is_some_and(is_asked));
-        let Some(place) = place else { return };
+        let is_match = |sent: SentRequest<C>| sent.id == transfer && sent.leader == from;
+        let position = self.awaited_transfers.iter().position(|awaited| awaited.sent.is_some_and(is_match));
+        let Some(position) = position else { return };
         let reply = match answer {
             TransferAnswer::Begun { target } => {
-                self.open_transfers[place].target = Some(target);
+                self.awaited_transfers[position].target = Some(target);
                 return;
             }
             TransferAnswer::Leads { leader } => Reply::Transferred { leader },
-            TransferAnswer::Refused(refusal) => {
-                Reply::TransferFailed(TransferError::of(refusal, self.log.membership()))
+            TransferAnswer::Refused(rejection) => {
+                Reply::TransferFailed(TransferError::of(rejection, self.log.membership()))
             }
         };
-        let open = self.open_transfers.remove(place);
-        self.conclude(&open, reply);
+        let awaited = self.awaited_transfers.remove(position);
+        self.resolve_transfer(&awaited, reply);
     }
 
-    /// `leader` leads in this term: whatever an earlier one was asked for has come to its end.
-    pub(in crate::engine) fn conclude_transfers(&mut self, leader: C::NodeId) {
+    /// Resolves the transfers requested in earlier terms, now that `leader` is known to lead the current one.
+    pub(in crate::engine) fn resolve_transfers(&mut self, leader: C::NodeId) {
         let term = self.term;
-        let is_over = |open: &mut OpenTransfer<C>| open.sent.is_some_and(|sent| sent.term < term);
-        for mut open in self.open_transfers.extract_if(.., is_over).collect::<Vec<_>>() {
-            let was_leader = open.sent.is_some_and(|sent| sent.leader == leader);
-            let reply = match open.target {
+        let is_decided = |awaited: &mut AwaitedTransfer<C>| awaited.sent.is_some_and(|sent| sent.term < term);
+        for mut awaited in self.awaited_transfers.extract_if(.., is_decided).collect::<Vec<_>>() {
+            let was_leader = awaited.sent.is_some_and(|sent| sent.leader == leader);
+            let reply = match awaited.target {
                 Some(target) if target != leader => {
                     let leader = self.leader_hint();
                     Reply::TransferFailed(TransferError::Failed { target, leader })
                 }
-                // Elected once more, and it has not said that it has begun anything.
+                // The old leader was re-elected, and never reported that it had started the transfer. Send the request
+                // again.
                 None if was_leader => {
-                    open.sent = None;
-                    self.open_transfers.push(open);
+                    awaited.sent = None;
+                    self.awaited_transfers.push(awaited);
                     continue;
                 }
-                // The target, or somebody else than before where none was named.
+                // The target leads, or no target was named and the leader has changed.
                 Some(_) | None => Reply::Transferred { leader },
             };
-            self.conclude(&open, reply);
+            self.resolve_transfer(&awaited, reply);
         }
     }
 
-    /// This node leads now: it does itself what it could not ask anybody for.
-    pub(in crate::engine) fn take_up_transfers(&mut self, now: Instant) {
-        for open in std::mem::take(&mut self.open_transfers) {
-            if let (Some(request), Some((leader, mut cx))) = (open.request, self.leading()) {
-                leader.take_transfer(&mut cx, now, Asker::Here(request), open.target);
+    /// Starts the transfers that this node could not forward before it became leader itself.
+    pub(in crate::engine) fn resume_transfers(&mut self, now: Instant) {
+        for awaited in std::mem::take(&mut self.awaited_transfers) {
+            if let (Some(request), Some((leader, mut cx))) = (awaited.request, self.leading()) {
+                leader.request_transfer(&mut cx, now, Requester::Local(request), awaited.target);
             }
         }
     }
 
-    /// Nobody can be asked any more.
-    pub(in crate::engine) fn give_up_transfers(&mut self) {
-        std::mem::take(&mut self.open_transfers).iter().for_each(|open| self.give_up(open));
+    /// Fails all awaited transfers, because this node can no longer communicate.
+    pub(in crate::engine) fn fail_awaited_transfers(&mut self) {
+        std::mem::take(&mut self.awaited_transfers)
+            .iter()
+            .for_each(|awaited| self.fail_awaited_transfer(awaited));
     }
 }

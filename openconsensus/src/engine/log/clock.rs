@@ -1,4 +1,4 @@
-//! The clock of the log: what time a leader writes on its entries.
+//! The clock with which a leader timestamps its entries.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::entry::LogTime;
 use crate::type_config::TypeConfig;
 
-/// A time of day that goes on by itself from what it was set to.
+/// A wall-clock time that advances with the monotonic clock from its last setting.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct LogClock {
     set_at: Instant,
@@ -22,7 +22,7 @@ impl LogClock {
         Self { set_at: now, time: LogTime::ZERO, now, observed: (log_time, now) }
     }
 
-    /// The engine is called.
+    /// Records the time of the current call to the engine.
     pub(in crate::engine) fn tick(&mut self, now: Instant) {
         self.now = now;
     }
@@ -42,12 +42,12 @@ impl LogClock {
         }
     }
 
-    /// Advances to the log's latest timestamp `time`, plus the time since it arrived.
-    /// The clock of a new leader may be behind that of the one before it.
+    /// Advances the clock to at least the log's latest timestamp `time`, plus the time since that entry arrived. A new
+    /// leader's clock may lag its predecessor's.
     ///
-    /// Example: the last entry is of 12:00:05, and this clock says 12:00:00. The next entry is of 12:00:05, and one that
-    /// comes a minute later is of 12:01:05. If the clock only waited until it had caught up, no time would pass for 5
-    /// seconds; and if the clock before it had been a year ahead, no lease would run out for a year.
+    /// For example, the last entry is stamped 12:00:05 and this clock reads 12:00:00. The next entry gets 12:00:05, and
+    /// one a minute later 12:01:05. Waiting for the clock to catch up would instead freeze log time for 5 seconds.
+    /// After a predecessor whose clock was a year ahead, no lease would expire for a year.
     pub(in crate::engine) fn catch_up(&mut self, time: LogTime) {
         self.observe(time);
         let time = time + self.now.saturating_duration_since(self.observed.1);
@@ -58,7 +58,7 @@ impl LogClock {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// A leader takes no notice: its clock only goes on, whoever sets that of its machine.
+    /// A leader ignores the input, so that log time advances steadily even if the system clock is set.
     pub(in crate::engine) fn on_time_of_day(&mut self, time: LogTime) {
         if self.leading_term().is_none() {
             self.clock.set(time);

@@ -1,4 +1,4 @@
-//! What a driver has found in the stores of a node, which its engine begins with.
+//! The stored state from which an engine starts, and its validation.
 
 use crate::entries::Entries;
 use crate::entry::{HardState, LogId, LogTime, Payload};
@@ -9,36 +9,36 @@ use crate::type_config::TypeConfig;
 use super::Log;
 use super::tail::{Sizes, Tail};
 
-/// What a driver has found in the log storage and the state machine of a node when it was started.
+/// The state that a driver reads from a node's log storage and state machine at start-up.
 #[derive(Clone, Debug)]
 pub struct Recovered<C: TypeConfig> {
-    /// This node.
+    /// This node's id.
     pub id: C::NodeId,
-    /// Seeds the election timeouts; differs from node to node and from start to start.
+    /// Seeds the election timeouts. It should differ between nodes, and between restarts.
     pub seed: u64,
     /// The hard state, or the default if none was saved, as in a newly [split-off](AppliedState::split_off) group. Its commit index is
     /// a hint, and may be beyond the log or lower than the applied index.
     pub hard_state: HardState<C>,
-    /// The entry up to which the log is purged.
+    /// The last purged entry.
     pub purged: LogId,
     /// The last entry of the log, or `purged` when there is none.
     pub last: LogId,
-    /// The time of the entry `last`: that of `applied` if they are the same.
+    /// The timestamp of the entry `last`. If that is the last applied entry, use the time in `applied`.
     pub time: LogTime,
     /// The first entry of each term after `purged`, in order.
     pub term_starts: Vec<LogId>,
     /// The memberships in the log after `applied.last_applied`, in order.
     pub memberships: Vec<MembershipAt<C>>,
-    /// How far the state machine has come: from `purged` to `last`.
+    /// The state machine's position, which must be between `purged` and `last`.
     pub applied: AppliedState<C>,
-    /// The entry that the current snapshot ends with, [`LogId::ZERO`] without one.
+    /// The last entry of the current snapshot, or [`LogId::ZERO`] if there is none.
     pub snapshot: LogId,
     /// Whether the driver monitors the hosts of the peers, so that the node may [quiesce](crate::engine::Engine::is_resting).
     pub is_watched: bool,
 }
 
 impl<C: TypeConfig> Recovered<C> {
-    /// What a node finds that has never run: nothing.
+    /// The state of a node that has never run.
     pub fn empty(id: C::NodeId, seed: u64) -> Self {
         Self {
             id,
@@ -55,14 +55,14 @@ impl<C: TypeConfig> Recovered<C> {
         }
     }
 
-    /// The hard state of a node that begins in a group that was split off. Others have one already.
+    /// The initial hard state of a node in a newly split-off group. `None` for any other node.
     pub(crate) fn first_hard_state(&self) -> Option<HardState<C>> {
         let &Self { id, hard_state, purged, last, .. } = self;
         self.applied.first_hard_state(id, &LogState { hard_state, purged, last })
     }
 
-    /// With a log that is purged up to `purged` and holds `entries` after it: everything that must be known of it, for
-    /// a driver that has its whole log at hand. `applied` must be set before.
+    /// Fills in the fields that describe the log, from its last purged entry and all `entries` after that. This suits a
+    /// driver that has the whole log in memory. Set `applied` first.
     ///
     /// ```
     /// use openconsensus::engine::{Engine, Recovered};
@@ -126,7 +126,7 @@ impl<C: TypeConfig> Log<C> {
             last: *last,
             written: last.index,
             stable: last.index,
-            // The commit index is a hint: never more than there is, never less than has been applied.
+            // The stored commit index is only a hint. Clamp it between the applied index and the end of the log.
             committed: hard_state.commit.min(last.index).max(applied_at.index),
             dispatched: applied_at.index,
             applied: applied_at,
@@ -137,7 +137,7 @@ impl<C: TypeConfig> Log<C> {
             memberships: vec![applied.membership.clone()],
         };
         log.memberships.extend(recovered.memberships.iter().cloned());
-        // The first one may begin within the term of the purged entry.
+        // The first term start may just continue the term of the purged entry.
         let starts = recovered.term_starts.iter();
         log.terms.extend(starts.skip_while(|start| purged.index < start.index && start.term == purged.term));
         log.check_recovered()?;
@@ -149,7 +149,7 @@ impl<C: TypeConfig> Log<C> {
             let [before, start] = [pair[0], pair[1]];
             if start.index <= before.index || start.term <= before.term || self.last.index < start.index {
                 return Err(format!(
-                    "term start {start} does not fit behind {before} in a log that ends at {}",
+                    "term start {start} cannot follow {before} in a log that ends at {}",
                     self.last
                 ));
             }

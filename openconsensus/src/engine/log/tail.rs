@@ -1,4 +1,4 @@
-//! What is remembered of the entries of the log: the recent ones themselves, and how many bytes lie between any two.
+//! The cache of recent entries.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -8,33 +8,33 @@ use crate::entries::Entries;
 use crate::entry::Index;
 use crate::type_config::TypeConfig;
 
-/// How many items at the end are looked at one by one, before the others are searched.
+/// How many items at the end are scanned before falling back to binary search.
 const RECENT_ITEMS: usize = 8;
-/// The most marks; if there are more, some of the older ones are removed.
+/// The number of marks above which older ones are thinned out.
 const MARKS_MAX: usize = 512;
-/// Older marks are further apart: by an eighth of the bytes behind them. So `MARKS_MAX` is enough for any log.
+/// Two marks may be apart by this fraction (1/8) of the bytes after them. So `MARKS_MAX` suffices for any log.
 const PRECISION: u64 = 8;
 /// A node on a host merges its old marks when it has this many.
 const MERGED_MARKS: usize = 24;
 
-/// The end of the log in memory, in the batches in which it came.
+/// The suffix of the log that is in memory, in the batches in which it was appended.
 ///
 /// Invariant: the chunks are consecutive, none is empty, and `bytes` is the sum of their sizes.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Tail<C: TypeConfig> {
     chunks: VecDeque<SizedChunk<C>>,
-    /// The index behind the last entry.
+    /// The index after the last entry.
     end: Index,
     bytes: u64,
 }
 
-// The chunks matter too: they leave memory as a whole.
+// Chunk boundaries matter, because a chunk is evicted as a whole.
 fingerprint!(Tail<C> { value: end; parts: chunks; nothing: bytes });
 
 #[derive(Clone, Debug)]
 struct SizedChunk<C: TypeConfig> {
     entries: Entries<C>,
-    /// The indexes of its entries: beside the others of the tail, so that looking for one of them touches no entry.
+    /// The index range, cached here so that a search touches no entries.
     start: Index,
     end: Index,
     bytes: u64,
@@ -73,12 +73,12 @@ impl<C: TypeConfig> Tail<C> {
         self.chunks.front().map_or(self.end, |chunk| chunk.start)
     }
 
-    /// Where the chunk is that holds `index`, or the first one behind it.
-    fn place(&self, index: Index) -> usize {
+    /// The position of the chunk that holds `index`, or of the first chunk after it.
+    fn position(&self, index: Index) -> usize {
         partition_from_end(&self.chunks, |chunk| chunk.end <= index)
     }
 
-    /// Adds entries of so many bytes.
+    /// Appends `entries`, whose size is `bytes`.
     #[inline]
     pub(in crate::engine) fn push(&mut self, entries: Entries<C>, bytes: u64) {
         let chunk = SizedChunk::new(entries, bytes);
@@ -103,7 +103,7 @@ impl<C: TypeConfig> Tail<C> {
         self.end = self.end.min(from);
     }
 
-    /// Lets go of the entries up to `upto`.
+    /// Evicts the entries up to and including `upto`.
     pub(in crate::engine) fn evict_to(&mut self, upto: Index) {
         while let Some(chunk) = self.chunks.front_mut() {
             if upto < chunk.start {
@@ -122,7 +122,7 @@ impl<C: TypeConfig> Tail<C> {
         }
     }
 
-    /// Lets go of whole chunks from the front while there are more than `bytes_max`, but of nothing behind `stable`.
+    /// Evicts whole chunks from the front until at most `bytes_max` remain, but no entry after `stable`.
     #[inline]
     pub(in crate::engine) fn shrink(&mut self, bytes_max: u64, stable: Index) {
         while bytes_max < self.bytes {
@@ -139,7 +139,7 @@ impl<C: TypeConfig> Tail<C> {
         self.chunks.shrink_to_fit();
     }
 
-    /// Entries from `from` on, as many as fit into `bytes_max`, at least one. `None` when `from` is not in memory.
+    /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if `from` is not in memory.
     pub(in crate::engine) fn from(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         if from == self.end {
             return Some(Entries::empty());
@@ -155,7 +155,7 @@ impl<C: TypeConfig> Tail<C> {
         }
         let mut left = Some(bytes_max);
         let mut is_first = true;
-        let parts = self.chunks.range(self.place(from)..).map_while(|chunk| {
+        let parts = self.chunks.range(self.position(from)..).map_while(|chunk| {
             let bytes_max = left?;
             let is_needed = std::mem::take(&mut is_first);
             let part = chunk.slice(&(from..Index::MAX));
@@ -177,29 +177,30 @@ impl<C: TypeConfig> Tail<C> {
         {
             return last.slice(&range);
         }
-        let place = if range.start <= self.start() { 0 } else { self.place(range.start) };
-        if let Some(chunk) = self.chunks.get(place).filter(|chunk| range.end <= chunk.end) {
+        let position = if range.start <= self.start() { 0 } else { self.position(range.start) };
+        if let Some(chunk) = self.chunks.get(position).filter(|chunk| range.end <= chunk.end) {
             return chunk.slice(&range);
         }
-        let chunks = self.chunks.range(place..);
+        let chunks = self.chunks.range(position..);
         let parts = chunks.take_while(|chunk| chunk.start < range.end).map(|chunk| chunk.slice(&range));
         Entries::concat(parts)
     }
 }
 
-/// How many bytes lie between any two places of the log: a running sum, remembered at the ends of batches.
+/// A running sum of entry sizes, sampled at the ends of batches, which gives the size of any index range.
 ///
-/// Example: the sum is 5000 at the commit index and 8000 at the end of the log. Then 3000 bytes are not committed. What is not
-/// applied, what a peer lacks and what is kept behind a snapshot are counted in the same way. So there is no counter that would
-/// have to be corrected when leadership changes or the log is cut.
+/// If the sum is 5000 at the commit index and 8000 at the end of the log, 3000 bytes are uncommitted. Unapplied bytes,
+/// a peer's lag and the entries retained before a snapshot are measured in the same way. So no counter needs correcting
+/// after a leader change or a truncation.
 ///
-/// The sum is exact at the ends of the latest batches. Between two marks, bytes are taken to grow evenly. The error is less than
-/// a batch, or for older entries less than an eighth of the bytes behind them.
+/// The sum is exact at the ends of recent batches, and interpolated between marks. The error is less than one batch, or
+/// for older entries less than an eighth of the bytes after them.
 ///
-/// The engine sees an entry's size only when the entry passes through it: entries that a node finds in its log when it
-/// is started count as the driver reports them.
+/// The engine sees the size of an entry only when it appends it. Recovered entries have the sizes that the driver
+/// reports.
 ///
-/// Invariant: there is always a mark, and marks ascend, strictly in `index`. The last one is the end of the log.
+/// Invariant: there is at least one mark, marks ascend (strictly in `index`), and the last one is at the end of the
+/// log.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Sizes {
     marks: VecDeque<Mark>,
@@ -213,12 +214,12 @@ struct Mark {
 }
 
 impl Sizes {
-    /// Nothing is known of the entries up to `last`.
+    /// Starts with the entries up to `last` counting as zero bytes.
     pub(in crate::engine) fn new(last: Index) -> Self {
         Self { marks: VecDeque::from([Mark { index: last, total: 0 }]) }
     }
 
-    /// Only differences matter, and only those behind `after`.
+    /// Hashes the sums relative to `after`. Only differences matter, and only those after that index.
     pub(in crate::engine) fn fingerprint<C: TypeConfig>(&self, after: Index, to: &mut Fingerprint<'_, C>) {
         let Self { marks } = self;
         let base = self.total_at(after);
@@ -227,7 +228,7 @@ impl Sizes {
         }
     }
 
-    /// Entries of so many bytes have been appended, up to `last`.
+    /// Records an append of `bytes` that ends at `last`.
     #[inline]
     pub(in crate::engine) fn append(&mut self, last: Index, bytes: u64) {
         self.marks.push_back(Mark { index: last, total: self.end().total.saturating_add(bytes) });
@@ -236,13 +237,13 @@ impl Sizes {
         }
     }
 
-    /// Removes each mark whose two neighbours are close enough to each other: no further apart than an eighth of the
-    /// bytes behind them. So the latest marks stay, and of ten million batches of one size about a hundred remain.
+    /// Removes each mark whose neighbours are at most an eighth of the following bytes apart. Recent marks stay, and
+    /// ten million equal batches leave about a hundred marks.
     fn thin_out(&mut self) {
         let end = self.end().total;
         let mut kept: VecDeque<Mark> = VecDeque::with_capacity(MARKS_MAX + 1);
-        for (place, mark) in self.marks.iter().enumerate() {
-            let is_needed = match (kept.back(), self.marks.get(place + 1)) {
+        for (position, mark) in self.marks.iter().enumerate() {
+            let is_needed = match (kept.back(), self.marks.get(position + 1)) {
                 (Some(before), Some(next)) => (end - next.total) / PRECISION < next.total - before.total,
                 _ => true,
             };
@@ -276,8 +277,8 @@ impl Sizes {
         self.marks.shrink_to_fit();
     }
 
-    /// The entries behind `last` are gone.
-    pub(in crate::engine) fn truncate_behind(&mut self, last: Index) {
+    /// Forgets the entries after `last`.
+    pub(in crate::engine) fn truncate_after(&mut self, last: Index) {
         if self.end().index <= last {
             return;
         }
@@ -288,7 +289,7 @@ impl Sizes {
         self.marks.push_back(end);
     }
 
-    /// The entries up to `upto` are gone. The log may begin anew behind it.
+    /// Forgets the entries up to `upto`, which may be beyond the end of the log.
     pub(in crate::engine) fn purge(&mut self, upto: Index) {
         let start = Mark { index: upto, total: self.total_at(upto) };
         while self.marks.front().is_some_and(|mark| mark.index <= upto) {
@@ -297,18 +298,18 @@ impl Sizes {
         self.marks.push_front(start);
     }
 
-    /// How many bytes all known entries have that are not gone.
+    /// The size of all entries in the log.
     #[inline]
     pub(in crate::engine) fn all(&self) -> u64 {
         self.end().total - self.marks[0].total
     }
 
-    /// How many bytes the known entries behind `after` and up to `upto` have.
+    /// The size of the entries in `after + 1..=upto`.
     pub(in crate::engine) fn between(&self, after: Index, upto: Index) -> u64 {
         self.total_at(upto).saturating_sub(self.total_at(after))
     }
 
-    /// The smallest index behind which the entries up to `upto` have no more than `bytes`.
+    /// The lowest index for which `between(index, upto)` is at most `bytes`.
     pub(in crate::engine) fn start_of(&self, bytes: u64, upto: Index) -> Index {
         if self.all() <= bytes {
             return 0;
@@ -316,7 +317,7 @@ impl Sizes {
         self.total_at(upto).checked_sub(bytes).map_or(0, |total| self.first_with(total).min(upto))
     }
 
-    /// The last index up to which the entries behind `after` have no more than `bytes`.
+    /// The highest index for which `between(after, index)` is at most `bytes`.
     #[inline]
     pub(in crate::engine) fn end_of(&self, after: Index, bytes: u64) -> Index {
         if self.all() <= bytes {
@@ -330,20 +331,22 @@ impl Sizes {
         *self.marks.back().expect("there is always a mark")
     }
 
-    /// The first index at which the sum is `total` or more. If there is none, the index behind the end.
+    /// The first index at which the sum reaches `total`, or the index after the end of the log.
     fn first_with(&self, total: u64) -> Index {
-        let place = partition_from_end(&self.marks, |mark| mark.total < total);
-        let Some(after) = self.marks.get(place) else { return self.end().index + 1 };
-        let Some(before) = place.checked_sub(1).map(|before| self.marks[before]) else { return after.index };
+        let position = partition_from_end(&self.marks, |mark| mark.total < total);
+        let Some(after) = self.marks.get(position) else { return self.end().index + 1 };
+        let Some(before) = position.checked_sub(1).map(|before| self.marks[before]) else {
+            return after.index;
+        };
         let (entries, width) = (after.index - before.index, after.total - before.total);
         before.index
             + (u128::from(entries) * u128::from(total - before.total)).div_ceil(u128::from(width)) as Index
     }
 
     fn total_at(&self, index: Index) -> u64 {
-        let place = partition_from_end(&self.marks, |mark| mark.index < index);
-        let Some(after) = self.marks.get(place) else { return self.end().total };
-        let before = match place.checked_sub(1) {
+        let position = partition_from_end(&self.marks, |mark| mark.index < index);
+        let Some(after) = self.marks.get(position) else { return self.end().total };
+        let before = match position.checked_sub(1) {
             Some(before) if index < after.index => self.marks[before],
             Some(_) | None => return after.total,
         };
@@ -352,10 +355,10 @@ impl Sizes {
     }
 }
 
-/// The same as `partition_point`, but faster for the last items, which are looked for most often.
+/// Like `partition_point`, but faster near the end, where most lookups are.
 fn partition_from_end<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> usize {
-    let behind = items.iter().rev().take(RECENT_ITEMS).take_while(|item| !is_before(item)).count();
-    if behind < RECENT_ITEMS { items.len() - behind } else { items.partition_point(is_before) }
+    let trailing = items.iter().rev().take(RECENT_ITEMS).take_while(|item| !is_before(item)).count();
+    if trailing < RECENT_ITEMS { items.len() - trailing } else { items.partition_point(is_before) }
 }
 
 #[cfg(test)]
@@ -385,7 +388,7 @@ mod tests {
     const ENTRY: u64 = Entry::<U64>::OVERHEAD_BYTES + 8;
 
     #[test]
-    fn any_range_is_found_whatever_the_batches() {
+    fn range_spans_batches() {
         let tail = tail();
         for start in 3..16 {
             for end in start..16 {
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_from_an_index_keep_the_limit_in_bytes_but_are_never_none() {
+    fn from_respects_byte_limit_but_returns_one_entry() {
         let tail = tail();
         assert_eq!(tail.from(4, u64::MAX).map(|e| e.range()), None);
         assert_eq!(tail.from(15, u64::MAX).map(|e| e.range()), None);
@@ -419,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_and_evicting_keep_the_sum_of_bytes() {
+    fn truncate_and_evict_update_byte_count() {
         for cut in 4..16 {
             let mut truncated = tail();
             truncated.truncate(cut);
@@ -435,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_stable_is_never_let_go() {
+    fn shrink_keeps_unstable_entries() {
         let mut tail = tail();
         tail.shrink(0, 7);
         assert_eq!(tail.range(0..20).range(), 8..14);
@@ -457,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_between_two_entries_are_right_where_entries_are_of_one_size() {
+    fn between_is_exact_for_uniform_entries() {
         let sizes = thousands(300);
         for (after, upto) in [(0, 300), (0, 1), (7, 9), (100, 250), (299, 300), (5, 5), (290, 400)] {
             assert_eq!(sizes.between(after, upto), (upto.min(300) - after) * 1000, "{after} to {upto}");
@@ -465,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_a_number_of_bytes_never_has_more() {
+    fn start_of_is_tight() {
         let sizes = thousands(300);
         for bytes in [0, 1, 999, 1000, 1001, 50_000, 299_999, 300_000, 1 << 40] {
             for upto in [1, 17, 300] {
@@ -478,21 +481,21 @@ mod tests {
     }
 
     #[test]
-    fn as_much_as_there_is_room_for_never_has_more() {
+    fn end_of_is_tight() {
         let sizes = thousands(300);
         for bytes in [0, 1, 999, 1000, 1001, 50_000, 299_999, 300_000, 1 << 40] {
             for after in [0, 1, 17, 299, 300] {
                 let end = sizes.end_of(after, bytes);
-                assert!(after <= end && end <= 300, "{bytes} bytes behind {after}: to {end}");
-                assert!(sizes.between(after, end) <= bytes, "{bytes} bytes behind {after}: to {end}");
+                assert!(after <= end && end <= 300, "{bytes} bytes after {after}: to {end}");
+                assert!(sizes.between(after, end) <= bytes, "{bytes} bytes after {after}: to {end}");
                 assert!(end == 300 || bytes < sizes.between(after, end + 1), "{end} could be one more");
             }
         }
     }
 
-    /// What is not committed is most often the latest of a large log, and is counted to the byte.
+    /// Uncommitted entries are usually the last few of a large log, and must be counted exactly.
     #[test]
-    fn the_latest_batches_are_counted_exactly_however_large_the_log_is() {
+    fn recent_batches_are_exact_in_a_large_log() {
         let mut sizes = Sizes::new(0);
         for index in 1..=200_000 {
             sizes.append(index, if index % 5 == 0 { 1 << 20 } else { 50 });
@@ -521,11 +524,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_and_what_is_purged_counts_nothing() {
+    fn truncated_and_purged_entries_do_not_count() {
         for cut in [0, 1, 2, 100, 150, 299, 300, 301] {
             let mut sizes = thousands(300);
-            sizes.truncate_behind(cut);
-            assert_eq!(sizes.between(0, 1000), cut.min(300) * 1000, "cut behind {cut}");
+            sizes.truncate_after(cut);
+            assert_eq!(sizes.between(0, 1000), cut.min(300) * 1000, "truncated after {cut}");
             sizes.append(cut.min(300) + 1, 500);
             assert_eq!(sizes.between(0, 1000), cut.min(300) * 1000 + 500);
 
@@ -538,14 +541,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_from_before_the_start_count_nothing() {
+    fn recovered_entries_count_as_zero() {
         let mut sizes = Sizes::new(50);
         assert_eq!(sizes.between(0, 50), 0);
         sizes.append(60, 10_000);
         assert_eq!(sizes.between(10, 60), 10_000);
         assert_eq!(sizes.start_of(10_000, 60), 0);
         assert_eq!(sizes.start_of(5000, 60), 55);
-        sizes.truncate_behind(20);
+        sizes.truncate_after(20);
         assert_eq!(sizes.between(0, 60), 0);
     }
 }

@@ -24,7 +24,7 @@ fn log(terms: &[Term]) -> Log<U64> {
 }
 
 #[test]
-fn the_term_of_every_entry_is_known_also_after_a_purge() {
+fn terms_are_known_after_purge() {
     let terms = [1, 1, 2, 2, 2, 5, 5, 9];
     for upto in 0..=terms.len() {
         let mut log = log(&terms);
@@ -42,7 +42,7 @@ fn the_term_of_every_entry_is_known_also_after_a_purge() {
             };
             assert_eq!(log.term_at(index as Index), expected, "index {index}, purged to {upto}");
         }
-        // By definition, the slow way.
+        // Compare with a linear search.
         for index in 0..=9_u64 {
             for term in 0..=10 {
                 let candidates = (0..=index).rev().filter_map(|i| log.log_id_at(i));
@@ -57,9 +57,9 @@ fn the_term_of_every_entry_is_known_also_after_a_purge() {
     }
 }
 
-/// A snapshot may end with the very entry of a membership, which is known once then, and not twice.
+/// A snapshot may end exactly at a membership entry, which must not be tracked twice.
 #[test]
-fn the_membership_of_a_snapshot_takes_the_place_of_the_same_one_in_the_log() {
+fn snapshot_membership_replaces_its_log_entry() {
     let mut log = log(&[1]);
     let membership = Membership::of_voters([(1, ())].into());
     let log_id = LogId::new(1, 2);
@@ -75,9 +75,9 @@ fn the_membership_of_a_snapshot_takes_the_place_of_the_same_one_in_the_log() {
     assert_eq!(log.membership_at().log_id, log_id);
 }
 
-/// A leader whose disk is slow took more and more, although a quorum of others had committed it.
+/// Otherwise a leader with a slow disk would accept writes without bound while its followers commit them.
 #[test]
-fn an_entry_counts_as_uncommitted_until_it_is_committed_and_durable_here() {
+fn uncommitted_bytes_include_entries_not_locally_durable() {
     let mut log = log(&[1]);
     log.commit_to(1);
     assert_eq!(log.uncommitted_bytes(), 0);
@@ -95,9 +95,9 @@ fn an_entry_counts_as_uncommitted_until_it_is_committed_and_durable_here() {
     assert_eq!(log.uncommitted_bytes(), 0);
 }
 
-/// Users see it in the metrics, as the memory that a log takes.
+/// The metrics report this as the log's memory use.
 #[test]
-fn the_bytes_of_recent_entries_are_those_of_the_entries_that_are_kept() {
+fn tail_bytes_count_cached_entries() {
     let mut log = log(&[1, 1, 1]);
     let all = log.recent_range(1..4).size_bytes();
     assert!(0 < all);
@@ -109,25 +109,25 @@ fn the_bytes_of_recent_entries_are_those_of_the_entries_that_are_kept() {
 }
 
 #[test]
-fn a_truncated_log_takes_other_entries_and_is_no_longer_stable_there() {
+fn truncate_lowers_stable_and_written() {
     let mut log = log(&[1, 1, 2, 2]);
     assert!(log.truncate(3));
     assert_eq!((log.last(), log.stable(), log.written()), (LogId::new(1, 2), 2, 2));
     log.append(vec![Entry::new(LogId::new(3, 3), Payload::Blank)].into());
     assert_eq!(log.term_at(3), Some(3));
-    // The new entry was not handed to the storage yet.
+    // The new entry has not been submitted to the storage yet.
     assert!(!log.truncate(3));
 }
 
-/// What comes over a network is one batch, whatever it was on its way to the leader's log.
+/// A follower receives one batch, however the entries were batched on the leader.
 #[test]
-fn terms_and_memberships_are_found_wherever_they_stand_in_a_batch() {
+fn append_finds_terms_and_memberships_inside_a_batch() {
     let membership = |id: u64| Payload::Membership(Membership::of_voters([(id, ())].into()));
     let payload = |index| match index {
         3 | 5 => membership(index),
         _ => Payload::Command(index),
     };
-    // In the first batch the term changes and no membership comes, in the second it is the other way round.
+    // The first batch has term changes but no membership, the second the reverse, and the third has both.
     for (terms, members) in [([1, 1, 2, 2, 3, 3], false), ([1; 6], true), ([1, 2, 2, 3, 3, 3], true)] {
         let mut log = log(&[]);
         let entry = |(index, term): (Index, &Term)| {
@@ -151,7 +151,7 @@ fn terms_and_memberships_are_found_wherever_they_stand_in_a_batch() {
 }
 
 #[test]
-fn a_truncated_membership_gives_way_to_the_one_before() {
+fn truncate_restores_previous_membership() {
     let mut log = log(&[]);
     let membership = |id: u64| Payload::Membership(Membership::of_voters([(id, ())].into()));
     for index in 1..=3 {
@@ -164,11 +164,11 @@ fn a_truncated_membership_gives_way_to_the_one_before() {
     assert!(log.membership().is_empty());
 }
 
-/// Of two voters the leader had removed itself, and only its log had that. Both were restarted without a hint of what
-/// was committed. The one that was removed did not campaign, as no membership in which it votes was known to be
-/// committed, and the other could not win: nobody led any more.
+/// The leader of two voters removes itself, only its log has that entry, and both restart without a commit index. The
+/// other voter cannot win an election. So the removed one must campaign, for which it must know that the previous
+/// membership is committed.
 #[test]
-fn the_membership_before_the_last_one_is_committed_even_if_nobody_remembers_it() {
+fn all_but_the_last_membership_count_as_committed() {
     let mut log = log(&[]);
     let append = |index, log: &mut Log<U64>| {
         let payload = Payload::Membership(Membership::of_voters([(index, ())].into()));
@@ -185,7 +185,7 @@ fn the_membership_before_the_last_one_is_committed_even_if_nobody_remembers_it()
 }
 
 #[test]
-fn a_log_that_does_not_reach_a_snapshot_starts_anew_behind_it() {
+fn snapshot_beyond_the_log_resets_it() {
     let mut log = log(&[1, 1, 1]);
     log.install(AppliedState { last_applied: LogId::new(4, 10), ..AppliedState::default() });
     assert_eq!(
@@ -198,7 +198,7 @@ fn a_log_that_does_not_reach_a_snapshot_starts_anew_behind_it() {
 }
 
 #[test]
-fn a_log_that_goes_beyond_a_snapshot_keeps_what_is_behind_it() {
+fn snapshot_within_the_log_keeps_the_suffix() {
     let mut log = log(&[1, 1, 1, 2, 2]);
     log.install(AppliedState { last_applied: LogId::new(1, 3), ..AppliedState::default() });
     assert_eq!((log.last(), log.purged()), (LogId::new(2, 5), LogId::new(1, 3)));
@@ -206,7 +206,7 @@ fn a_log_that_goes_beyond_a_snapshot_keeps_what_is_behind_it() {
 }
 
 #[test]
-fn a_commit_hint_is_brought_into_the_bounds_of_log_and_state() {
+fn recovery_clamps_commit_hint() {
     for (hint, applied, expected) in [(9, 0, 4), (0, 3, 3), (2, 1, 2)] {
         let mut start = recovered();
         start.hard_state = crate::HardState { term: 1, commit: hint, ..Default::default() };
@@ -218,7 +218,7 @@ fn a_commit_hint_is_brought_into_the_bounds_of_log_and_state() {
 }
 
 #[test]
-fn a_log_without_the_hard_state_of_its_term_is_refused() {
+fn recovery_rejects_lost_hard_state() {
     let mut start = recovered();
     start.last = LogId::new(3, 4);
     start.term_starts = vec![LogId::new(3, 1)];

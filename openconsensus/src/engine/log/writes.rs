@@ -1,4 +1,4 @@
-//! Numbered writes, and the messages that wait for them.
+//! Tracks log writes until they are durable, and holds the messages that depend on them.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -10,13 +10,13 @@ use crate::entry::{HardState, Index, LogId};
 use crate::message::{AppendResult, Body, Message};
 use crate::type_config::TypeConfig;
 
-/// What has to be written, what is being written, and what must not leave before that.
+/// The staged write, the writes in flight, and the messages that wait for them.
 ///
-/// Every message waits for exactly the writes that it depends on. Writes are numbered and complete in order. A
-/// truncation makes the completion of older writes void for the entries that it removed.
+/// Each message waits for exactly the writes that it depends on. Writes are numbered and complete in order. After a
+/// truncation, the completion of an older write says nothing about the removed indexes.
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine) struct Writes<C: TypeConfig> {
-    /// The number of the write that is being put together.
+    /// The id of the staged write.
     next: WriteId,
     /// This write and all before it are durable.
     done: WriteId,
@@ -24,8 +24,8 @@ pub(in crate::engine) struct Writes<C: TypeConfig> {
     hard_state_in: WriteId,
     staged: Staged,
     in_flight: VecDeque<InFlight>,
-    /// Since when the disk has been at the oldest write in flight: not since that was handed out, as it may have waited for
-    /// others.
+    /// When the oldest write in flight reached the head of the queue. Time spent waiting for earlier writes does not
+    /// count towards a stall.
     busy_since: Option<Instant>,
     held: Vec<Held<C>>,
 }
@@ -35,11 +35,11 @@ fingerprint! { Writes<C> {
     write: done, hard_state_in;
     past: busy_since;
     parts: in_flight, held;
-    // Others are counted from it.
+    // The other ids are hashed relative to it.
     nothing: next
 } }
 
-/// What the next write does besides appending.
+/// The parts of the staged write other than entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Staged {
     hard_state: bool,
@@ -65,21 +65,21 @@ struct Held<C: TypeConfig> {
 
 fingerprint!(Held<C> { write: until; node: peer; part: message });
 
-/// An answer that must not be given before a write is durable.
+/// A reply that waits until a write is durable.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct HeldReply<C: TypeConfig> {
     pub(in crate::engine) until: WriteId,
     pub(in crate::engine) request: RequestId,
     pub(in crate::engine) reply: Reply<C>,
-    /// What is replied instead if the storage fails.
+    /// The reply if the storage fails first.
     pub(in crate::engine) failure: Reply<C>,
 }
 
-// What is replied follows from the request.
+// The request determines the replies.
 fingerprint!(HeldReply<C> { write: until; value: request; nothing: reply, failure });
 
 impl<C: TypeConfig> Writes<C> {
-    /// The latest write that is done, and the one that is being put together.
+    /// The ids of the latest durable write and of the staged one.
     pub(in crate::engine) fn done_and_next(&self) -> [WriteId; 2] {
         [self.done, self.next]
     }
@@ -93,13 +93,13 @@ impl<C: TypeConfig> Writes<C> {
         self.held.shrink_to_fit();
     }
 
-    /// Term or vote have changed.
+    /// Records that the term or vote has changed.
     pub(in crate::engine) fn stage_hard_state(&mut self) {
         self.staged.hard_state = true;
         self.hard_state_in = self.next;
     }
 
-    /// Entries at and after `from` that were handed to the storage are gone from the log.
+    /// Records that the submitted entries at and after `from` have been truncated.
     pub(in crate::engine) fn stage_truncate(&mut self, from: Index) {
         self.staged.truncate = Some(self.staged.truncate.map_or(from, |staged| staged.min(from)));
         for write in &mut self.in_flight {
@@ -111,12 +111,12 @@ impl<C: TypeConfig> Writes<C> {
         self.staged.purge = Some(upto);
     }
 
-    /// The write that makes term and vote as they are now durable.
+    /// The write that makes the current term and vote durable.
     pub(in crate::engine) fn of_hard_state(&self) -> WriteId {
         self.hard_state_in
     }
 
-    /// The write that makes everything that has been decided so far durable.
+    /// The write that makes all changes so far durable.
     pub(in crate::engine) fn of_all(&self, log: &Log<C>) -> WriteId {
         if self.has_work(log) {
             return self.next;
@@ -124,7 +124,7 @@ impl<C: TypeConfig> Writes<C> {
         self.in_flight.back().map_or(self.done, |write| write.id)
     }
 
-    /// Whether there is anything for the next write.
+    /// Whether the staged write has any content.
     pub(in crate::engine) fn has_work(&self, log: &Log<C>) -> bool {
         log.has_unwritten() || self.staged != Staged::default()
     }
@@ -137,7 +137,7 @@ impl<C: TypeConfig> Writes<C> {
         if log.written() < index {
             return self.next;
         }
-        // The first one that will have it: later ones would only make the peer wait longer.
+        // The first write that includes it. A later one would only delay the acknowledgement.
         self.in_flight.iter().find(|write| index <= write.stable_to).map_or(self.next, |write| write.id)
     }
 
@@ -145,12 +145,12 @@ impl<C: TypeConfig> Writes<C> {
         write <= self.done
     }
 
-    /// Since when the disk has been at the oldest write that is not done.
+    /// When the oldest write in flight reached the head of the queue.
     pub(in crate::engine) fn busy_since(&self) -> Option<Instant> {
         self.busy_since
     }
 
-    /// Keeps `message` until `until` is durable, or returns it when it already is.
+    /// Holds `message` until the write `until` is durable, or returns it if that is already so.
     #[inline(always)]
     pub(in crate::engine) fn hold(
         &mut self,
@@ -161,7 +161,7 @@ impl<C: TypeConfig> Writes<C> {
         if self.is_done(until) {
             return Some(message);
         }
-        // One acknowledgement speaks for all before it.
+        // Acknowledgements are cumulative, so keep only the highest.
         let matched_of = |message: &Message<C>| match message.body {
             Body::AppendResponse { result: AppendResult::Matched { matched } } => Some(matched),
             _ => None,
@@ -181,7 +181,7 @@ impl<C: TypeConfig> Writes<C> {
         None
     }
 
-    /// The write that has been put together since the last one, if there is anything to write.
+    /// Takes the staged write, if it has any content.
     pub(in crate::engine) fn take(
         &mut self,
         now: Instant,
@@ -197,10 +197,10 @@ impl<C: TypeConfig> Writes<C> {
         self.next = WriteId(id.0 + 1);
         self.in_flight.push_back(InFlight { id, stable_to: log.written() });
         self.busy_since.get_or_insert(now);
-        // The hard state is saved first. Until the truncation is durable too, other entries than the committed ones may
-        // stand in the storage from there on: after a crash between the two they must not be taken for committed.
-        let certain = truncate.map_or(hard_state.commit, |from| hard_state.commit.min(from - 1));
-        let hard_state_to_save = HardState { commit: certain, ..hard_state };
+        // The hard state is saved before the truncation. A crash between the two leaves the old, conflicting entries in
+        // the storage, so the saved commit index must not cover them.
+        let safe_commit = truncate.map_or(hard_state.commit, |from| hard_state.commit.min(from - 1));
+        let hard_state_to_save = HardState { commit: safe_commit, ..hard_state };
         Some(LogWrite {
             id,
             hard_state: is_changed.then_some(hard_state_to_save),
@@ -211,7 +211,8 @@ impl<C: TypeConfig> Writes<C> {
         })
     }
 
-    /// `write` and all before it are durable. `release` is given the messages that may leave now.
+    /// Records that `write` and all earlier writes are durable, and passes the messages that waited for them to
+    /// `release`.
     pub(in crate::engine) fn complete(
         &mut self,
         now: Instant,
@@ -219,14 +220,14 @@ impl<C: TypeConfig> Writes<C> {
         log: &mut Log<C>,
         mut release: impl FnMut(C::NodeId, Message<C>),
     ) {
-        assert!(write < self.next, "write {} was never handed out: the next is {}", write.0, self.next.0);
+        assert!(write < self.next, "write {} was never issued: the next is {}", write.0, self.next.0);
         while let Some(oldest) = self.in_flight.front() {
             if write < oldest.id {
                 break;
             }
             log.stable_to(oldest.stable_to);
             self.in_flight.pop_front();
-            // The disk turns to the next one.
+            // The disk starts on the next write.
             self.busy_since = (!self.in_flight.is_empty()).then_some(now);
         }
         self.done = self.done.max(write);
@@ -255,7 +256,7 @@ mod tests {
         Message::new(1, Body::AppendResponse { result: AppendResult::Matched { matched } })
     }
 
-    /// Completes a write and returns what may leave then.
+    /// Completes a write, and returns the released messages.
     fn complete(writes: &mut Writes<U64>, write: WriteId, log: &mut Log<U64>) -> Vec<(u64, Message<U64>)> {
         let mut released = Vec::new();
         writes.complete(start(), write, log, |peer, message| released.push((peer, message)));
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_waits_for_the_write_that_it_depends_on_and_for_no_later_one() {
+    fn message_waits_only_for_its_own_write() {
         let (mut writes, mut log) = (Writes::<U64>::new(), log());
         append(&mut log, 1, 2);
         let first = writes.take(start(), HardState::default(), &mut log).unwrap().id;
@@ -297,9 +298,9 @@ mod tests {
         assert!(writes.hold(writes.of_entry(4, &log), 4, acknowledge(4)).is_some());
     }
 
-    /// Two writes of three seconds each ended leadership at a limit of five: the second was timed while it waited.
+    /// Otherwise two writes of three seconds each would exceed a stall timeout of five.
     #[test]
-    fn a_write_is_timed_from_when_the_one_before_it_is_done() {
+    fn stall_time_excludes_queueing() {
         let (mut writes, mut log) = (Writes::<U64>::new(), log());
         let begun = start();
         let at = |seconds| begun + std::time::Duration::from_secs(seconds);
@@ -311,7 +312,7 @@ mod tests {
         assert_eq!(writes.busy_since(), Some(at(0)));
         writes.complete(at(3), first, &mut log, |_, _| {});
         assert_eq!(writes.busy_since(), Some(at(3)));
-        // Told again, it changes nothing.
+        // A repeated completion changes nothing.
         writes.complete(at(4), first, &mut log, |_, _| {});
         assert_eq!(writes.busy_since(), Some(at(3)));
         writes.complete(at(6), second, &mut log, |_, _| {});
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_for_one_write_are_one_message() {
+    fn acks_for_one_write_are_merged() {
         let (mut writes, mut log) = (Writes::<U64>::new(), log());
         append(&mut log, 1, 3);
         for matched in [1, 3, 2] {
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_completion_of_a_write_is_void_for_entries_that_were_truncated() {
+    fn completion_ignores_truncated_entries() {
         let (mut writes, mut log) = (Writes::<U64>::new(), log());
         append(&mut log, 1, 5);
         let first = writes.take(start(), HardState::default(), &mut log).unwrap().id;
@@ -352,17 +353,17 @@ mod tests {
         append(&mut log, 2, 4);
         let second = writes.take(start(), HardState::default(), &mut log).unwrap();
         assert_eq!((second.truncate, second.append.range()), (Some(3), 3..7));
-        // Entries 3 to 5 of term 1 are on the disk now, but the log has others there.
+        // Entries 3 to 5 of term 1 are durable now, but the log has replaced them.
         complete(&mut writes, first, &mut log);
         assert_eq!(log.stable(), 2);
         complete(&mut writes, second.id, &mut log);
         assert_eq!(log.stable(), 6);
     }
 
-    /// A follower took a new term, a conflicting entry and the news that it is committed in one step, crashed between
-    /// saving the hard state and truncating, and applied the old entry when it was back.
+    /// A follower gets a new term, a conflicting entry and its commit in one step. If it crashes between saving the
+    /// hard state and truncating, it must not apply the old entry after the restart.
     #[test]
-    fn the_commit_index_does_not_run_ahead_of_a_truncation() {
+    fn saved_commit_index_stops_before_truncation() {
         let (mut writes, mut log) = (Writes::<U64>::new(), log());
         append(&mut log, 1, 5);
         writes.take(start(), HardState::default(), &mut log).unwrap();
@@ -373,6 +374,6 @@ mod tests {
         let hard_state = HardState { term: 2, voted_for: None, commit: 4, ..HardState::default() };
         let write = writes.take(start(), hard_state, &mut log).unwrap();
         assert_eq!(write.hard_state, Some(HardState { commit: 2, ..hard_state }));
-        assert_eq!(write.commit, 4, "with the entries it is right");
+        assert_eq!(write.commit, 4, "the hint stored with the entries is not capped");
     }
 }

@@ -1,9 +1,9 @@
-//! Changes of the membership as those see them who want one: any node may be asked, and each waits for the end in the same way.
+//! Requests for membership changes. Any node accepts one, and learns the outcome from its own log.
 
 use std::time::Instant;
 
 use crate::engine::fingerprint::fingerprint;
-use crate::engine::replication::leader::Asker;
+use crate::engine::replication::leader::Requester;
 use crate::engine::replication::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, millis};
@@ -13,14 +13,14 @@ use crate::membership::MembershipChange;
 use crate::message::Body;
 use crate::type_config::TypeConfig;
 
-/// A change that has begun, and that a client of this node waits for. The change itself lives in the log alone: whoever leads
-/// finishes it.
+/// A change that has started, and whose outcome a local client awaits. The change itself is only in the log, so any
+/// later leader completes it.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct PendingChange {
     request: RequestId,
     /// Its first entry.
     first: LogId,
-    /// Until when a node waits that does not lead. Set when it begins to.
+    /// When to stop waiting. Set once this node waits without being the leader.
     deadline: Option<Instant>,
 }
 
@@ -29,13 +29,13 @@ fingerprint!(PendingChange { value: request, first; deadline: deadline });
 /// A change that waits until the peers of a woken leader have responded or timed out.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
-    asker: Asker<C>,
+    requester: Requester<C>,
     change: MembershipChange<C>,
     expected: Option<LogId>,
 }
 
-// One request names one change.
-fingerprint!(DeferredChange<C> { part: asker; nothing: change, expected });
+// The request determines the change.
+fingerprint!(DeferredChange<C> { part: requester; nothing: change, expected });
 
 impl<C: TypeConfig> Engine<C> {
     /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change that counts on a failed
@@ -43,16 +43,16 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn request_change(
         &mut self,
         now: Instant,
-        asker: Asker<C>,
+        requester: Requester<C>,
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) {
-        // The request of a non-member has not woken the leader.
+        // A request from a non-member does not wake the leader by itself.
         self.wake(now, false);
         let Role::Leader(leader) = &mut self.role else {
-            return self.take_change(now, asker, change, expected);
+            return self.validate_change(now, requester, change, expected);
         };
-        leader.deferred_changes.push(DeferredChange { asker, change, expected });
+        leader.deferred_changes.push(DeferredChange { requester, change, expected });
         self.resume_changes(now);
     }
 
@@ -61,19 +61,19 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_unverified = |peer: &Progress| {
             let timeout_ms = self.config.election_timeout_ms_max();
-            peer.has_heard_within(timeout_ms, now) && !peer.has_responded_within(timeout_ms, now)
+            peer.is_alive_within(timeout_ms, now) && !peer.has_responded_within(timeout_ms, now)
         };
         if leader.deferred_changes.is_empty() || leader.peers.values().any(is_unverified) {
             return;
         }
-        for DeferredChange { asker, change, expected } in std::mem::take(&mut leader.deferred_changes) {
-            self.take_change(now, asker, change, expected);
+        for DeferredChange { requester, change, expected } in std::mem::take(&mut leader.deferred_changes) {
+            self.validate_change(now, requester, change, expected);
         }
     }
 
     pub(in crate::engine) fn reject_changes(&mut self, changes: Vec<DeferredChange<C>>) {
         for change in changes {
-            self.answer_change(change.asker, Err(ChangeMembershipError::NotLeader { leader: None }));
+            self.respond_to_change(change.requester, Err(ChangeMembershipError::NotLeader { leader: None }));
         }
     }
 
@@ -84,8 +84,8 @@ impl<C: TypeConfig> Engine<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) {
-        let Some(leader) = self.requests_go_to() else {
-            return self.request_change(now, Asker::Here(request), change, expected);
+        let Some(leader) = self.forwarding_target() else {
+            return self.request_change(now, Requester::Local(request), change, expected);
         };
         let number = self.forward(now, request, unknown(LogId::ZERO));
         let (process, change) = (self.process, Box::new(change));
@@ -98,42 +98,44 @@ impl<C: TypeConfig> Engine<C> {
         answer: Result<LogId, Box<ChangeMembershipError<C>>>,
     ) {
         if let Some(request) = self.take_forwarded(number) {
-            self.answer_change(Asker::Here(request), answer.map_err(|error| *error));
+            self.respond_to_change(Requester::Local(request), answer.map_err(|error| *error));
         } else if let Err(error) = answer {
             self.on_rejection_reason(number, *error);
         }
     }
 
-    /// Tells whoever wants a change by which entry it has begun, or why it has not.
-    pub(in crate::engine) fn answer_change(
+    /// Reports the first entry of a change, or its rejection. A local client then waits for the change to complete.
+    pub(in crate::engine) fn respond_to_change(
         &mut self,
-        asker: Asker<C>,
+        requester: Requester<C>,
         answer: Result<LogId, ChangeMembershipError<C>>,
     ) {
-        match (asker, answer) {
-            (Asker::Here(request), Ok(first)) => {
+        match (requester, answer) {
+            (Requester::Local(request), Ok(first)) => {
                 self.changes.push(PendingChange { request, first, deadline: None });
             }
-            (Asker::Here(request), Err(error)) => self.reply(request, Reply::ChangeMembershipFailed(error)),
-            (Asker::Peer { peer, id: number }, answer) => {
+            (Requester::Local(request), Err(error)) => {
+                self.reply(request, Reply::ChangeMembershipFailed(error))
+            }
+            (Requester::Peer { peer, id: number }, answer) => {
                 self.send(peer, Body::ChangeResponse { number, answer: answer.map_err(Box::new) });
             }
         }
     }
 
-    /// Answers those whose change has come to its end. A leader waits for that as long as it leads.
-    pub(in crate::engine) fn conclude_changes(&mut self, now: Instant) {
+    /// Replies to the clients whose change has ended. A leader waits for that without a deadline.
+    pub(in crate::engine) fn resolve_changes(&mut self, now: Instant) {
         if self.changes.is_empty() {
             return;
         }
-        let patience = millis(self.config.tuning.read_timeout_ms);
+        let timeout = millis(self.config.tuning.read_timeout_ms);
         for mut change in std::mem::take(&mut self.changes) {
             if let Some(reply) = self.outcome_of(change.first) {
                 self.reply(change.request, reply);
                 continue;
             }
             if self.as_leader().is_none() {
-                let deadline = *change.deadline.get_or_insert(now + patience);
+                let deadline = *change.deadline.get_or_insert(now + timeout);
                 if deadline <= now {
                     self.reply(change.request, unknown(change.first));
                     continue;
@@ -144,7 +146,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// What has become of the change that began with this entry. `None` while that is open.
+    /// The outcome of the change that started with the entry `first`, or `None` while it is undecided.
     fn outcome_of(&self, first: LogId) -> Option<Reply<C>> {
         let at = self.log.committed_membership();
         if self.log.committed() < first.index {
@@ -156,13 +158,13 @@ impl<C: TypeConfig> Engine<C> {
         } else if self.log.lacks(first) {
             Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped))
         } else {
-            // A snapshot has taken the place of the entries there.
+            // The entry has been purged, so it is unknown which one was committed at that index.
             Some(unknown(first))
         }
     }
 
-    /// Nobody will learn here what becomes of them.
-    pub(in crate::engine) fn give_up_changes(&mut self) {
+    /// Fails all pending changes with an unknown outcome.
+    pub(in crate::engine) fn fail_changes(&mut self) {
         for change in std::mem::take(&mut self.changes) {
             self.reply(change.request, unknown(change.first));
         }

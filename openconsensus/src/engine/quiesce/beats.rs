@@ -1,4 +1,4 @@
-//! How hosts watch each other, so that nodes [at rest](Engine::is_resting) need not.
+//! Heartbeats between hosts, which replace those of [quiesced](Engine::is_resting) groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,25 +20,25 @@ use crate::engine::{Engine, Input};
 #[doc(alias = "HostHeartbeat")]
 #[derive(Clone, Debug)]
 pub struct Beats<C: TypeConfig> {
-    /// A host that has been silent for so long is taken for dead.
+    /// A host is considered down after this long without a heartbeat.
     timeout: Duration,
     ticked_at: Instant,
-    /// By the name of the host.
+    /// The monitored hosts, by id.
     hosts: BTreeMap<C::NodeId, Watched<C>>,
 }
 
-/// A host on which nodes rely.
+/// A host on which quiesced nodes rely.
 #[derive(Clone, Debug)]
 struct Watched<C: TypeConfig> {
     node: C::Node,
     heard_at: Instant,
-    /// What it calls its process. `None` before its first beat.
+    /// The process id in its heartbeats. `None` before the first one.
     process: Option<u64>,
     /// The groups whose nodes rely on it.
     groups: BTreeSet<GroupId>,
 }
 
-/// What is to be done after a [`tick`](Beats::tick).
+/// The work that results from a [`tick`](Beats::tick).
 #[derive(Clone, Debug)]
 pub struct Tick<C: TypeConfig> {
     /// The hosts to send a heartbeat to, with their addresses.
@@ -54,7 +54,7 @@ pub struct Silent<C: TypeConfig> {
     pub group: GroupId,
     /// The host.
     pub host: C::NodeId,
-    /// When the host was heard of last.
+    /// When the host's last heartbeat arrived.
     pub heard_at: Instant,
 }
 
@@ -89,26 +89,26 @@ impl<C: TypeConfig> Beats<C> {
     pub fn receive(&mut self, now: Instant, host: C::NodeId, process: u64) -> Vec<Silent<C>> {
         let Some(watched) = self.hosts.get_mut(&host) else { return Vec::new() };
         if *watched.process.get_or_insert(process) != process {
-            return self.give_up(|id, _| *id == host);
+            return self.remove_hosts(|id, _| *id == host);
         }
         watched.heard_at = now;
         Vec::new()
     }
 
-    /// Time has passed: at most a third of the timeout since the last call.
+    /// Detects unresponsive hosts, and lists the heartbeats to send. Call it at least three times per timeout.
     pub fn tick(&mut self, now: Instant) -> Tick<C> {
-        // If this host itself has stood still, its nodes have lost touch, and the others have gone on without them. What has been
-        // waiting in its sockets meanwhile says nothing of that.
-        let has_stood_still = self.ticked_at + self.timeout <= now;
+        // If this host itself was paused, its peers may have elected other leaders meanwhile. The heartbeats that
+        // queued up in its sockets would hide that.
+        let was_paused = self.ticked_at + self.timeout <= now;
         let timeout = self.timeout;
         self.ticked_at = now;
-        let silent = self.give_up(|_, watched| has_stood_still || watched.heard_at + timeout <= now);
+        let silent = self.remove_hosts(|_, watched| was_paused || watched.heard_at + timeout <= now);
         let beats = self.hosts.iter().map(|(id, watched)| (*id, watched.node.clone())).collect();
         Tick { beats, silent }
     }
 
-    /// Watches some hosts no longer, and returns the nodes that rely on them.
-    fn give_up(&mut self, is_silent: impl Fn(&C::NodeId, &Watched<C>) -> bool) -> Vec<Silent<C>> {
+    /// Stops monitoring the hosts that match, and returns the nodes that relied on them.
+    fn remove_hosts(&mut self, is_silent: impl Fn(&C::NodeId, &Watched<C>) -> bool) -> Vec<Silent<C>> {
         let silent = self.hosts.extract_if(.., |id, watched| is_silent(id, watched));
         let nodes = silent.flat_map(|(host, Watched { heard_at, groups, .. })| {
             groups.into_iter().map(move |group| Silent { group, host, heard_at })
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_that_rely_on_a_silent_host_are_woken_once() {
+    fn silent_host_wakes_its_dependents_once() {
         let mut beats = beats();
         assert!(beats.receive(at(50), 3, 1).is_empty());
         assert!(beats.tick(at(99)).silent.is_empty());
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_on_whom_nobody_relies() {
+    fn unmonitored_host_gets_no_heartbeat() {
         let mut beats = beats();
         beats.wakes(8);
         assert_eq!(beats.tick(at(10)).beats, [(2, ())]);
@@ -167,17 +167,17 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_started_anew_wakes_who_relied_on_it() {
+    fn restarted_host_wakes_its_dependents() {
         let mut beats = beats();
         assert!(beats.receive(at(10), 2, 5).is_empty());
         assert!(beats.receive(at(20), 2, 5).is_empty());
         assert_eq!(groups(&beats.receive(at(30), 2, 6)), [7, 8]);
     }
 
-    /// A process was stopped for a second. The others had elected leaders without it, and their beats had waited in its sockets: it took
-    /// them for fresh, and its nodes slept on as leaders of old.
+    /// While a process is paused for a second, its peers elect other leaders and their heartbeats queue up in its
+    /// sockets. If it took those for fresh, its nodes would stay quiesced as stale leaders.
     #[test]
-    fn a_host_that_has_stood_still_wakes_all_its_nodes() {
+    fn paused_host_wakes_all_its_nodes() {
         let mut beats = beats();
         beats.tick(at(30));
         beats.receive(at(1000), 2, 5);

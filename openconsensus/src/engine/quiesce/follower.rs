@@ -19,23 +19,23 @@ impl<C: TypeConfig> Engine<C> {
         self.activity.awaits_leader && matches!(self.role, Role::Follower(Some(_)))
     }
 
-    pub(super) fn on_offer(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
-        self.hear_leader(now, from);
+    pub(super) fn on_quiesce_request(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
+        self.record_leader_contact(now, from);
         if self.log.lacks(last) {
-            // An offer names only an entry that this node has acknowledged.
+            // A quiesce request names only an entry that this node has acknowledged, so it has lost data.
             self.wake(now, false);
             return self.disown_store(from, last);
         }
-        self.take_commit(from, last);
+        self.adopt_commit(from, last);
         self.advance_probation(now, from, last.index);
         let probation_end = self.probation_end();
         // The driver may still hold writes for which it woke this node.
-        let is_free = self.activity.asked + millis(self.config.heartbeat_interval_ms()) <= now;
+        let is_quiet = self.activity.last_local + millis(self.config.heartbeat_interval_ms()) <= now;
         let is_idle = !self.has_local_work() && self.log.last() == last;
-        let accepts = self.is_resting() || self.activity.is_watched && is_free && is_idle;
+        let accepts = self.is_resting() || self.activity.is_watched && is_quiet && is_idle;
         if !accepts || self.hangs_on_its_disk(now) || probation_end.is_some_and(|end| end <= now) {
             self.wake(now, false);
-            return self.answer_heartbeat(now, from, round);
+            return self.respond_to_heartbeat(now, from, round);
         }
         self.activity.set_quiesced(true);
         if is_idle {
@@ -47,8 +47,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn wake_follower(&mut self, now: Instant, is_local: bool) {
-        let heard = self.leader_contact().unwrap_or(now);
-        let mut since = self.unanswered_since().map_or(heard, |since| since.min(heard));
+        let contact = self.leader_contact().unwrap_or(now);
+        let mut since = self.oldest_pending_read().map_or(contact, |since| since.min(contact));
         if !is_local {
             // The peer may be campaigning. If this node's timer expired at once, the two could split the votes.
             let head_start = self.config.heartbeat_interval_ms();
@@ -65,7 +65,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Wakes all other members. The leader responds with a heartbeat.
     pub(in crate::engine) fn wake_others(&mut self) {
-        let is_member = self.log.membership().is_member(self.id) && !self.removal.is_told();
+        let is_member = self.log.membership().is_member(self.id) && !self.removal.is_notified();
         if self.activity.is_watched && is_member {
             let mut members: Vec<_> = self.log.membership().nodes().keys().copied().collect();
             members.retain(|member| *member != self.id);
@@ -73,24 +73,24 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The leader has responded, so the writes that were held for it are requested now.
+    /// Ends the hold on writes, because the leader has responded. The held writes count as a new local request.
     pub(in crate::engine) fn end_waking(&mut self, now: Instant) {
         if std::mem::take(&mut self.activity.awaits_leader) {
-            self.activity.asked = now;
+            self.activity.last_local = now;
         }
     }
 
-    pub(in crate::engine) fn on_leader_lives(&mut self, at: Instant) {
-        if let Role::Follower(Some(heard)) = &mut self.role
+    pub(in crate::engine) fn on_leader_host_heartbeat(&mut self, at: Instant) {
+        if let Role::Follower(Some(contact)) = &mut self.role
             && self.activity.is_quiesced
         {
-            heard.at = heard.at.max(at);
+            contact.at = contact.at.max(at);
         }
     }
 
     /// Wakes a follower whose leader has not responded to a read in time.
     pub(in crate::engine) fn wake_for_late_read(&mut self, now: Instant) {
-        if self.unanswered_since().is_some_and(|since| since + self.retry_after() <= now) {
+        if self.oldest_pending_read().is_some_and(|since| since + self.retry_after() <= now) {
             self.wake(now, true);
         }
     }

@@ -8,16 +8,17 @@ use crate::engine::{Engine, Role, millis};
 use crate::entry::LogId;
 use crate::type_config::TypeConfig;
 
-/// A peer's part in quiescence. An awake leader has only the first two, and a quiesced leader only the others.
+/// A peer's quiescence state. The peers of an awake leader are in the first two states, those of a quiesced leader in
+/// the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::engine) enum Presence {
     #[default]
     Awake,
-    /// It has accepted an offer, and the leader awaits other peers.
+    /// The peer has accepted a quiesce request, and the leader awaits other peers.
     Accepted,
-    /// Its host vouches for it.
+    /// The peer is quiesced. Its host's heartbeats count as evidence that it is alive.
     Quiesced,
-    /// It is silent. It gets probes instead of entries.
+    /// The peer is unresponsive. It gets probes instead of entries.
     Absent,
     /// Absent, and not probed: the driver will report the return of its host.
     HostDown,
@@ -30,18 +31,19 @@ impl Presence {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether this leader offers quiescence instead of heartbeats. With leases it first stays awake for an election timeout.
+    /// Whether this leader sends quiesce requests instead of heartbeats. With leases it first stays awake for an
+    /// election timeout.
     fn may_quiesce(&self, now: Instant) -> bool {
         let keeps_lease_ms =
             self.config.lease_clock_drift_ppm_max.map_or(0, |_| self.config.election_timeout_ms);
         self.activity.is_watched
             && self.activity.last + millis(keeps_lease_ms) <= now
-            && self.hears_quorum(now)
+            && self.has_quorum_contact(now)
             && self.is_idle(now)
     }
 
-    /// Decides whether the next heartbeat round is an offer, and forgets acceptances that no longer hold.
-    pub(in crate::engine) fn prepare_offer(&mut self, now: Instant) -> bool {
+    /// Decides whether the next heartbeat round requests quiescence, and forgets acceptances that no longer hold.
+    pub(in crate::engine) fn prepare_quiesce(&mut self, now: Instant) -> bool {
         let (offers, timeout_ms) = (self.may_quiesce(now), self.config.election_timeout_ms_max());
         if offers {
             self.forget_acceptances(|_, peer| !peer.has_responded_within(timeout_ms, now));
@@ -61,7 +63,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn on_acceptance(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
+    pub(super) fn on_quiesce_ack(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
         let Some((leader, cx)) = self.leading() else { return };
         leader.on_heartbeat_response(&cx, from, round, 0, 0);
         // Not only the latest round counts: a round trip may take longer than the heartbeat interval.
@@ -93,12 +95,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Quiesces if every peer has accepted or is silent.
+    /// Quiesces if every peer has accepted or is unresponsive.
     pub(in crate::engine) fn quiesce_if_accepted(&mut self, now: Instant) {
         let Some((leader, cx)) = self.leading() else { return };
         let last = cx.log.last().index;
         let has_accepted = |peer: &Progress| peer.presence == Presence::Accepted && peer.commit_acked == last;
-        if leader.peers.values().all(|peer| has_accepted(peer) || leader.does_without(cx.config, now, peer)) {
+        if leader
+            .peers
+            .values()
+            .all(|peer| has_accepted(peer) || leader.may_quiesce_without(cx.config, now, peer))
+        {
             for peer in leader.peers.values_mut() {
                 peer.presence = if has_accepted(peer) { Presence::Quiesced } else { Presence::Absent };
             }
@@ -117,7 +123,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.activity.is_quiesced {
             for peer in leader.peers.values_mut() {
                 if std::mem::take(&mut peer.presence) == Presence::Quiesced {
-                    peer.vouched_until = Some(now);
+                    peer.host_alive_until = Some(now);
                 }
             }
             self.activity.set_quiesced(false);
@@ -126,13 +132,13 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// `host` no longer vouches for its peers. The leader stays quiesced if it has a quorum without them.
+    /// Marks the peers on `host` as absent. The leader stays quiesced if it has a quorum without them.
     pub(super) fn lose_host(&mut self, now: Instant, host: C::NodeId, heard_at: Instant) {
         self.forget_acceptances(|id, _| C::host(id) == host);
         let Role::Leader(leader) = &mut self.role else { return };
         for (id, peer) in leader.peers.iter_mut() {
             if C::host(*id) == host && peer.presence == Presence::Quiesced {
-                (peer.presence, peer.vouched_until) = (Presence::Absent, Some(heard_at));
+                (peer.presence, peer.host_alive_until) = (Presence::Absent, Some(heard_at));
                 self.activity.epoch += 1;
             }
         }

@@ -1,6 +1,8 @@
-//! What a leader owes. One predicate decides both whether it may quiesce and which timer it needs while quiesced.
+//! The remaining duties of an idle leader. One predicate decides both whether it may quiesce and which timer it needs
+//! while quiesced.
 //!
-//! A quiesced leader handles no failure itself, beyond asking about lost appends. It wakes when its work is overdue.
+//! A quiesced leader handles no failure itself, except that it probes for lost appends. It wakes when its work is
+//! overdue.
 
 use std::time::Instant;
 
@@ -17,9 +19,9 @@ use super::Presence;
 
 /// The most urgent duty of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Owed {
+enum Duty {
     Nothing,
-    /// A member is silent.
+    /// A member is unresponsive, and must be probed.
     Probe,
     /// A follower has not acknowledged the commit index.
     Commit,
@@ -39,60 +41,62 @@ fingerprint!(Checkpoint { value: last, round; past: at });
 
 impl<C: TypeConfig> Leader<C> {
     /// Whether there has been no evidence of `peer` for so long that the group may quiesce without it.
-    pub(super) fn does_without(&self, config: &ValidConfig, now: Instant, peer: &Progress) -> bool {
+    pub(super) fn may_quiesce_without(&self, config: &ValidConfig, now: Instant, peer: &Progress) -> bool {
         peer.alive_at(now).unwrap_or(self.since) + millis(2 * config.election_timeout_ms_max()) <= now
     }
 
-    fn owed_to(&self, peer: &Progress, config: &ValidConfig, now: Instant, last: Index) -> Owed {
+    fn duty_to(&self, peer: &Progress, config: &ValidConfig, now: Instant, last: Index) -> Duty {
         match peer.presence {
-            _ if peer.leaves_at.is_some() => Owed::Work,
-            Presence::HostDown => Owed::Nothing,
-            Presence::Absent => Owed::Probe,
-            Presence::Awake | Presence::Accepted if self.does_without(config, now, peer) => Owed::Probe,
-            Presence::Quiesced if peer.acked_round < self.round => Owed::Work,
-            _ if peer.matched() < last || peer.impostor.is_some() => Owed::Work,
-            _ if peer.commit_acked < last => Owed::Commit,
-            _ => Owed::Nothing,
+            _ if peer.removal_deadline.is_some() => Duty::Work,
+            Presence::HostDown => Duty::Nothing,
+            Presence::Absent => Duty::Probe,
+            Presence::Awake | Presence::Accepted if self.may_quiesce_without(config, now, peer) => {
+                Duty::Probe
+            }
+            Presence::Quiesced if peer.acked_round < self.round => Duty::Work,
+            _ if peer.matched() < last || peer.wrong_store.is_some() => Duty::Work,
+            _ if peer.commit_acked < last => Duty::Commit,
+            _ => Duty::Nothing,
         }
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
-    fn owed(&self, now: Instant) -> Owed {
+    fn duty(&self, now: Instant) -> Duty {
         if self.has_local_work() {
-            return Owed::Work;
+            return Duty::Work;
         }
-        let Some(leader) = self.as_leader() else { return Owed::Nothing };
+        let Some(leader) = self.as_leader() else { return Duty::Nothing };
         let last = self.log.last().index;
         if leader.has_requests(self.log.membership()) {
-            return Owed::Work;
+            return Duty::Work;
         }
-        let owed = leader.peers.values().map(|peer| leader.owed_to(peer, &self.config, now, last));
-        owed.max().unwrap_or(Owed::Nothing)
+        let duty = leader.peers.values().map(|peer| leader.duty_to(peer, &self.config, now, last));
+        duty.max().unwrap_or(Duty::Nothing)
     }
 
     /// Whether nothing is pending here, in the state machine or, on a leader, at a responsive peer.
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         self.log.applied() == self.log.last()
             && self.snapshots.building.is_none()
-            && self.owed(now) < Owed::Work
+            && self.duty(now) < Duty::Work
     }
 
     /// Whether this node is quiesced and, if it leads, sends nothing more to responsive peers.
     pub(in crate::engine) fn is_settled(&self, now: Instant) -> bool {
-        self.is_resting() && (self.as_leader().is_none() || self.owed(now) < Owed::Commit)
+        self.is_resting() && (self.as_leader().is_none() || self.duty(now) < Duty::Commit)
     }
 
-    /// Whether a leader without a tick has a timer for all that it owes.
+    /// Whether a leader without a tick has a timer for each of its duties.
     #[inline(never)]
     pub(in crate::engine) fn may_lack_tick(&self, now: Instant) -> bool {
-        let covered = if self.timers.is_set(Timer::Settle) { Owed::Commit } else { Owed::Nothing };
-        self.is_resting() && self.owed(now) <= covered
+        let covered = if self.timers.is_set(Timer::Settle) { Duty::Commit } else { Duty::Nothing };
+        self.is_resting() && self.duty(now) <= covered
     }
 
     /// Sets the timer that a quiesced leader needs. Runs after every transition, so no handler can forget it.
     #[inline(always)]
-    pub(in crate::engine) fn schedule_owed(&mut self, now: Instant) {
+    pub(in crate::engine) fn schedule_duties(&mut self, now: Instant) {
         if self.as_leader().is_some()
             && self.is_resting()
             && (!self.timers.is_set(Timer::Tick) || self.has_finished_work(now))
@@ -106,17 +110,17 @@ impl<C: TypeConfig> Engine<C> {
     fn has_finished_work(&self, now: Instant) -> bool {
         self.log.committed() == self.log.last().index
             && !self.timers.is_set(Timer::Commit)
-            && self.owed(now) < Owed::Work
+            && self.duty(now) < Duty::Work
     }
 
     #[inline(never)]
     fn schedule(&mut self, now: Instant) {
-        let owed = self.owed(now);
+        let duty = self.duty(now);
         let Role::Leader(leader) = &mut self.role else { return };
         let checkpoint = Checkpoint { at: now, last: self.log.last().index, round: leader.round };
-        leader.checkpoint = (owed == Owed::Work).then_some(checkpoint);
+        leader.checkpoint = (duty == Duty::Work).then_some(checkpoint);
         let probes = leader.peers.values().any(|peer| peer.presence == Presence::Absent);
-        if owed == Owed::Work {
+        if duty == Duty::Work {
             self.timers.set(Timer::Tick, now + self.tick_interval());
         } else {
             self.timers.stop(Timer::Tick);
@@ -124,14 +128,14 @@ impl<C: TypeConfig> Engine<C> {
         let period = millis(self.config.election_timeout_ms_max());
         let confirms_at = self.activity.last + 2 * period;
         // Also with work pending, so that steady writes do not starve the probes.
-        if owed == Owed::Nothing {
+        if duty == Duty::Nothing {
             self.timers.stop(Timer::Settle);
         } else if !probes && now < confirms_at {
             self.timers.set(Timer::Settle, confirms_at);
         } else if !self.timers.is_set(Timer::Settle) {
             self.timers.set(Timer::Settle, now + period);
         }
-        if owed < Owed::Commit {
+        if duty < Duty::Commit {
             self.release_memory();
         }
     }
@@ -144,7 +148,7 @@ impl<C: TypeConfig> Engine<C> {
             let lags = |peer: &Progress| {
                 peer.matched() < checkpoint.last
                     || peer.acked_round < checkpoint.round
-                    || peer.impostor.is_some()
+                    || peer.wrong_store.is_some()
             };
             leader.peers.values().any(|peer| peer.presence == Presence::Quiesced && lags(peer))
         };
@@ -153,8 +157,8 @@ impl<C: TypeConfig> Engine<C> {
         if is_overdue || leader.oldest_read(cx.config).is_some_and(|since| since + interval <= now) {
             return self.wake_leader(now);
         }
-        leader.ask_about_appends(&mut cx);
-        // Otherwise `schedule_owed` sets the next checkpoint.
+        leader.probe_overdue_appends(&mut cx);
+        // Otherwise `schedule_duties` sets the next checkpoint.
         if open.is_some() {
             self.timers.set(Timer::Tick, now + interval);
         }
@@ -163,7 +167,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Probes absent members and, after a pause in writes, has the followers acknowledge the commit index: the last `Commit` may be lost.
     pub(in crate::engine) fn on_settle_timeout(&mut self, now: Instant) {
         let period = millis(self.config.election_timeout_ms_max());
-        let confirms = self.activity.last + 2 * period <= now && self.owed(now) == Owed::Commit;
+        let confirms = self.activity.last + 2 * period <= now && self.duty(now) == Duty::Commit;
         let Some((leader, mut cx)) = self.leading() else { return };
         if confirms {
             return leader.send_heartbeats(&mut cx, now, true);

@@ -1,42 +1,56 @@
-//! Leases: what voters promise, and what a leader may rely on.
+//! Leader leases: what a voter promises, and why the leader may rely on it.
 //!
-//! A read by lease is answered without asking anybody (thesis 6.4.1). It is linearizable because no other leader can have
-//! been elected when its time was read:
+//! A leader that holds a lease serves linearizable reads without a heartbeat round (thesis 6.4.1). That is safe if no
+//! other leader can be elected before the lease expires.
 //!
-//! * **Promise.** A node that answers a heartbeat promises the leader to help elect nobody else for
-//!   `election_timeout_ms`, from the moment in which the heartbeat *arrived*, by its own clock: it grants no vote and
-//!   no pre-vote to others and does not vote for itself. The promise outlives its role, and terms that it hears of. It
-//!   does not outlive a restart, so a node that has a term begins with a promise to nobody in particular. That is so with every
-//!   node that has run, and with all nodes of a group that was split off, which need no votes to begin. A node without a term
-//!   has no log either, and never votes. Heartbeats do not narrow this start-up promise.
-//! * **Durability.** A response reports the promise only once the term is durable. Otherwise the node could restart in an
-//!   older term, accept a delayed heartbeat of a deposed leader, and make a conflicting promise to that leader.
-//! * **Lease.** The leader remembers when it *sent* each round of heartbeats. That is before any of them arrived, so by
-//!   its own clock the promise in an answer lasts from then on for the time that was promised, divided by how much
-//!   faster the clock of the voter may go, and less by what its own clock may have stood still unnoticed. An answer
-//!   counts with the time of the very round that it names; an answer to an append names none, and counts nothing. The
-//!   lease lasts as long as the promises of a quorum of the membership in force do. The leader keeps its own promise: it
-//!   is no leader any more when it votes for somebody else.
-//! * **Reading.** The time of the step was taken after the request had come in. If the lease lasts beyond that time and an
-//!   entry of the leader's own term is committed, its commit index covers every write that anybody was told of before:
-//!   the read takes effect at that time.
+//! # Protocol
 //!
-//! Why a quorum of promises is enough while the membership changes: let a leader of term T hold a lease by its membership
-//! M, and let L be the first node, in real time, that is elected in a later term. Nobody but leaders of T and before has
-//! made entries then, an entry of T is committed, and L has all that is committed (Leader Completeness, 5.4.3). What L has
-//! behind that entry is therefore of term T, a part of the leader's own log that contains all that the leader knows to be
-//! committed. Only one change of membership is under way at a time (thesis 4.1), so the membership by which L was
-//! elected is M or the one before it, and a quorum of either has a voter in common with every quorum of M. That voter
-//! took part in the lease and voted for L. It voted after it had answered the heartbeat, because a node in a later term
-//! does not answer it; and it did not vote before its promise was over, unless in a transfer of leadership. A transfer
-//! into a later term than T + 1 needs a leader that was elected before L. One into T + 1 begins with `TimeoutNow` from the
-//! leader itself. It has no lease from then on until its term ends, because that message may arrive late.
+//! * **Promise.** A node that responds to a heartbeat promises not to help elect any other node for
+//!   `election_timeout_ms`, measured on its own clock from the *arrival* of the heartbeat. Until then it rejects the
+//!   vote and pre-vote requests of other nodes, and does not campaign. The promise survives changes of role and term.
+//! * **Restart.** Promises are not stored. A node that starts with a nonzero term therefore assumes that it has just
+//!   made one to an unknown leader, and helps elect no node at all for one timeout. Heartbeats do not narrow this
+//!   start-up promise. It binds every node that has run before, and all nodes of a split-off group, whose first leader
+//!   takes office without an election. A node in term 0 has an empty log, and never votes.
+//! * **Durability.** A response reports the promise only once the node's term is durable. Otherwise the node could
+//!   restart in an older term, accept a delayed heartbeat of a deposed leader, and make a conflicting promise to it.
+//! * **Lease.** The leader records when it *sent* each heartbeat round, which is before any heartbeat of that round
+//!   arrived. It counts a promise from the send time of the round that the response names, and shortens it by the
+//!   allowed clock drift and by the longest undetected pause of its own clock ([`guaranteed_duration`]). An append
+//!   response names no round, and does not extend the lease. The lease lasts while the promises of a quorum of the
+//!   effective membership do. The leader counts itself, because it steps down before it votes for another node.
+//! * **Read.** The time of a step is taken after the request arrived. If the lease extends beyond that time, and an
+//!   entry of the leader's term is committed, then the commit index covers every write that was acknowledged to a
+//!   client before. That time is the read's linearization point.
 //!
-//! It rests on the clocks: no two may differ in speed by more than
-//! [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), and none may jump ahead. One that stops, with
-//! the machine that it belongs to, makes a voter's promise longer, which is safe, and a leader's lease too long:
-//! [`Input::ClockJumped`](crate::engine::Input::ClockJumped) tells of it. A process that is stopped while its clock goes on needs
-//! nothing: its lease has run out when it goes on.
+//! # Proof, including membership changes
+//!
+//! Let the leader of term T serve a read under a lease from a quorum of its effective membership M. Suppose that a
+//! leader of a later term has been elected by then, and let L be the first one in real time.
+//!
+//! 1. When L is elected, only leaders of terms up to T have created entries. An entry of term T is committed, and L has
+//!    every committed entry (Leader Completeness, Raft paper 5.4.3). So all of L's entries after that one have term T:
+//!    L's log is a prefix of the lease holder's, and contains all that the lease holder knows to be committed.
+//! 2. At most one membership change is uncommitted at a time (thesis 4.1). So L was elected under M or under the
+//!    membership before M. A quorum of either intersects every quorum of M, so some voter V both contributed to the
+//!    lease and voted for L.
+//! 3. V voted after it responded to the heartbeat, because a node in a later term rejects that heartbeat. V's promise
+//!    lasts at least as long as the lease. So V voted while bound by its promise, which it does only in a leadership
+//!    transfer.
+//! 4. A transfer into a term after T + 1 needs a leader of a term after T that was elected before L, contrary to the
+//!    choice of L. A transfer into T + 1 starts with a `TimeoutNow` from the lease holder. But sending `TimeoutNow`
+//!    revokes the lease for the remainder of the term, since the message may be delayed for any time. So L does not
+//!    exist.
+//!
+//! # Clock assumptions
+//!
+//! The rates of any two clocks differ by at most
+//! [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), and no clock jumps forward.
+//!
+//! A clock may pause, as in a suspended virtual machine. On a voter that lengthens the promise, which is safe. On a
+//! leader it would lengthen the lease, so the driver must report it with
+//! [`Input::ClockJumped`](crate::engine::Input::ClockJumped). A process that pauses while its clock keeps running needs
+//! no handling: on resuming it finds that its lease has expired.
 
 use std::time::{Duration, Instant};
 
@@ -46,10 +60,10 @@ use crate::engine::replication::leader::Leader;
 use crate::engine::{Engine, Recovered, Role, fingerprint, millis};
 use crate::type_config::TypeConfig;
 
-/// What this node has promised: to help elect nobody but `to` until then.
+/// This node's promise not to help elect any node but `to` before `until`.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Promise<C: TypeConfig> {
-    /// `None` until the first heartbeat.
+    /// The leader that holds the promise. `None` until the first heartbeat.
     to: Option<C::NodeId>,
     until: Instant,
     /// The end of the start-up promise, which also binds against `to`: the previous process may have promised any leader.
@@ -59,7 +73,7 @@ pub(in crate::engine) struct Promise<C: TypeConfig> {
 fingerprint!(Promise<C> { node: to; deadline: until, start_up_until });
 
 impl<C: TypeConfig> Promise<C> {
-    /// What a node may have promised before it was started.
+    /// The start-up promise, which covers any promise that the previous process may have made.
     pub(in crate::engine) fn after_start(
         config: &ValidConfig,
         recovered: &Recovered<C>,
@@ -73,7 +87,8 @@ impl<C: TypeConfig> Promise<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Promises `leader`, whose heartbeat has just arrived, to elect nobody else. Returns what the answer may say.
+    /// Makes a promise to `leader`, whose heartbeat has just arrived. Returns the duration in milliseconds that the
+    /// response may report: 0 while the term is not durable.
     pub(in crate::engine) fn promise(&mut self, now: Instant, leader: C::NodeId) -> u64 {
         if self.config.lease_clock_drift_ppm_max.is_none() {
             return 0;
@@ -84,7 +99,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.writes.is_done(self.writes.of_hard_state()) { promise_ms } else { 0 }
     }
 
-    /// Whether a promise keeps this node from helping to elect `candidate`.
+    /// Whether a promise forbids this node to help elect `candidate`.
     pub(in crate::engine) fn is_bound_against(&self, candidate: C::NodeId, now: Instant) -> bool {
         self.promise.as_ref().is_some_and(|promise| {
             let is_starting = promise.start_up_until.is_some_and(|until| now < until);
@@ -92,12 +107,13 @@ impl<C: TypeConfig> Engine<C> {
         })
     }
 
-    /// How much longer this node may answer reads by its lease. `None` when it may not now.
+    /// The remaining time of this node's lease, or `None` if it has no valid one.
     pub(in crate::engine) fn lease_left(&self, now: Instant) -> Option<Duration> {
         self.as_leader()?.lease_left(self.id, &self.config, &self.log, now)
     }
 
-    /// What was promised for a time after rounds of heartbeats cannot be told any more: these rounds count no longer.
+    /// Voids the lease. The recorded send times of heartbeat rounds are unreliable now, so responses to those rounds
+    /// must not renew it either.
     pub(in crate::engine) fn on_clock_jump(&mut self) {
         if self.config.lease_clock_drift_ppm_max.is_none() {
             return;
@@ -113,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
 }
 
 impl<C: TypeConfig> Leader<C> {
-    /// How much longer reads may be answered by the lease, at most `election_timeout_ms`. `None` when they may not now.
+    /// The remaining time of the lease, at most `election_timeout_ms`, or `None` if there is no valid lease.
     pub(in crate::engine) fn lease_left(
         &self,
         id: C::NodeId,
@@ -122,11 +138,11 @@ impl<C: TypeConfig> Leader<C> {
         now: Instant,
     ) -> Option<Duration> {
         config.lease_clock_drift_ppm_max?;
-        let is_settled = self.term_start <= log.committed();
-        if !is_settled || self.lease_is_given_up || self.transfer.is_some() {
+        let has_committed_in_term = self.term_start <= log.committed();
+        if !has_committed_in_term || self.is_lease_revoked || self.transfer.is_some() {
             return None;
         }
-        // The leader's own promise never ends.
+        // The leader's own promise does not expire while it leads.
         let longest = now + millis(config.election_timeout_ms);
         let end = log.membership().quorum_value(|voter| match self.peers.get(&voter) {
             _ if voter == id => Some(longest),
@@ -137,12 +153,12 @@ impl<C: TypeConfig> Leader<C> {
     }
 }
 
-/// For how long after a heartbeat was sent a promise of `promise_ms` in its answer holds by this node's clock, whatever the
-/// clocks do within what is allowed.
-pub(in crate::engine) fn certain_time(config: &ValidConfig, promise_ms: u64) -> Option<Duration> {
+/// How long after sending a heartbeat the leader may rely on a promise of `promise_ms`, on its own clock and under the
+/// worst allowed drift and pause. `None` if leases are disabled.
+pub(in crate::engine) fn guaranteed_duration(config: &ValidConfig, promise_ms: u64) -> Option<Duration> {
     let drift_ppm = config.lease_clock_drift_ppm_max?;
-    // No longer than this node itself promises: stops of its clock are noticed for as long.
+    // Capped at this node's own timeout, because pauses of its clock are tracked only over that window.
     let promise_us = 1000 * promise_ms.min(config.election_timeout_ms);
-    let certain = Duration::from_micros(promise_us * 1_000_000 / (1_000_000 + drift_ppm));
-    Some(certain.saturating_sub(config.clock_stop_allowance()))
+    let drift_adjusted = Duration::from_micros(promise_us * 1_000_000 / (1_000_000 + drift_ppm));
+    Some(drift_adjusted.saturating_sub(config.clock_stop_allowance()))
 }

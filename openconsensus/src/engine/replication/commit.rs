@@ -10,7 +10,7 @@ use crate::message::Body;
 use crate::type_config::TypeConfig;
 
 impl<C: TypeConfig> Leader<C> {
-    /// A client of `peer` waits for the commit of `index`.
+    /// Announces the commit of `index` to `peer` without delay, because a client there is waiting for it.
     pub(in crate::engine) fn expedite_commit(&mut self, peer: C::NodeId, index: Index) {
         if let Some(progress) = self.peers.get_mut(&peer) {
             progress.commit_awaited = progress.commit_awaited.max(index);
@@ -27,14 +27,15 @@ impl<C: TypeConfig> Engine<C> {
         self.commit_delay = delay;
     }
 
-    /// Sends the commit index to the peers that no append has told, or sets the deadline for that.
+    /// Sends the commit index to the peers that have not received it in an append, or sets the timer for that.
     pub(in crate::engine) fn announce_commit(&mut self, now: Instant) {
         let may_delay = !self.commit_delay.is_zero();
         let Some((leader, mut cx)) = self.leading() else { return };
         let (committed, mut is_delayed) = (cx.log.committed(), false);
         for (peer, progress) in leader.peers.iter_mut() {
             if progress.commit_sent < committed && committed <= progress.matched() {
-                let urgent = progress.commit_awaited.max(leader.term_start).max(leader.peers_of.index);
+                let urgent =
+                    progress.commit_awaited.max(leader.term_start).max(leader.peers_membership.index);
                 if may_delay && urgent <= progress.commit_sent {
                     is_delayed = true;
                 } else {

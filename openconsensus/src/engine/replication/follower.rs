@@ -1,66 +1,65 @@
-//! What arrives from peers: terms are looked at first, then each message goes to the role that it is for. What followers do
-//! with those of their leader is here too.
+//! The follower's side of replication: appends, heartbeats and the commit index.
 
 use std::time::Instant;
 
-use crate::engine::election::priority::is_marked;
+use crate::engine::election::priority::is_probation_id;
 use crate::engine::membership::NO_CAMPAIGN;
-use crate::engine::replication::leader::Asker;
+use crate::engine::replication::leader::Requester;
 use crate::engine::{Engine, Role, fingerprint};
 use crate::entries::Entries;
 use crate::entry::{Index, LogId};
 use crate::message::{AppendResult, Body, Message, Rest};
 use crate::type_config::TypeConfig;
 
-/// The leader that a follower has heard.
+/// A follower's latest contact with its leader.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::engine) struct Heard<C: TypeConfig> {
+pub(in crate::engine) struct LeaderContact<C: TypeConfig> {
     pub(in crate::engine) leader: C::NodeId,
-    /// When it spoke last.
+    /// When the leader's latest message arrived.
     pub(in crate::engine) at: Instant,
 }
 
-fingerprint!(Heard<C> { node: leader; past: at });
+fingerprint!(LeaderContact<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
-    /// Looks at the term of a message, then hands it to the role that it is for.
+    /// Validates a message, applies the rules for terms, and dispatches it to its handler.
     #[inline(always)]
     pub(in crate::engine) fn on_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
         if from == self.id {
             return;
         }
         if !message.is_possible(self.term) {
-            return self.refuse_impossible(now, from, message.recipient, &message);
+            return self.reject_impossible(now, from, message.recipient, &message);
         }
         match message.body {
             Body::IdentityRequest { question } => return self.on_identity_request(from, question),
             Body::IdentityResponse { question, who } => {
                 return self.on_identity_response(now, from, question, who);
             }
-            ref body if !self.is_meant(message.recipient, body.is_led()) => {
-                return self.refuse_stranger(now, from, &message);
+            ref body if !self.is_recipient(message.recipient, body.is_from_leader_or_candidate()) => {
+                return self.reject_misaddressed(now, from, &message);
             }
             _ if self.contradicts_role(from, &message) => {
-                return self.refuse_impossible(now, from, message.recipient, &message);
+                return self.reject_impossible(now, from, message.recipient, &message);
             }
             _ => {}
         }
-        // Votes have rules of their own about terms: a live leader must not be deposed by one who cannot hear it.
+        // Vote requests have their own rules for terms: a node that cannot reach a healthy leader must not depose it.
         if let Body::VoteRequest { kind, campaign, last } = message.body {
             return self.on_vote_request(now, from, message.term, kind, campaign, last);
         }
         if let Body::VoteResponse { campaign, .. } = message.body
-            && is_marked(campaign)
+            && is_probation_id(campaign)
         {
             return self.on_rehearsal_response(now, from, message.term, campaign);
         }
-        // Says nothing of terms: whoever was removed may have come far beyond everybody else.
+        // A removal notice ignores terms: the removed node's term may be far ahead of the cluster's.
         if let Body::Removed { campaign, membership } = message.body {
             return self.on_removed(now, from, campaign, membership);
         }
-        // A learner never campaigns, so its wake-up is the only occasion to tell it.
+        // A learner never campaigns, so its wake-up message is the only occasion to notify it of its removal.
         if let Body::Rest(Rest::Over) = message.body {
-            self.tell_if_removed(from, NO_CAMPAIGN);
+            self.notify_if_removed(from, NO_CAMPAIGN);
         }
         if message.term < self.term {
             return self.on_stale_message(from, &message);
@@ -74,8 +73,8 @@ impl<C: TypeConfig> Engine<C> {
         self.on_current_message(now, from, message.body);
     }
 
-    /// Whether a message of the current term contradicts what this node knows of its leader: entries are acknowledged that this leader
-    /// never had, or somebody leads who is no member, beside the leader that is known.
+    /// Whether a message of the current term contradicts what this node knows of the leader. Either it acknowledges
+    /// entries that this leader never had, or a non-member claims to lead while another leader is known.
     fn contradicts_role(&self, from: C::NodeId, message: &Message<C>) -> bool {
         if message.term != self.term {
             return false;
@@ -95,8 +94,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whoever speaks as the leader of a later term was elected; answers of a later term come from members that we
-    /// need. A node that has been removed must not depose anyone with its answers.
+    /// Whether this node adopts the later term of a message. It always does from a leader, which has won an election.
+    /// For other messages the sender must be a member, so that a removed node cannot depose the leader.
     fn may_raise_term(&self, from: C::NodeId, body: &Body<C>) -> bool {
         match body {
             Body::Append { .. }
@@ -125,7 +124,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A deposed leader must learn that there is a later term, or it would go on for ever (Raft paper, 5.1).
+    /// Tells a deposed leader of the later term, or it might never step down (Raft paper, 5.1). Drops other stale
+    /// messages.
     fn on_stale_message(&mut self, from: C::NodeId, message: &Message<C>) {
         match message.body {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Rest(Rest::Offered { .. }) => {
@@ -189,18 +189,18 @@ impl<C: TypeConfig> Engine<C> {
             }
             Body::WriteResponse { number, answer } => {
                 if let Some(request) = self.take_forwarded(number) {
-                    self.answer_write(request, answer);
+                    self.reply_to_write(request, answer);
                 }
             }
             Body::ChangeRequest { process, number, change, expected } => {
                 if self.is_new_request(from, process, number) {
-                    self.request_change(now, Asker::Peer { peer: from, id: number }, *change, expected);
+                    self.request_change(now, Requester::Peer { peer: from, id: number }, *change, expected);
                 }
             }
             Body::ChangeResponse { number, answer } => self.on_change_response(number, answer),
             Body::TimeoutNow => self.on_timeout_now(now, from),
             Body::TimeoutNowDeclined => self.on_timeout_now_declined(now, from),
-            Body::TransferRequest { transfer, .. } if is_marked(transfer) => {
+            Body::TransferRequest { transfer, .. } if is_probation_id(transfer) => {
                 self.on_priority_request(now, from, transfer);
             }
             Body::TransferRequest { transfer, target } => {
@@ -209,12 +209,12 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Body::TransferResponse { transfer, answer } => self.on_transfer_response(from, transfer, answer),
-            Body::Rest(rest) => self.on_rest(now, from, rest),
+            Body::Rest(rest) => self.on_quiesce_message(now, from, rest),
         }
     }
 
-    /// The leader of this term has spoken.
-    pub(in crate::engine) fn hear_leader(&mut self, now: Instant, leader: C::NodeId) {
+    /// Records a message from the leader of the current term.
+    pub(in crate::engine) fn record_leader_contact(&mut self, now: Instant, leader: C::NodeId) {
         match &self.role {
             Role::Leader(_) => {
                 panic!(
@@ -222,21 +222,21 @@ impl<C: TypeConfig> Engine<C> {
                     self.id, self.term
                 )
             }
-            Role::Follower(Some(Heard { leader: known, .. })) => {
+            Role::Follower(Some(LeaderContact { leader: known, .. })) => {
                 assert!(*known == leader, "nodes {known} and {leader} both lead in term {}", self.term);
             }
             Role::Follower(None) => {}
             Role::PreCandidate(_) | Role::Candidate(_) => self.step_down(now),
         }
         if !self.is_resting() {
-            // On receipt, not after our own disk: a slow disk must not look like a dead leader.
+            // Restart it on receipt, not after the local fsync: a slow disk must not be mistaken for a failed leader.
             self.restart_election_timer(now);
         }
         self.end_waking(now);
-        self.role = Role::Follower(Some(Heard { leader, at: now }));
+        self.role = Role::Follower(Some(LeaderContact { leader, at: now }));
         self.removal.revoke();
-        if !self.open_transfers.is_empty() {
-            self.conclude_transfers(leader);
+        if !self.awaited_transfers.is_empty() {
+            self.resolve_transfers(leader);
         }
     }
 
@@ -248,15 +248,15 @@ impl<C: TypeConfig> Engine<C> {
         entries: Entries<C>,
         commit: Index,
     ) {
-        self.hear_leader(now, from);
+        self.record_leader_contact(now, from);
         // `Message::is_possible` has checked that the entries follow `prev` and have no term above that of the message.
         let committed = self.log.committed();
         self.check_history(from, prev);
-        let settled = entries.iter().take_while(|entry| entry.log_id.index <= committed);
-        settled.for_each(|entry| self.check_history(from, entry.log_id));
+        let committed_prefix = entries.iter().take_while(|entry| entry.log_id.index <= committed);
+        committed_prefix.for_each(|entry| self.check_history(from, entry.log_id));
         let last_sent = prev.index + entries.len() as u64;
         if last_sent <= committed {
-            // All of it is committed here, so the two logs are equal up to the commit index.
+            // All these entries are committed here, so the two logs match up to the commit index.
             return self.acknowledge(from, committed, commit);
         }
         if committed < prev.index && !self.log.contains(prev) {
@@ -264,13 +264,16 @@ impl<C: TypeConfig> Engine<C> {
             let result = AppendResult::Conflict { rejected: prev.index, hint };
             return self.send(from, Body::AppendResponse { result });
         }
-        self.take_entries(entries.starting_at(committed + 1));
+        self.append_from_leader(entries.starting_at(committed + 1));
         self.acknowledge(from, last_sent, commit);
     }
 
-    /// Every leader has what is committed (Leader Completeness, Raft paper 5.4), and its messages of this term name entries of
-    /// its log. One that contradicts what is committed here has lost data, or this node has, or they are of two clusters. To
-    /// follow it would take back what clients rely on, and to ignore it would let it go on with others: so the node stops.
+    /// Panics if an entry that the leader names contradicts a committed one.
+    ///
+    /// A leader has every committed entry (Leader Completeness, Raft paper 5.4), and its messages name entries of its
+    /// own log. A contradiction therefore means that one of the two nodes has lost data, or that they belong to
+    /// different clusters. Following that leader would undo acknowledged writes, and ignoring it would let it continue
+    /// with other followers.
     fn check_history(&self, leader: C::NodeId, named: LogId) {
         assert!(
             !self.log.contradicts_committed(named),
@@ -281,8 +284,8 @@ impl<C: TypeConfig> Engine<C> {
         );
     }
 
-    /// Appends what is not there yet, and cuts the log only where an entry has another term (Raft paper, 5.3).
-    fn take_entries(&mut self, entries: Entries<C>) {
+    /// Appends the entries that the log lacks. Truncates only at an entry whose term conflicts (Raft paper, 5.3).
+    fn append_from_leader(&mut self, entries: Entries<C>) {
         let is_new = |entry: &&crate::Entry<C>| !self.log.contains(entry.log_id);
         let Some(first_new) = entries.iter().find(is_new).map(|entry| entry.log_id.index) else { return };
         if first_new <= self.log.last().index {
@@ -291,7 +294,7 @@ impl<C: TypeConfig> Engine<C> {
         self.log.append(entries.starting_at(first_new));
     }
 
-    /// The entries at and after `from` conflict with what a leader has.
+    /// Removes the entries at and after `from`, which conflict with the leader's log.
     pub(in crate::engine) fn truncate(&mut self, from: Index) {
         if self.log.truncate(from) {
             self.writes.stage_truncate(from);
@@ -299,8 +302,8 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.truncations += 1;
     }
 
-    /// The leader has proved that the logs are equal up to `matched`. Entries behind it may be leftovers of another leader: so
-    /// no more than that is acknowledged, when it is durable, or committed.
+    /// Acknowledges the prefix up to `matched` once it is durable, and commits within that prefix. The append has
+    /// proved only that prefix equal to the leader's log. Later entries may be left over from another leader.
     fn acknowledge(&mut self, leader: C::NodeId, matched: Index, commit: Index) {
         let until = self.writes.of_entry(matched, &self.log).max(self.writes.of_hard_state());
         let result = AppendResult::Matched { matched };
@@ -316,17 +319,17 @@ impl<C: TypeConfig> Engine<C> {
         commit: LogId,
         matched: LogId,
     ) {
-        self.hear_leader(now, from);
+        self.record_leader_contact(now, from);
         if self.log.lacks(matched) {
             return self.disown_store(from, matched);
         }
-        self.take_commit(from, commit);
-        self.answer_heartbeat(now, from, round);
+        self.adopt_commit(from, commit);
+        self.respond_to_heartbeat(now, from, round);
         self.advance_probation(now, from, commit.index);
     }
 
-    pub(in crate::engine) fn answer_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
-        // Who answers can be counted on to write. A leader that hears no quorum of such nodes makes room for another.
+    pub(in crate::engine) fn respond_to_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
+        // A response implies that this node can write. A leader without a quorum of such nodes steps down.
         if !self.hangs_on_its_disk(now) {
             let promise_ms = self.promise(now, from);
             let election_timeout_ms = self.config.election_timeout_ms;
@@ -335,12 +338,12 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(in crate::engine) fn on_commit(&mut self, now: Instant, from: C::NodeId, commit: LogId) {
-        self.hear_leader(now, from);
-        self.take_commit(from, commit);
+        self.record_leader_contact(now, from);
+        self.adopt_commit(from, commit);
     }
 
-    /// Having the very entry means having all before it (Log Matching), so the commit may be taken over.
-    pub(in crate::engine) fn take_commit(&mut self, leader: C::NodeId, commit: LogId) {
+    /// Adopts the leader's commit index if the log contains that entry, and hence its whole prefix (Log Matching).
+    pub(in crate::engine) fn adopt_commit(&mut self, leader: C::NodeId, commit: LogId) {
         self.check_history(leader, commit);
         if self.log.contains(commit) {
             self.log.commit_to(commit.index);

@@ -1,10 +1,10 @@
-//! What a node that does not lead passes on to its leader: writes of its clients, and changes of the membership.
+//! Forwarding of writes and membership changes from a follower to its leader, with at-most-once execution.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::engine::replication::follower::Heard;
-use crate::engine::replication::leader::Asker;
+use crate::engine::replication::follower::LeaderContact;
+use crate::engine::replication::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
 use crate::entries::Entries;
@@ -17,49 +17,49 @@ use crate::type_config::TypeConfig;
 /// Marks the number of a `ChangeResponse` that carries the reason for a rejected write. No request number has this bit.
 const REASON: u64 = 1 << 63;
 
-/// What the leader of `term` was asked for.
+/// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Forwarded<C: TypeConfig> {
     pub(in crate::engine) request: RequestId,
-    /// By this number the leader was asked.
+    /// The id in the request and its response.
     number: u64,
     term: Term,
-    /// Then the request or its answer is taken for lost.
+    /// When the request or its response is considered lost.
     deadline: Instant,
-    /// The reply in that case.
-    pub(in crate::engine) unanswered: Reply<C>,
+    /// The reply for the client if no response arrives.
+    pub(in crate::engine) timeout_reply: Reply<C>,
     /// The schema version of a write, if its callers are to learn why the leader rejects it.
     version: Option<u32>,
 }
 
-/// The number of the latest request that each process of a peer has passed on.
+/// The highest request number that the leader has received from each process of one peer.
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct Received {
+pub(in crate::engine) struct ForwardedSeen {
     latest: BTreeMap<u64, u64>,
 }
 
-fingerprint!(Received { value: latest });
-// A request has one kind of reply.
-fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: unanswered, version });
+fingerprint!(ForwardedSeen { value: latest });
+// The request determines the reply.
+fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: timeout_reply, version });
 
 impl<C: TypeConfig> Engine<C> {
-    /// The leader that is to do what clients of this node want, if this node does not do it itself. One that was removed will not
-    /// hear what became of it.
-    pub(in crate::engine) fn requests_go_to(&self) -> Option<C::NodeId> {
-        let Role::Follower(Some(Heard { leader, .. })) = self.role else { return None };
+    /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
+    /// learn the outcome.
+    pub(in crate::engine) fn forwarding_target(&self) -> Option<C::NodeId> {
+        let Role::Follower(Some(LeaderContact { leader, .. })) = self.role else { return None };
         let is_wanted = self.config.forward_writes && self.log.membership().is_member(self.id);
         is_wanted.then_some(leader)
     }
 
-    /// Names a request that the leader is asked for. It is asked once: whether a request has arrived whose answer is missing, nobody
-    /// here knows, and a second one could be carried out twice.
+    /// Registers a request to forward, and returns its number. It is never retried: without a response this node cannot
+    /// know whether the leader has executed it, and a retry could execute it twice.
     pub(in crate::engine) fn forward(
         &mut self,
         now: Instant,
         request: RequestId,
-        unanswered: Reply<C>,
+        timeout_reply: Reply<C>,
     ) -> u64 {
-        let (number, deadline) = (self.number(), now + millis(self.config.tuning.read_timeout_ms));
+        let (number, deadline) = (self.next_id(), now + millis(self.config.tuning.read_timeout_ms));
         self.timers.set_earlier(Timer::Write, deadline);
         self.dirty = Dirty::All;
         self.forwarded.push(Forwarded {
@@ -67,26 +67,27 @@ impl<C: TypeConfig> Engine<C> {
             number,
             term: self.term,
             deadline,
-            unanswered,
+            timeout_reply,
             version: None,
         });
         number
     }
 
-    /// The request that the leader has answered, if it is still waited for.
+    /// Removes the forwarded request with this number, if it still awaits a response.
     pub(in crate::engine) fn take_forwarded(&mut self, number: u64) -> Option<RequestId> {
-        let place = self.forwarded.iter().position(|forwarded| forwarded.number == number)?;
-        Some(self.forwarded.remove(place).request)
+        let position = self.forwarded.iter().position(|forwarded| forwarded.number == number)?;
+        Some(self.forwarded.remove(position).request)
     }
 
-    /// Whether to carry out what a peer passes on.
+    /// Whether the leader should execute a forwarded request.
     ///
-    /// The network may bring a request twice, or after a later one. Only one that is later than all before it is carried out. So nothing
-    /// is done twice, and writes of one client keep their order.
+    /// The network may duplicate and reorder requests, so the leader executes only one whose number is higher than all
+    /// before it. No request is executed twice, and a client's writes keep their order.
     pub(in crate::engine) fn is_new_request(&mut self, from: C::NodeId, process: u64, number: u64) -> bool {
-        // Says nothing if it does not lead: it may have led, and have carried it out.
+        // A node that is not the leader must not respond with a rejection: it may have executed another copy while it
+        // led.
         let Role::Leader(leader) = &mut self.role else { return false };
-        let latest = leader.received.entry(from).or_default().latest.entry(process).or_default();
+        let latest = leader.forwarded_seen.entry(from).or_default().latest.entry(process).or_default();
         let is_new = *latest < number;
         *latest = number.max(*latest);
         is_new
@@ -117,34 +118,36 @@ impl<C: TypeConfig> Engine<C> {
         condition: Option<Box<Condition>>,
         commands: Entries<C>,
     ) {
-        // If there is another copy of the message on its way here, that one will do.
+        // This fails if a duplicate of the message shares the commands. That duplicate is executed instead.
         let Some(commands) = commands.into_commands() else { return };
         if self.is_new_request(from, process, number) {
             let commands = commands.only_if(condition.map(|condition| *condition));
-            self.submit_write(Asker::Peer { peer: from, id: number }, commands);
+            self.submit_write(Requester::Peer { peer: from, id: number }, commands);
         }
     }
 
-    /// Appends commands that have passed the schema gate, if this node leads and may, and responds.
+    /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
     #[inline]
-    pub(in crate::engine) fn append_write(&mut self, asker: Asker<C>, commands: Commands<C>) {
-        let answer = match asker {
-            Asker::Peer { .. } if self.write_hold() == Some(WriteHold::Founding) => WriteAnswer::NotLeader,
-            Asker::Peer { .. } | Asker::Here(_) => self.append_commands(commands),
+    pub(in crate::engine) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
+        let answer = match requester {
+            Requester::Peer { .. } if self.write_hold() == Some(WriteHold::Founding) => {
+                WriteAnswer::NotLeader
+            }
+            Requester::Peer { .. } | Requester::Local(_) => self.append_commands(commands),
         };
-        if let Asker::Peer { peer, .. } = asker
+        if let Requester::Peer { peer, .. } = requester
             && let Some((leader, cx)) = self.leading()
         {
             leader.expedite_commit(peer, cx.log.last().index);
         }
-        self.respond_to_write(asker, answer);
+        self.respond_to_write(requester, answer);
     }
 
     #[inline]
-    pub(in crate::engine) fn respond_to_write(&mut self, asker: Asker<C>, answer: WriteAnswer) {
-        match asker {
-            Asker::Here(request) => self.answer_write(request, answer),
-            Asker::Peer { peer, id: number } => self.send(peer, Body::WriteResponse { number, answer }),
+    pub(in crate::engine) fn respond_to_write(&mut self, requester: Requester<C>, answer: WriteAnswer) {
+        match requester {
+            Requester::Local(request) => self.reply_to_write(request, answer),
+            Requester::Peer { peer, id: number } => self.send(peer, Body::WriteResponse { number, answer }),
         }
     }
 
@@ -159,7 +162,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Handles a `ChangeResponse` that matches no membership change.
     pub(in crate::engine) fn on_rejection_reason(&mut self, number: u64, error: ChangeMembershipError<C>) {
         if let ChangeMembershipError::Join(JoinError::Refused { reason, .. }) = error
-            && let Some(forwarded) = self.forwarded.iter().find(|asked| asked.number | REASON == number)
+            && let Some(forwarded) =
+                self.forwarded.iter().find(|forwarded| forwarded.number | REASON == number)
             && let Some(version) = forwarded.version
             && let Some(request) = self.take_forwarded(forwarded.number)
         {
@@ -167,7 +171,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(in crate::engine) fn answer_write(&mut self, request: RequestId, answer: WriteAnswer) {
+    pub(in crate::engine) fn reply_to_write(&mut self, request: RequestId, answer: WriteAnswer) {
         let reply = match answer {
             WriteAnswer::Appended { first } => Reply::Appended { first },
             WriteAnswer::Busy { bytes, limit } => Reply::Busy { bytes, limit },
@@ -177,15 +181,16 @@ impl<C: TypeConfig> Engine<C> {
         self.reply(request, reply);
     }
 
-    /// Gives up waiting for a leader whose term is over, and for answers that are late.
-    pub(in crate::engine) fn give_up_forwarded(&mut self, now: Instant) {
+    /// Expires the forwarded requests whose term has ended or whose deadline has passed.
+    pub(in crate::engine) fn expire_forwarded(&mut self, now: Instant) {
         if self.forwarded.is_empty() {
             return;
         }
         let term = self.term;
-        let lost = self.forwarded.extract_if(.., |asked| asked.term != term || asked.deadline <= now);
-        self.effects.replies.extend(lost.map(|asked| (asked.request, asked.unanswered)));
-        if let Some(next) = self.forwarded.iter().map(|asked| asked.deadline).min() {
+        let lost =
+            self.forwarded.extract_if(.., |forwarded| forwarded.term != term || forwarded.deadline <= now);
+        self.effects.replies.extend(lost.map(|forwarded| (forwarded.request, forwarded.timeout_reply)));
+        if let Some(next) = self.forwarded.iter().map(|forwarded| forwarded.deadline).min() {
             self.timers.set_earlier(Timer::Write, next);
         }
     }

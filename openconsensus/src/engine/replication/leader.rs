@@ -1,20 +1,23 @@
-//! What a leader is, and what it does with its own log: it appends and commits.
+//! The leader's state, the start and end of a leadership, and the work that follows from that state.
+//!
+//! Modules such as `replication`, `read` and `membership` add their own methods to [`Leader`]. These reach the
+//! remainder of the engine through a [`Context`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::election::transfer::{RefusedTransfer, Transfer};
+use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
 use crate::engine::quiesce::Checkpoint;
 use crate::engine::read::LeaderRead;
-use crate::engine::replication::forward::Received;
+use crate::engine::replication::forward::ForwardedSeen;
 use crate::engine::replication::peers::Peers;
 use crate::engine::replication::progress::{Progress, ProgressState};
-use crate::engine::replication::tick::{Rounds, Standstill};
+use crate::engine::replication::tick::{CommitStall, RoundTimes};
 use crate::engine::snapshot::Snapshots;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, WriteHold};
@@ -27,61 +30,61 @@ use crate::metrics::Counters;
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
-/// The state of a leader.
+/// The state that exists only while a node leads.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Leader<C: TypeConfig> {
-    /// What it knows of every other member, and of those that have just been removed.
+    /// The progress of every other member, and of recently removed nodes.
     pub(in crate::engine) peers: Peers<C::NodeId>,
-    /// The first entry of its term. Nothing before it is committed by counting.
+    /// The index of the first entry of this term. Earlier entries are never committed by counting replicas.
     pub(in crate::engine) term_start: Index,
-    /// The latest round of heartbeats.
+    /// The number of the latest heartbeat round.
     pub(in crate::engine) round: u64,
-    /// When recent rounds began.
-    pub(in crate::engine) rounds: Rounds,
-    /// When leadership began.
+    /// When recent heartbeat rounds were sent.
+    pub(in crate::engine) rounds: RoundTimes,
+    /// When this leadership began, or its timeouts were last reconfigured.
     pub(in crate::engine) since: Instant,
-    /// It was elected by a leadership transfer.
+    /// This leader was elected in a leadership transfer.
     pub(in crate::engine) is_by_transfer: bool,
-    /// For how long a quorum has made nothing durable.
-    pub(in crate::engine) standstill: Standstill,
-    /// In the order of the rounds that they wait for.
+    /// Detects that replication to a quorum makes no progress.
+    pub(in crate::engine) commit_stall: CommitStall,
+    /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(in crate::engine) reads: VecDeque<LeaderRead<C>>,
-    /// Somebody was asked to campaign in this term, whatever the voters have promised: there is no lease any more.
-    pub(in crate::engine) lease_is_given_up: bool,
+    /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
+    pub(in crate::engine) is_lease_revoked: bool,
     pub(in crate::engine) transfer: Option<Transfer<C>>,
-    /// What each peer was told last of a transfer that it has asked for: asked again, it is told the same.
-    pub(in crate::engine) refused_transfers: BTreeMap<C::NodeId, RefusedTransfer<C>>,
-    /// What peers have passed on.
-    pub(in crate::engine) received: BTreeMap<C::NodeId, Received>,
-    /// The membership entry that `peers` follows.
-    pub(in crate::engine) peers_of: LogId,
-    /// Offers of quiescence up to this round are void.
+    /// The latest rejected transfer request of each peer.
+    pub(in crate::engine) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
+    /// Deduplicates the requests that peers forward.
+    pub(in crate::engine) forwarded_seen: BTreeMap<C::NodeId, ForwardedSeen>,
+    /// The membership entry from which `peers` was built.
+    pub(in crate::engine) peers_membership: LogId,
+    /// The heartbeat round at the latest wake-up. Quiesce requests up to this round are void.
     pub(in crate::engine) woken_in: u64,
     pub(in crate::engine) checkpoint: Option<Checkpoint>,
     pub(in crate::engine) deferred_changes: Vec<DeferredChange<C>>,
 }
 
 fingerprint! { Leader<C> {
-    value: term_start, round, is_by_transfer, lease_is_given_up, peers_of, woken_in;
+    value: term_start, round, is_by_transfer, is_lease_revoked, peers_membership, woken_in;
     past: since;
-    part: peers, rounds, standstill;
+    part: peers, rounds, commit_stall;
     parts: reads, transfer, checkpoint, deferred_changes;
-    by_node: refused_transfers, received
+    by_node: rejected_transfers, forwarded_seen
 } }
 
-/// Who wants something of a leader.
+/// The origin of a request to the leader, which determines where the response goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum Asker<C: TypeConfig> {
+pub(in crate::engine) enum Requester<C: TypeConfig> {
     /// A client of this node.
-    Here(RequestId),
-    /// A client of a peer, which names the request so.
+    Local(RequestId),
+    /// A client of `peer`, which has forwarded the request under this id.
     Peer { peer: C::NodeId, id: u64 },
 }
 
-impl<C: TypeConfig> Fingerprinted<C> for Asker<C> {
+impl<C: TypeConfig> Fingerprinted<C> for Requester<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         match self {
-            Self::Here(request) => to.value(request),
+            Self::Local(request) => to.value(request),
             Self::Peer { peer, id } => {
                 to.node(peer);
                 to.value(id);
@@ -90,7 +93,7 @@ impl<C: TypeConfig> Fingerprinted<C> for Asker<C> {
     }
 }
 
-/// What a leader works with. It is borrowed beside the leader, so that a function of [`Leader`] reaches both.
+/// The parts of the engine that the methods of [`Leader`] use, borrowed together with the leader.
 pub(in crate::engine) struct Context<'a, C: TypeConfig> {
     /// This node.
     pub(in crate::engine) id: C::NodeId,
@@ -101,7 +104,7 @@ pub(in crate::engine) struct Context<'a, C: TypeConfig> {
     pub(in crate::engine) snapshots: &'a Snapshots<C>,
     pub(in crate::engine) counters: &'a mut Counters,
     pub(in crate::engine) effects: &'a mut Outbox<C>,
-    next_number: &'a mut u64,
+    last_id: &'a mut u64,
 }
 
 impl<C: TypeConfig> Context<'_, C> {
@@ -114,15 +117,15 @@ impl<C: TypeConfig> Context<'_, C> {
         self.effects.replies.push((request, reply));
     }
 
-    /// A name that nothing else has.
-    pub(in crate::engine) fn number(&mut self) -> u64 {
-        *self.next_number += 1;
-        *self.next_number
+    /// Allocates a unique id.
+    pub(in crate::engine) fn next_id(&mut self) -> u64 {
+        *self.last_id += 1;
+        *self.last_id
     }
 
-    /// The last entry that is known to be committed.
+    /// The last committed entry.
     pub(in crate::engine) fn commit(&self) -> LogId {
-        self.log.log_id_at(self.log.committed()).expect("what is committed is in the log")
+        self.log.log_id_at(self.log.committed()).expect("the commit index is in the log")
     }
 
     pub(in crate::engine) fn append_one(&mut self, payload: Payload<C>) -> LogId {
@@ -130,8 +133,8 @@ impl<C: TypeConfig> Context<'_, C> {
         self.log.last()
     }
 
-    /// In batches of no more than one append has room for: whoever holds a view of an entry, a peer's queue, say, keeps
-    /// its whole batch in memory.
+    /// Appends entries in batches of at most `append_bytes_max`. A reference to one entry, say from a peer's send
+    /// queue, keeps its whole batch in memory.
     fn append(&mut self, payloads: impl IntoIterator<Item = Payload<C>>) {
         let (term, first, time) = (self.term, self.log.last().index + 1, self.clock.time());
         let payloads = payloads.into_iter();
@@ -156,24 +159,26 @@ impl<C: TypeConfig> Leader<C> {
             peers: Peers::new(),
             term_start,
             round: 0,
-            rounds: Rounds::default(),
+            rounds: RoundTimes::default(),
             since: now,
             is_by_transfer: false,
-            standstill: Standstill::new(now),
+            commit_stall: CommitStall::new(now),
             reads: VecDeque::new(),
-            lease_is_given_up: false,
+            is_lease_revoked: false,
             transfer: None,
-            refused_transfers: BTreeMap::new(),
-            received: BTreeMap::new(),
-            peers_of: LogId::ZERO,
+            rejected_transfers: BTreeMap::new(),
+            forwarded_seen: BTreeMap::new(),
+            peers_membership: LogId::ZERO,
             woken_in: 0,
             checkpoint: None,
             deferred_changes: Vec::new(),
         }
     }
 
-    /// The last entry that a quorum has durably, if each peer has what `matched` says. The leader's own disk counts like any
-    /// other, and only if it is a voter: a quorum of others is enough (thesis 10.2.1).
+    /// The highest index that is durable on a quorum, given each peer's index by `matched`.
+    ///
+    /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a quorum of
+    /// followers can commit an entry before the leader has fsynced it (thesis 10.2.1).
     pub(in crate::engine) fn quorum_matched(
         &self,
         cx: &Context<'_, C>,
@@ -181,8 +186,8 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Index {
         cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
             _ if id == cx.id => cx.log.stable(),
-            // What it has acknowledged is gone, or out of reach.
-            Some(progress) if progress.impostor.is_some() => 0,
+            // The store that acknowledged those entries is lost or unreachable.
+            Some(progress) if progress.wrong_store.is_some() => 0,
             Some(progress) => matched(progress),
             None => 0,
         })
@@ -206,8 +211,8 @@ impl<C: TypeConfig> Leader<C> {
             return;
         }
         let index = self.quorum_matched(cx, Progress::matched);
-        // Thesis 3.6.2: only entries of the leader's own term are committed by counting replicas; earlier ones are
-        // committed with them.
+        // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them
+        // (thesis 3.6.2).
         if cx.log.committed() < index && self.term_start <= index {
             cx.log.commit_to(index);
         }
@@ -215,7 +220,7 @@ impl<C: TypeConfig> Leader<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// The leader that this node is, with what it works with. `None` when it is none.
+    /// The leader state and its context, if this node is the leader.
     pub(in crate::engine) fn leading(&mut self) -> Option<(&mut Leader<C>, Context<'_, C>)> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let context = Context {
@@ -227,12 +232,12 @@ impl<C: TypeConfig> Engine<C> {
             snapshots: &self.snapshots,
             counters: &mut self.counters,
             effects: &mut self.effects,
-            next_number: &mut self.next_number,
+            last_id: &mut self.last_id,
         };
         Some((leader, context))
     }
 
-    /// The leader that this node is, to look at.
+    /// The leader state, if this node is the leader.
     pub(in crate::engine) fn as_leader(&self) -> Option<&Leader<C>> {
         match &self.role {
             Role::Leader(leader) => Some(leader),
@@ -242,32 +247,33 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(in crate::engine) fn become_leader(&mut self, now: Instant) {
         let Role::Candidate(campaign) = &self.role else { panic!("only a candidate can be elected") };
-        let (begun, voters, predecessor) = (campaign.begun, campaign.granted.clone(), campaign.predecessor);
+        let (started_at, voters, predecessor) =
+            (campaign.started_at, campaign.granted.clone(), campaign.predecessor);
         self.counters.elections_won += 1;
         let term_start = self.log.last().index + 1;
         self.clock.catch_up(self.log.time());
         self.role = Role::Leader(Box::new(Leader::new(term_start, now)));
         self.effects.leadership.push(LeadershipEvent::Started { term: self.term, ready_at: term_start });
         self.timers.stop(Timer::Election);
-        self.conclude_transfers(self.id);
-        self.take_up_reads(now);
+        self.resolve_transfers(self.id);
+        self.adopt_reads(now);
         if let Some((leader, mut cx)) = self.leading() {
             leader.is_by_transfer = predecessor.is_some();
-            leader.follow_membership(&mut cx, now);
-            // A vote is an answer to what was asked when the campaign had begun.
+            leader.sync_peers(&mut cx, now);
+            // A vote proves that the voter was alive when the campaign started.
             for (_, progress) in leader.peers.iter_mut().filter(|(id, _)| voters.contains(id)) {
-                progress.contact = Some(begun);
+                progress.contact = Some(started_at);
             }
-            // Raft paper, section 8; thesis 6.4: what was inherited is committed by an entry of the own term.
+            // Committing a no-op entry of this term commits the inherited entries (Raft paper, section 8; thesis 6.4).
             cx.append_one(Payload::Blank);
             leader.send_heartbeats(&mut cx, now, false);
-            leader.relieve(&mut cx, predecessor);
+            leader.notify_predecessor(&mut cx, predecessor);
         }
         self.schedule_tick(now);
-        self.take_up_transfers(now);
+        self.resume_transfers(now);
     }
 
-    /// Answers those who rely on this leadership, and returns what it has begun.
+    /// Ends the leadership: fails or requeues the pending requests, and cancels snapshot transfers.
     pub(in crate::engine) fn end_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.role, Role::Follower(None)) else { return };
         self.effects.leadership.push(LeadershipEvent::Stopped { term: self.term });
@@ -275,7 +281,7 @@ impl<C: TypeConfig> Engine<C> {
         // Peers no longer hold back a purge.
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
-        self.give_up_joining();
+        self.abort_join();
         self.reset_schema_gate();
         self.reject_changes(leader.deferred_changes);
         if let Some(transfer) = leader.transfer {
@@ -286,17 +292,17 @@ impl<C: TypeConfig> Engine<C> {
                 self.effects.snapshots.push(SnapshotEffect::Discard { id: *id });
             }
         }
-        self.take_back_reads(leader.reads);
+        self.requeue_reads(leader.reads);
     }
 
     pub(in crate::engine) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {
-        if let Some(leader) = self.requests_go_to() {
+        if let Some(leader) = self.forwarding_target() {
             return self.forward_write(now, request, commands, leader);
         }
-        self.submit_write(Asker::Here(request), commands);
+        self.submit_write(Requester::Local(request), commands);
     }
 
-    /// Appends commands of clients, if this node leads and may.
+    /// Appends client commands, if this node is the leader, accepts writes, and their precondition holds.
     pub(in crate::engine) fn append_commands(&mut self, commands: Commands<C>) -> WriteAnswer {
         let hold = self.write_hold();
         if let Some(WriteHold::Uncommitted { bytes }) = hold {
@@ -306,12 +312,12 @@ impl<C: TypeConfig> Engine<C> {
             return WriteAnswer::NotLeader;
         };
         let (term, last) = (cx.term, cx.log.last().index);
-        let holds = match commands.condition() {
+        let is_satisfied = match commands.condition() {
             None => true,
             Some(Condition::Term(wanted)) => wanted == term,
             Some(Condition::NothingAfter(index)) => last <= index,
         };
-        if !holds {
+        if !is_satisfied {
             return WriteAnswer::Outdated { term, last };
         }
         cx.counters.commands_appended += commands.len() as u64;
@@ -319,15 +325,15 @@ impl<C: TypeConfig> Engine<C> {
         WriteAnswer::Appended { first: LogId { term, index: last + 1 } }
     }
 
-    /// Why writes should be kept back for the time being, if they should. A write that is stepped in nevertheless is
-    /// answered with `NotLeader` during a transfer of leadership, and with `Busy` when there is no room.
+    /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
+    /// a leadership transfer, and `Busy` while too many bytes are uncommitted.
     pub fn write_hold(&self) -> Option<WriteHold> {
         if self.transfer_target().is_some() || self.awaits_next_leader() || self.is_waking() {
             return Some(WriteHold::Transfer);
         }
         let first = self.log.membership_at();
         if first.log_id.index == 1 && !first.membership.goal().is_empty() {
-            let takes_writes = self.as_leader().is_some() || self.requests_go_to().is_some();
+            let takes_writes = self.as_leader().is_some() || self.forwarding_target().is_some();
             return takes_writes.then_some(WriteHold::Founding);
         }
         self.as_leader()?;
@@ -338,26 +344,26 @@ impl<C: TypeConfig> Engine<C> {
         (self.config.uncommitted_bytes_max <= bytes).then_some(WriteHold::Uncommitted { bytes })
     }
 
-    /// Everything that follows from the state of a leader, level by level rather than from single events. What it does from
-    /// time to time is in [`tick`](Self::tick).
+    /// Does all work that follows from the leader's state. It is level-triggered, so no event handler has to request
+    /// it. Periodic work is in [`tick`](Self::tick).
     pub(in crate::engine) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
-        let is_resting = self.is_resting();
+        let is_quiesced = self.is_resting();
         let Some((leader, mut cx)) = self.leading() else { return };
         let cx = &mut cx;
-        leader.follow_membership(cx, now);
+        leader.sync_peers(cx, now);
         leader.advance_commit(cx);
         leader.advance_membership_change(cx, now);
-        leader.follow_membership(cx, now);
-        leader.start_read_round(cx, now, is_resting);
+        leader.sync_peers(cx, now);
+        leader.start_read_round(cx, now, is_quiesced);
         leader.confirm_reads(cx);
         leader.drive_transfer(cx);
         leader.replicate(cx, now);
         self.announce_commit(now);
         let Some((leader, mut cx)) = self.leading() else { return };
         let cx = &mut cx;
-        leader.drop_departed(cx, now);
-        if leader.has_removed_itself(cx) && !leader.leave(cx, now) {
+        leader.drop_removed_peers(cx, now);
+        if leader.has_removed_itself(cx) && !leader.transfer_before_leaving(cx, now) {
             self.step_down(now);
         }
     }

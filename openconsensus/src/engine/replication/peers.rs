@@ -26,16 +26,16 @@ impl<I: Ord> Peers<I> {
     }
 
     pub(in crate::engine) fn insert_if_new(&mut self, id: I, progress: Progress) {
-        if let Err(place) = self.0.binary_search_by(|(peer, _)| peer.cmp(&id)) {
+        if let Err(position) = self.0.binary_search_by(|(peer, _)| peer.cmp(&id)) {
             self.0.reserve_exact(1);
-            self.0.insert(place, (id, progress));
+            self.0.insert(position, (id, progress));
         }
     }
 
-    /// Removes the first record that fits.
-    pub(in crate::engine) fn take(&mut self, fits: impl Fn(&I, &Progress) -> bool) -> Option<Progress> {
-        let place = self.iter().position(|(id, progress)| fits(id, progress))?;
-        Some(self.0.remove(place).1)
+    /// Removes the first record that matches.
+    pub(in crate::engine) fn take(&mut self, predicate: impl Fn(&I, &Progress) -> bool) -> Option<Progress> {
+        let position = self.iter().position(|(id, progress)| predicate(id, progress))?;
+        Some(self.0.remove(position).1)
     }
 
     pub(in crate::engine) fn iter(&self) -> impl Iterator<Item = (&I, &Progress)> {

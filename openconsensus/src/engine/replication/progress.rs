@@ -1,4 +1,4 @@
-//! The leader's view of a peer: probe, replicate, snapshot.
+//! Progress tracking: the leader's record of each peer, and the flow control that follows from it.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -11,10 +11,10 @@ use crate::entry::Index;
 use crate::identity::ClusterId;
 use crate::metrics::ProgressName;
 
-/// The longest wait before a snapshot, or entries that were lost, are sent again is this power of two of the shortest.
+/// The back-off before resending a snapshot or lost entries doubles at most this often.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// What the leader knows of a peer, and how it sends to it.
+/// The leader's view of one peer's log and liveness.
 ///
 /// ```text
 ///            matched                        no entry before `next`
@@ -25,107 +25,107 @@ const DOUBLINGS_MAX: u32 = 4;
 ///                  Replicate ◀──────────────────── installed ──────────┘
 /// ```
 ///
-/// Invariant: `matched < next`, and `matched` never falls.
+/// Invariant: `matched < next`, and `matched` never decreases.
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine) struct Progress {
     matched: Index,
     next: Index,
     state: ProgressState,
-    /// Appends that were sent and not answered.
+    /// Appends that await a response.
     inflight: Inflight,
-    /// Entries up to here may have been sent before, by this leader or another. So an acknowledgement of them may be old, and
-    /// does not prove that the peer lives.
+    /// Entries up to this index may have been sent before, by this leader or another. An acknowledgement of them may be
+    /// old, so it does not prove that the peer is alive.
     sent: Index,
-    /// The latest moment at which the peer is known to have lived: when the message was sent that it has answered.
+    /// The latest time at which the peer was certainly alive: the send time of a message to which it has responded.
     pub(in crate::engine) contact: Option<Instant>,
-    /// The network has reported that it cannot reach the peer, and the peer has not answered since.
+    /// The network has reported the peer as unreachable, and it has not responded to a heartbeat since.
     pub(in crate::engine) is_unreachable: bool,
-    /// The most appends that may be under way. It falls to 1 when appends were lost or have overtaken each other, and grows by 1
-    /// with each answer. So a network that does not keep their order is not flooded with appends that the peer must refuse.
+    /// The congestion window, in appends. It drops to 1 when an append is lost or reordered, and grows by 1 with each
+    /// acknowledgement. That keeps a reordering network from being flooded with appends that the peer must reject.
     window: u64,
-    /// The oldest append that was unanswered at the last heartbeat, by its last entry.
+    /// The last index of the oldest append that was in flight at the previous heartbeat.
     oldest: Option<Index>,
-    /// The latest round of heartbeats that it has answered.
+    /// The latest heartbeat round that the peer has acknowledged.
     pub(in crate::engine) acked_round: u64,
-    /// Until then its promises count, by this leader's clock.
+    /// When the peer's lease promise expires, on the leader's clock.
     pub(in crate::engine) lease_until: Option<Instant>,
-    /// The commit index that it was last sent.
+    /// The latest commit index sent to the peer.
     pub(in crate::engine) commit_sent: Index,
-    /// The commit index that it has acknowledged by quiescing.
+    /// The commit index that the peer has acknowledged by quiescing.
     pub(in crate::engine) commit_acked: Index,
     /// Commits up to here are sent without delay.
     pub(in crate::engine) commit_awaited: Index,
-    /// A read of old entries for it that has not come back.
+    /// The log read in flight for this peer, if it needs entries that are no longer in memory.
     pub(in crate::engine) log_read: Option<LogReadId>,
-    /// Neither entries nor a snapshot are sent to it before this time, because the last ones did not arrive.
+    /// The end of the back-off after a loss. No entries or snapshots are sent before then.
     pub(in crate::engine) not_before: Option<Instant>,
-    /// How often in a row they did not arrive.
+    /// The number of consecutive losses.
     failures: u32,
-    /// For how long it waits for a leader before it campaigns. `None` while it has not said so.
+    /// The peer's election timeout, once it has reported it.
     pub(in crate::engine) election_timeout_ms: Option<u64>,
-    /// Another store than the one that is the member has answered under its id.
-    pub(in crate::engine) impostor: Option<Impostor>,
+    /// Set while a store other than the member's responds under this node id.
+    pub(in crate::engine) wrong_store: Option<WrongStore>,
     pub(in crate::engine) presence: Presence,
-    /// Until when its host vouched for it, when it was last quiesced.
-    pub(in crate::engine) vouched_until: Option<Instant>,
-    /// Set when it stopped being a member: until when it is still told so.
-    pub(in crate::engine) leaves_at: Option<Instant>,
+    /// Until when host heartbeats counted as evidence of life, the last time that the peer was quiesced.
+    pub(in crate::engine) host_alive_until: Option<Instant>,
+    /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
+    pub(in crate::engine) removal_deadline: Option<Instant>,
 }
 
 fingerprint! { Progress {
     value: matched, next, sent, state, inflight, window, oldest, log_read, failures;
-    value: acked_round, commit_sent, is_unreachable, election_timeout_ms, impostor;
+    value: acked_round, commit_sent, is_unreachable, election_timeout_ms, wrong_store;
     value: presence, commit_acked, commit_awaited;
-    past: contact, vouched_until;
-    deadline: lease_until, not_before, leaves_at
+    past: contact, host_alive_until;
+    deadline: lease_until, not_before, removal_deadline
 } }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::engine) enum ProgressState {
-    /// One append at a time looks for the place where the logs match.
+    /// The leader searches for the index where the logs match, with one append in flight at a time.
     #[default]
     Probe,
-    /// Appends follow each other without waiting for answers.
+    /// Appends are pipelined.
     Replicate,
-    /// Nothing is sent but the snapshot `id`; `pending` is the index below which the log must not be purged meanwhile.
+    /// Only the snapshot `id` is being sent. Meanwhile the log must keep the entries after `pending`.
     Snapshot { id: SnapshotId, pending: Index },
 }
 
 #[derive(Clone, Debug, Default, Hash)]
 struct Inflight {
-    appends: VecDeque<Sent>,
+    appends: VecDeque<InflightAppend>,
     bytes: u64,
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Sent {
+struct InflightAppend {
     last: Index,
     bytes: u64,
-    /// The round of heartbeats in which `last` was sent for the first time, if this was it.
-    first_in: Option<u64>,
+    /// The current heartbeat round when the append was sent. `None` if the entry `last` may have been sent before.
+    first_sent_in: Option<u64>,
 }
 
-/// A store that is not the member for which it answers.
+/// A store that responds under a member's node id, but is not the store that the membership names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::engine) struct Impostor {
-    /// Its cluster, if that is another one: then the address of the member is wrong. Otherwise the member has lost its data.
+pub(in crate::engine) struct WrongStore {
+    /// Its cluster, if that differs: then the member's address is wrong. Otherwise the member has lost its data.
     pub(in crate::engine) cluster: Option<ClusterId>,
-    /// The latest round of heartbeats when it was noticed.
+    /// The current heartbeat round when the mismatch was detected.
     pub(in crate::engine) round: u64,
 }
 
-/// What an acknowledgement has brought.
+/// What the leader learns from an acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::engine) struct Matched {
     /// A snapshot that the peer no longer needs.
     pub(in crate::engine) obsolete: Option<SnapshotId>,
-    /// The peer has heard this leader in this round of heartbeats or later.
-    pub(in crate::engine) heard_in: Option<u64>,
+    /// The peer has received a message that was sent in this heartbeat round or later.
+    pub(in crate::engine) acked_in_round: Option<u64>,
 }
 
 impl Progress {
-    /// A peer of which nothing is known: `matched` is 0 in each new term, and the search begins at the log's end. Entries up
-    /// to `sent` it may have been sent before.
+    /// The progress of a peer about which nothing is known, as at the start of each term. Probing starts at `last`, the
+    /// end of the log. Entries up to `sent` may have been sent to the peer before.
     pub(in crate::engine) fn new(last: Index, sent: Index) -> Self {
         Self { next: last + 1, sent, window: u64::MAX, ..Self::default() }
     }
@@ -142,18 +142,19 @@ impl Progress {
         &self.state
     }
 
-    /// Whether it is being sent a snapshot, and the last one did not fail.
+    /// Whether a snapshot is being sent, and the previous attempt did not fail.
     pub(in crate::engine) fn awaits_snapshot(&self) -> bool {
         self.failures == 0 && matches!(self.state, ProgressState::Snapshot { .. })
     }
 
-    /// The time of the latest evidence that it is alive: its own response, or its host's heartbeat while it was quiesced.
+    /// The time of the latest evidence that the peer is alive: its own response, or its host's heartbeat while it was
+    /// quiesced.
     pub(in crate::engine) fn alive_at(&self, now: Instant) -> Option<Instant> {
-        if self.presence == Presence::Quiesced { Some(now) } else { self.contact.max(self.vouched_until) }
+        if self.presence == Presence::Quiesced { Some(now) } else { self.contact.max(self.host_alive_until) }
     }
 
-    /// Whether there is evidence that it was alive within the last `ms`.
-    pub(in crate::engine) fn has_heard_within(&self, ms: u64, now: Instant) -> bool {
+    /// Whether there is evidence that the peer was alive within the last `ms`.
+    pub(in crate::engine) fn is_alive_within(&self, ms: u64, now: Instant) -> bool {
         self.alive_at(now).is_some_and(|at| now < at + millis(ms))
     }
 
@@ -161,7 +162,7 @@ impl Progress {
         self.inflight.appends.shrink_to_fit();
     }
 
-    /// Whether it has responded to a message of the last `ms`.
+    /// Whether the peer itself has responded to a message sent within the last `ms`.
     pub(in crate::engine) fn has_responded_within(&self, ms: u64, now: Instant) -> bool {
         self.contact.is_some_and(|contact| now < contact + millis(ms))
     }
@@ -182,7 +183,7 @@ impl Progress {
         self.inflight.bytes
     }
 
-    /// How many bytes of entries may be sent now; `None` when nothing may.
+    /// How many bytes of entries the next append may carry, or `None` if replication is paused.
     #[inline]
     pub(in crate::engine) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
         let appends_max = match self.state {
@@ -198,16 +199,16 @@ impl Progress {
         })
     }
 
-    /// An append up to `last` has been sent in `round`. One without entries does not count if others are under way.
+    /// Records an append up to `last`, sent in `round`. An empty one is not tracked while others are in flight.
     #[inline]
     pub(in crate::engine) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
         assert!(
             !matches!(self.state, ProgressState::Snapshot { .. }),
-            "an append during a snapshot transfer"
+            "append sent during a snapshot transfer"
         );
         if self.next <= last || self.inflight.appends.is_empty() {
-            let first_in = (self.sent < last && 0 < bytes).then_some(round);
-            self.inflight.appends.push_back(Sent { last, bytes, first_in });
+            let first_sent_in = (self.sent < last && 0 < bytes).then_some(round);
+            self.inflight.appends.push_back(InflightAppend { last, bytes, first_sent_in });
             self.inflight.bytes += bytes;
         }
         if self.state == ProgressState::Replicate {
@@ -218,15 +219,15 @@ impl Progress {
         }
     }
 
-    /// Whether an append may be lost: it was unanswered at the last heartbeat, and still is. To be asked once for each heartbeat.
-    /// An append without entries then finds out. While the match is looked for, every heartbeat repeats the question.
+    /// Whether an append may be lost: it was in flight at the previous heartbeat, and still is. A probe is overdue at
+    /// every heartbeat. Call this once per heartbeat, and send an empty append if it returns `true`.
     pub(in crate::engine) fn is_overdue(&mut self) -> bool {
         let oldest = self.inflight.appends.front().map(|sent| sent.last);
         let is_old = std::mem::replace(&mut self.oldest, oldest) == oldest;
         oldest.is_some() && (is_old || self.state == ProgressState::Probe)
     }
 
-    /// The peer has said that it matches, durably, up to `matched`.
+    /// Records that the peer's log durably matches the leader's up to `matched`.
     #[inline]
     pub(in crate::engine) fn on_matched(&mut self, matched: Index, purged: Index) -> Matched {
         if self.matched < matched {
@@ -239,13 +240,13 @@ impl Progress {
         {
             self.inflight.bytes -= sent.bytes;
             self.window = self.window.saturating_add(1);
-            result.heard_in = result.heard_in.max(sent.first_in);
+            result.acked_in_round = result.acked_in_round.max(sent.first_sent_in);
         }
         match self.state {
             ProgressState::Replicate => {}
             ProgressState::Probe => self.replicate(),
             ProgressState::Snapshot { id, .. } => {
-                // What it lacks is in the log after all.
+                // The log still has all entries that the peer lacks, so it needs no snapshot.
                 if purged <= self.matched {
                     result.obsolete = Some(id);
                     self.replicate();
@@ -256,37 +257,37 @@ impl Progress {
         result
     }
 
-    /// A snapshot did not arrive, or was refused: the next one waits for `retry_ms`, doubled with each further failure.
+    /// Returns to probing after a snapshot was lost or rejected, and backs off.
     pub(in crate::engine) fn snapshot_failed(&mut self, now: Instant, retry_ms: u64) {
-        self.hold_back(now, retry_ms);
+        self.back_off(now, retry_ms);
         self.probe();
     }
 
-    /// Nothing is sent for `retry_ms`, doubled with each further failure.
-    pub(in crate::engine) fn hold_back(&mut self, now: Instant, retry_ms: u64) {
+    /// Pauses replication for `retry_ms`, doubled with each consecutive failure.
+    pub(in crate::engine) fn back_off(&mut self, now: Instant, retry_ms: u64) {
         self.not_before = Some(now + millis(retry_ms << self.failures));
         self.failures = (self.failures + 1).min(DOUBLINGS_MAX);
     }
 
-    /// Sends without waiting from now on, from the first entry that the peer is not known to have.
+    /// Starts pipelining, from the first entry that the peer is not known to have.
     fn replicate(&mut self) {
         self.state = ProgressState::Replicate;
         self.inflight = Inflight::default();
         self.next = self.matched + 1;
     }
 
-    /// The peer lacks the entry `rejected`, and so refuses the entries behind it. Returns whether the match must be looked for
-    /// further back. Late answers to earlier questions do not count.
+    /// Handles the rejection of an append whose previous index was `rejected`. Returns whether the leader must probe
+    /// further back, which it need not for a stale rejection.
     pub(in crate::engine) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
-        // Such an answer is old, or the peer has lost data: the next heartbeat tells it.
+        // The rejection is stale, or the peer has lost data. The next heartbeat detects the latter.
         if rejected <= self.matched {
             return false;
         }
         match self.state {
-            // An append before it was lost, or was overtaken. The entries are sent again: at once the first time, later the next.
+            // An earlier append was lost or reordered. Resend at once the first time, and back off if it recurs.
             ProgressState::Replicate if rejected < self.next => {
                 if self.window == 1 {
-                    self.hold_back(now, retry_ms);
+                    self.back_off(now, retry_ms);
                 }
                 self.window = 1;
                 true
@@ -296,14 +297,14 @@ impl Progress {
         }
     }
 
-    /// Looks for the match from `next` on.
+    /// Starts probing, with `next` as the first entry to send.
     pub(in crate::engine) fn probe_from(&mut self, next: Index) {
         self.state = ProgressState::Probe;
         self.inflight = Inflight::default();
         self.next = next.max(self.matched + 1);
     }
 
-    /// Starts over from what is known for certain.
+    /// Starts probing from the last acknowledged entry.
     pub(in crate::engine) fn probe(&mut self) {
         self.probe_from(self.matched + 1);
     }
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_sends_one_append_and_asks_again_without_entries() {
+    fn probe_allows_one_append_and_is_always_overdue() {
         let (now, config) = (start(), ValidConfig::default());
         let mut progress = Progress::new(10, 10);
         assert_eq!((progress.matched(), progress.next()), (0, 11));
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn late_answers_move_nothing_back() {
+    fn stale_responses_do_not_regress_progress() {
         let now = start();
         let mut progress = replicating(5);
         progress.on_sent(8, 100, 1);
@@ -352,11 +353,11 @@ mod tests {
         assert_eq!(progress.next(), 9);
         progress.probe_from(12);
         assert!(progress.on_conflict(now, 11, RETRY_MS));
-        assert!(!progress.on_conflict(now, 10, RETRY_MS), "another place was asked about");
+        assert!(!progress.on_conflict(now, 10, RETRY_MS), "the probe was for another index");
     }
 
     #[test]
-    fn the_window_is_limited_in_appends_and_in_bytes() {
+    fn window_limits_appends_and_bytes() {
         let tuning = crate::Tuning {
             inflight_appends_max: 2,
             append_bytes_max: 1024,
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_opens_step_by_step_after_appends_were_refused() {
+    fn window_reopens_gradually_after_rejection() {
         let (now, config) = (start(), ValidConfig::default());
         let mut progress = replicating(0);
         (1..=5).for_each(|last| progress.on_sent(last, 10, 1));
@@ -396,10 +397,10 @@ mod tests {
         assert_eq!(sizes, [1, 2, 4, 8]);
     }
 
-    /// The same entries are lost each time, because they are too large, say: they are sent at once the second time, and then
-    /// more and more rarely, up to half a second.
+    /// If the same entries are lost each time, say because they are too large, the first retry is immediate. Later ones
+    /// back off, up to half a second.
     #[test]
-    fn entries_that_are_lost_again_and_again_are_sent_more_rarely() {
+    fn repeated_loss_backs_off() {
         let (start, config) = (start(), ValidConfig::default());
         let at = |ms| start + millis(ms);
         let mut progress = replicating(0);
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unanswered_from_one_heartbeat_to_the_next_may_be_lost() {
+    fn append_is_overdue_after_a_full_heartbeat_interval() {
         let mut progress = replicating(0);
         assert!(!progress.is_overdue());
         progress.on_sent(3, 10, 4);
@@ -428,26 +429,27 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_sent_for_the_first_time_is_proved_to_have_arrived() {
+    fn only_first_transmissions_prove_liveness() {
         let mut progress = replicating(5);
         progress.on_sent(6, 10, 3);
         progress.on_sent(7, 10, 4);
-        assert_eq!([6, 6].map(|last| progress.on_matched(last, 0).heard_in), [Some(3), None]);
-        // Sent again after a report: the answer may be to the first time.
+        assert_eq!([6, 6].map(|last| progress.on_matched(last, 0).acked_in_round), [Some(3), None]);
+        // The entry is resent after the peer was reported unreachable, so the acknowledgement may be for the first
+        // copy.
         progress.probe();
         progress.on_sent(7, 10, 9);
-        assert_eq!(progress.on_matched(7, 0).heard_in, None);
-        // What it had before this leader was elected it may have told long ago. A probe proves as much as any other append.
+        assert_eq!(progress.on_matched(7, 0).acked_in_round, None);
+        // An acknowledgement of inherited entries may predate this leader. A probe proves as much as any other append.
         let mut inherited = Progress::new(10, 10);
         inherited.on_sent(12, 10, 3);
-        assert_eq!([10, 12].map(|last| inherited.on_matched(last, 0).heard_in), [None, None]);
+        assert_eq!([10, 12].map(|last| inherited.on_matched(last, 0).acked_in_round), [None, None]);
         let mut added = Progress::new(20, 10);
         added.on_sent(20, 10, 5);
-        assert_eq!(added.on_matched(20, 0).heard_in, Some(5));
+        assert_eq!(added.on_matched(20, 0).acked_in_round, Some(5));
     }
 
     #[test]
-    fn an_acknowledgement_that_reaches_the_log_ends_the_snapshot() {
+    fn ack_within_the_log_cancels_snapshot() {
         let mut progress = Progress::new(50, 50);
         progress.snapshot(SnapshotId(7), 40);
         assert_eq!(progress.on_matched(10, 30).obsolete, None);

@@ -1,13 +1,13 @@
-//! What a leader does from time to time, whatever else it does: [`Engine::tick`] names all of it, in order.
+//! The leader's periodic work: heartbeats, retransmissions, and the decision to step down.
 //!
-//! A leader that cannot do its work does harm: as long as the others hear its heartbeats they elect nobody else (thesis 6.2). So
-//! it checks three things at each tick: whether it hears a quorum, whether its disk goes on, and whether a quorum makes
-//! entries durable. If one of them has failed for too long, it gives up its leadership.
+//! A leader that cannot commit blocks the cluster, because its heartbeats keep the followers from electing another
+//! (thesis 6.2). So each tick checks that the leader is in contact with a quorum, that its own disk makes progress, and
+//! that replication to a quorum does. It steps down if any of these has failed for too long.
 //!
-//! An answer proves that the peer lived when the question was *sent*, not when the answer arrives. Example: a round of
-//! heartbeats leaves at 100 ms, and an answer to it arrives at 400 ms. It proves that the peer lived at 100 ms. The first
-//! acknowledgement of an entry proves the same, if this leader was the first to send the entry. A node whose disk hangs gives
-//! neither of these answers.
+//! A response proves that the peer was alive when the request was *sent*, not when the response arrived. If a heartbeat
+//! leaves at 100 ms and its response arrives at 400 ms, the time of contact is 100 ms. The first acknowledgement of an
+//! entry proves the same, provided that this leader was the first to send the entry. A node with a stalled disk sends
+//! neither kind of response.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -21,76 +21,76 @@ use crate::entry::Index;
 use crate::message::{Body, Rest, TransferRefusal};
 use crate::type_config::TypeConfig;
 
-/// How many rounds are remembered within an election timeout, at most.
+/// The most send times that are kept per election timeout.
 const TIMES_MAX: u32 = 256;
 
-/// A large entry gets time to arrive: 1 ms for each of so many bytes, which is 1 MiB in a second.
+/// The slowest assumed transfer rate, about 1 MiB/s. It extends the stall timeout for large entries.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
-/// The time before leadership is given up again doubles at most so often: with 5 seconds at first, up to 320 seconds.
+/// The stall timeout doubles at most this often: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// When recent rounds of heartbeats began.
+/// The send times of recent heartbeat rounds.
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct Rounds {
-    /// In order; rounds that follow each other quickly share the time of the first of them.
-    begun: VecDeque<Begun>,
+pub(in crate::engine) struct RoundTimes {
+    /// In ascending order. Rounds in quick succession share the time of the first of them.
+    sent: VecDeque<SentRound>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Begun {
+struct SentRound {
     round: u64,
     at: Instant,
 }
 
-fingerprint!(Rounds { parts: begun });
-fingerprint!(Begun { value: round; past: at });
+fingerprint!(RoundTimes { parts: sent });
+fingerprint!(SentRound { value: round; past: at });
 
-impl Rounds {
-    /// A round begins. Rounds that began longer than `horizon` ago may be forgotten.
+impl RoundTimes {
+    /// Records the start of a round. Rounds older than `horizon` may be forgotten.
     fn begin(&mut self, round: u64, now: Instant, horizon: Duration) {
-        while self.begun.get(1).is_some_and(|next| next.at + horizon <= now) {
-            self.begun.pop_front();
+        while self.sent.get(1).is_some_and(|next| next.at + horizon <= now) {
+            self.sent.pop_front();
         }
         let distance = horizon / TIMES_MAX;
-        if self.begun.back().is_none_or(|last| last.at + distance <= now) {
-            self.begun.push_back(Begun { round, at: now });
+        if self.sent.back().is_none_or(|last| last.at + distance <= now) {
+            self.sent.push_back(SentRound { round, at: now });
         }
     }
 
-    /// A time before which `round` did not begin. `None` when that is long ago, or not known any more.
+    /// A lower bound on the send time of `round`, or `None` if it has been forgotten.
     #[inline]
-    pub(in crate::engine) fn begun_at(&self, round: u64) -> Option<Instant> {
-        if let Some(latest) = self.begun.back().filter(|latest| latest.round <= round) {
+    pub(in crate::engine) fn sent_at(&self, round: u64) -> Option<Instant> {
+        if let Some(latest) = self.sent.back().filter(|latest| latest.round <= round) {
             return Some(latest.at);
         }
-        let behind = self.begun.partition_point(|begun| begun.round <= round);
-        Some(self.begun.get(behind.checked_sub(1)?)?.at)
+        let after = self.sent.partition_point(|sent| sent.round <= round);
+        Some(self.sent.get(after.checked_sub(1)?)?.at)
     }
 
     pub(in crate::engine) fn keep_latest(&mut self) {
-        self.begun.drain(..self.begun.len().saturating_sub(1));
-        self.begun.shrink_to_fit();
+        self.sent.drain(..self.sent.len().saturating_sub(1));
+        self.sent.shrink_to_fit();
     }
 
-    /// The times say nothing any more: the clock has jumped.
+    /// Forgets all times, after a clock jump has made them unreliable.
     pub(in crate::engine) fn forget(&mut self) {
-        self.begun.clear();
+        self.sent.clear();
     }
 }
 
-/// Since when no quorum has made any entry durable, though there was something to commit.
+/// Measures how long the quorum's match index has not advanced while entries were uncommitted.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Standstill {
-    /// The last entry that a quorum had then.
+pub(in crate::engine) struct CommitStall {
+    /// The highest index that was durable on a quorum at `since`.
     matched: Index,
     /// `None` while the whole log is committed.
     since: Option<Instant>,
 }
 
-fingerprint!(Standstill { value: matched; past: since });
+fingerprint!(CommitStall { value: matched; past: since });
 
-impl Standstill {
+impl CommitStall {
     pub(in crate::engine) fn new(now: Instant) -> Self {
         Self { matched: 0, since: Some(now) }
     }
@@ -102,38 +102,39 @@ impl Standstill {
     }
 }
 
-/// How often in a row this node has given up its leadership because nothing was committed.
+/// The back-off of the stall timeout. If a new leader cannot commit either, frequent elections would only add to the
+/// outage.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(in crate::engine) struct GivenWay {
-    times: u32,
-    /// How much had been committed beside the first entry of each term, when it did so first. Less than nothing where many terms
-    /// have had no leader.
-    settled: i64,
+pub(in crate::engine) struct StallBackoff {
+    step_downs: u32,
+    /// The commit index minus the term, at the first of these step-downs. It is negative if many terms have had no
+    /// leader.
+    commit_minus_term: i64,
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Everything that a leader does each `heartbeat_interval_ms`. Nothing puts it off.
+    /// Runs once per heartbeat interval on a leader. Other traffic never postpones it.
     pub(in crate::engine) fn tick(&mut self, now: Instant) {
-        if self.steps_down(now) {
+        if self.maybe_step_down(now) {
             return;
         }
         if self.is_resting() {
             return self.tick_quiesced(now);
         }
         self.note_own_leadership(now);
-        let (heartbeats_paused, may_rest) = (self.heartbeats_paused, self.prepare_offer(now));
+        let (heartbeats_paused, may_quiesce) = (self.heartbeats_paused, self.prepare_quiesce(now));
         let Some((leader, mut cx)) = self.leading() else { return };
-        // If the round that was sent for a read is lost, this one confirms the read.
+        // Pending reads need heartbeats even while those are paused: their own round may have been lost.
         if !heartbeats_paused || !leader.reads.is_empty() {
-            leader.send_heartbeats(&mut cx, now, may_rest);
-            leader.ask_about_appends(&mut cx);
+            leader.send_heartbeats(&mut cx, now, may_quiesce);
+            leader.probe_overdue_appends(&mut cx);
         }
         match leader.failed_target(&cx, now) {
             Some(target) => self.fail_transfer(now, TransferRefusal::TimedOut { target }),
             None => leader.resend_timeout_now(&mut cx),
         }
-        if may_rest {
-            // There may be nobody to wait for.
+        if may_quiesce {
+            // There may be no peer to wait for.
             self.quiesce_if_accepted(now);
         }
         self.schedule_tick(now);
@@ -147,8 +148,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// `heartbeat_interval_ms`, or less while a peer has a shorter election timeout than this leader: in the same proportion.
-    /// Example: 300 ms for a timeout of 1500 ms, and a peer still has one of 150 ms: 30 ms.
+    /// The heartbeat interval, scaled down if a peer has a shorter election timeout than this leader. For example, an
+    /// interval of 300 ms for a timeout of 1500 ms becomes 30 ms while a peer has a timeout of 150 ms.
     pub(in crate::engine) fn tick_interval(&self) -> Duration {
         let (interval, own) = (self.config.heartbeat_interval_ms(), self.config.election_timeout_ms);
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.values());
@@ -156,18 +157,18 @@ impl<C: TypeConfig> Engine<C> {
         millis((interval * shortest.min(own) / own).max(1))
     }
 
-    /// Gives up leadership if the others can probably do better without this leader. Returns whether it did.
-    fn steps_down(&mut self, now: Instant) -> bool {
+    /// Steps down if another leader would probably do better. Returns whether it did.
+    fn maybe_step_down(&mut self, now: Instant) -> bool {
         let (node, term) = (self.id, self.term);
-        if self.config.tuning.check_quorum && !self.hears_quorum(now) {
+        if self.config.tuning.check_quorum && !self.has_quorum_contact(now) {
             tracing::warn!(name: "raft.quorum_lost", %node, term, "lost contact with a quorum; stepping down");
         } else if self.hangs_on_its_disk(now) {
-            tracing::warn!(name: "raft.disk_stalled", %node, term, "the log storage hangs: leadership is given up");
-            self.ask_successor(now);
-        } else if self.stands_still(now) && self.ask_successor(now) {
-            tracing::warn!(name: "raft.commit_stalled", %node, term, "no quorum makes anything durable: leadership is given up");
-            let GivenWay { times, settled } = self.given_way();
-            self.given_way = GivenWay { times: times + 1, settled };
+            tracing::warn!(name: "raft.disk_stalled", %node, term, "log storage is stalled; stepping down");
+            self.hand_off_to_successor(now);
+        } else if self.check_commit_stall(now) && self.hand_off_to_successor(now) {
+            tracing::warn!(name: "raft.commit_stalled", %node, term, "replication to a quorum is stalled; stepping down");
+            let StallBackoff { step_downs, commit_minus_term } = self.stall_backoff();
+            self.stall_backoff = StallBackoff { step_downs: step_downs + 1, commit_minus_term };
         } else {
             return false;
         }
@@ -175,7 +176,8 @@ impl<C: TypeConfig> Engine<C> {
         true
     }
 
-    /// The latest moment at which a quorum is known to have heard this leader, itself among it. Its election is one.
+    /// The latest time at which a quorum, counting this leader, is known to have heard from it. Its election counts as
+    /// contact.
     pub(in crate::engine) fn quorum_contact(&self, now: Instant) -> Option<Instant> {
         let leader = self.as_leader()?;
         let contact = |id| match leader.peers.get(&id) {
@@ -186,83 +188,85 @@ impl<C: TypeConfig> Engine<C> {
         self.log.membership().quorum_value(|id| Some(contact(id)))
     }
 
-    /// Whether this node leads and a quorum has heard it within the longest election timeout.
-    pub(in crate::engine) fn hears_quorum(&self, now: Instant) -> bool {
+    /// Whether this node leads, and has had contact with a quorum within the maximum election timeout.
+    pub(in crate::engine) fn has_quorum_contact(&self, now: Instant) -> bool {
         let timeout = millis(self.config.election_timeout_ms_max());
         self.quorum_contact(now).is_some_and(|contact| now < contact + timeout)
     }
 
-    /// Whether the write that is under way has taken too long. A leader in this state keeps its clients waiting; who
-    /// campaigns in it cannot win.
+    /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader would keep
+    /// its clients waiting, and a candidate could not win.
     pub(crate) fn hangs_on_its_disk(&self, now: Instant) -> bool {
         let timeout = millis(self.config.tuning.write_stall_timeout_ms);
         self.writes.busy_since().is_some_and(|since| since + timeout <= now)
     }
 
-    /// Whether there has been something to commit for too long, while no quorum has made any more of it durable. For example,
-    /// heartbeats arrive and appends are lost, or no follower can take the next entry.
+    /// Whether entries have been uncommitted for too long while the quorum's match index has not advanced. That happens
+    /// if heartbeats arrive but appends are lost, or if no follower can accept the next entry.
     ///
-    /// Perhaps no other leader could do better. So the leader waits for 5 seconds the first time, for 10 the next, and so on,
-    /// until something has been committed again.
-    pub(in crate::engine) fn stands_still(&mut self, now: Instant) -> bool {
-        let patience = millis(self.config.tuning.write_stall_timeout_ms)
-            * (1 << self.given_way().times.min(DOUBLINGS_MAX));
+    /// Another leader may do no better. So the timeout, 5 seconds by default, doubles with each step-down until a
+    /// command is committed again.
+    pub(in crate::engine) fn check_commit_stall(&mut self, now: Instant) -> bool {
+        let timeout = millis(self.config.tuning.write_stall_timeout_ms)
+            * (1 << self.stall_backoff().step_downs.min(DOUBLINGS_MAX));
         let Some((leader, cx)) = self.leading() else { return false };
-        if leader.standstill.since.is_none() {
-            leader.standstill.matched = cx.log.committed();
+        if leader.commit_stall.since.is_none() {
+            leader.commit_stall.matched = cx.log.committed();
             return false;
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
-        // A voter that is being sent its snapshot may complete the quorum.
-        let hoped = leader
+        // A voter that is receiving a snapshot may complete the quorum, which counts as progress.
+        let expected = leader
             .quorum_matched(&cx, |peer| if peer.awaits_snapshot() { Index::MAX } else { peer.matched() });
-        if matched != leader.standstill.matched || matched < hoped || leader.transfer.is_some() {
-            leader.standstill = Standstill { matched, since: Some(now) };
+        if matched != leader.commit_stall.matched || matched < expected || leader.transfer.is_some() {
+            leader.commit_stall = CommitStall { matched, since: Some(now) };
         }
-        // Nothing is heard of a large entry until all of it has arrived.
+        // A large entry is acknowledged only once all of it has arrived.
         let next = cx.log.recent(matched + 1, cx.config.tuning.append_bytes_max);
         let bytes = next.map_or(cx.config.tuning.append_bytes_max, |entries| entries.size_bytes());
         leader
-            .standstill
+            .commit_stall
             .since
-            .is_some_and(|since| since + patience + millis(bytes / SLOWEST_BYTES_PER_MS) <= now)
+            .is_some_and(|since| since + timeout + millis(bytes / SLOWEST_BYTES_PER_MS) <= now)
     }
 
-    /// How often this node has given up its leadership in vain: 0 again when another leader has done better. Each term
-    /// begins with a blank entry of its leader. So if the commit index has grown by 3 in 3 terms, no command was
-    /// committed, and nobody has done better.
-    fn given_way(&self) -> GivenWay {
-        let settled = self.log.committed().cast_signed() - self.term.cast_signed();
-        let is_first = self.given_way.times == 0 || self.given_way.settled < settled;
-        if is_first { GivenWay { times: 0, settled } } else { self.given_way }
+    /// The current back-off, which resets once any leader has committed a command.
+    ///
+    /// Each term starts with a no-op entry. If the commit index has grown by only 3 in 3 terms, no command was
+    /// committed. So progress means that the commit index minus the term has grown.
+    fn stall_backoff(&self) -> StallBackoff {
+        let commit_minus_term = self.log.committed().cast_signed() - self.term.cast_signed();
+        let is_first =
+            self.stall_backoff.step_downs == 0 || self.stall_backoff.commit_minus_term < commit_minus_term;
+        if is_first { StallBackoff { step_downs: 0, commit_minus_term } } else { self.stall_backoff }
     }
 
-    /// Asks the voter with most of the log to campaign at once, so that nobody has to wait for an election timeout. Returns
-    /// `false` if no voter could win.
-    fn ask_successor(&mut self, now: Instant) -> bool {
-        let times = self.given_way().times as usize;
+    /// Sends `TimeoutNow` to the best successor, which spares the cluster an election timeout. Returns `false` if no
+    /// voter could win.
+    fn hand_off_to_successor(&mut self, now: Instant) -> bool {
+        let step_downs = self.stall_backoff().step_downs as usize;
         let Some((leader, mut cx)) = self.leading() else { return false };
-        let successor = leader.successor(&cx, now, times);
+        let successor = leader.successor(&cx, now, step_downs);
         successor.into_iter().for_each(|successor| leader.send_timeout_now(&mut cx, successor));
         successor.is_some()
     }
 }
 
 impl<C: TypeConfig> Leader<C> {
-    /// A round of heartbeats: they say that the leader lives, confirm reads and carry the commit index. With `may_rest`, those who have
-    /// all that is committed may rest.
+    /// Starts a heartbeat round. Heartbeats assert leadership, confirm reads and carry the commit index. With
+    /// `may_quiesce`, peers that have all committed entries get a quiesce request instead.
     pub(in crate::engine) fn send_heartbeats(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
-        may_rest: bool,
+        may_quiesce: bool,
     ) {
         self.round += 1;
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
         let (round, commit) = (self.round, cx.commit());
         for (peer, progress) in self.peers.iter_mut() {
             let matched = cx.log.log_id_at(progress.matched()).unwrap_or_default();
-            let body = if may_rest && commit.index <= matched.index {
+            let body = if may_quiesce && commit.index <= matched.index {
                 progress.commit_sent = commit.index;
                 Body::Rest(Rest::Offered { round, last: commit })
             } else if progress.presence == Presence::Quiesced {
@@ -284,40 +288,41 @@ impl<C: TypeConfig> Leader<C> {
         election_timeout_ms: u64,
     ) {
         let Some(progress) = self.peers.get_mut(&from).filter(|_| round <= self.round) else { return };
-        let sent = self.rounds.begun_at(round);
+        let sent = self.rounds.sent_at(round);
         progress.is_unreachable = false;
         progress.election_timeout_ms = (0 < election_timeout_ms).then_some(election_timeout_ms);
-        // Its address had led elsewhere for a while. An answer to an earlier round may be the last that the lost store has given.
-        progress.impostor = progress.impostor.filter(|impostor| round <= impostor.round);
+        // The member's own store responds again, so its address was only wrong for a while. That takes a round after
+        // the mismatch was detected: a response to an earlier one may be the last that a lost store sent.
+        progress.wrong_store = progress.wrong_store.filter(|wrong_store| round <= wrong_store.round);
         progress.acked_round = progress.acked_round.max(round);
         progress.contact = progress.contact.max(sent);
-        let lease = sent.zip(crate::engine::read::lease::certain_time(cx.config, promise_ms));
-        progress.lease_until = progress.lease_until.max(lease.map(|(sent, certain)| sent + certain));
+        let lease = sent.zip(crate::engine::read::lease::guaranteed_duration(cx.config, promise_ms));
+        progress.lease_until = progress.lease_until.max(lease.map(|(sent, guaranteed)| sent + guaranteed));
     }
 
-    /// The voter with most of the log; after `times` attempts, another one. Voters that are silent would not hear it, and voters
-    /// that lack committed entries could not win.
+    /// The most up-to-date voter that could take over, or the next best after each of `step_downs` failed attempts.
+    /// Skips unresponsive voters, and those that lack committed entries and so could not win.
     pub(in crate::engine) fn successor(
         &self,
         cx: &Context<'_, C>,
         now: Instant,
-        times: usize,
+        step_downs: usize,
     ) -> Option<C::NodeId> {
-        if self.has_told_target() {
+        if self.has_sent_timeout_now() {
             return None;
         }
         let timeout_ms = cx.config.election_timeout_ms_max();
         let may_win = |progress: &Progress| match progress.state() {
-            // It has not answered any append in this term.
+            // It has acknowledged nothing in this term, so its log is unknown.
             ProgressState::Probe if progress.matched() == 0 => true,
             ProgressState::Probe | ProgressState::Replicate => cx.log.committed() <= progress.matched(),
             ProgressState::Snapshot { .. } => false,
         };
         let voters = cx.log.membership().voters();
-        let mut fit: Vec<_> = self.peers.iter().filter(|(id, _)| voters.contains(id)).collect();
-        fit.retain(|(_, progress)| progress.has_heard_within(timeout_ms, now) && may_win(progress));
-        fit.sort_by_key(|(_, progress)| progress.matched());
-        fit.iter().rev().cycle().nth(times).map(|(id, _)| **id)
+        let mut candidates: Vec<_> = self.peers.iter().filter(|(id, _)| voters.contains(id)).collect();
+        candidates.retain(|(_, progress)| progress.is_alive_within(timeout_ms, now) && may_win(progress));
+        candidates.sort_by_key(|(_, progress)| progress.matched());
+        candidates.iter().rev().cycle().nth(step_downs).map(|(id, _)| **id)
     }
 }
 
@@ -349,44 +354,45 @@ mod tests {
         (engine, timeout)
     }
 
-    fn beat(engine: &mut Engine<U64>, now: Instant) {
+    fn heartbeat(engine: &mut Engine<U64>, now: Instant) {
         let (leader, mut cx) = engine.leading().unwrap();
         leader.send_heartbeats(&mut cx, now, false);
     }
 
-    fn hear(engine: &mut Engine<U64>, now: Instant, body: Body<U64>) {
-        hear_from(2, engine, now, body);
+    fn receive(engine: &mut Engine<U64>, now: Instant, body: Body<U64>) {
+        receive_from(2, engine, now, body);
     }
 
-    fn hear_from(from: u64, engine: &mut Engine<U64>, now: Instant, body: Body<U64>) {
+    fn receive_from(from: u64, engine: &mut Engine<U64>, now: Instant, body: Body<U64>) {
         let message = Message::new(engine.term(), body);
         engine.step(now, Input::Receive { from, message });
     }
 
     const NANO: Duration = Duration::from_nanos(1);
 
-    /// Thesis 6.2: a quorum that was heard less than an election timeout ago, and not exactly then.
+    /// Contact with a quorum expires exactly one maximum election timeout later (thesis 6.2).
     #[test]
-    fn a_quorum_is_heard_until_the_longest_election_timeout_has_passed() {
+    fn quorum_contact_expires_after_max_election_timeout() {
         let now = start();
         let (mut engine, timeout) = leader(now);
-        // Nobody has answered: its election counts.
-        assert!(engine.hears_quorum(now + timeout - NANO));
-        assert!(!engine.hears_quorum(now + timeout));
-        // One answer makes two of three. It proves that its sender lived when the round began, not when it arrived.
+        // No peer has responded yet, but the election counts as contact.
+        assert!(engine.has_quorum_contact(now + timeout - NANO));
+        assert!(!engine.has_quorum_contact(now + timeout));
+        // One response makes a quorum. It proves contact at the time when the round was sent, not when the response
+        // arrived.
         let later = now + Duration::from_millis(200);
-        beat(&mut engine, later);
-        hear(
+        heartbeat(&mut engine, later);
+        receive(
             &mut engine,
             later + Duration::from_millis(50),
             Body::HeartbeatResponse { round: 2, promise_ms: 0, election_timeout_ms: 0 },
         );
-        assert!(engine.hears_quorum(later + timeout - NANO));
-        assert!(!engine.hears_quorum(later + timeout));
+        assert!(engine.has_quorum_contact(later + timeout - NANO));
+        assert!(!engine.has_quorum_contact(later + timeout));
     }
 
     #[test]
-    fn leadership_ends_with_the_first_tick_without_a_quorum() {
+    fn leader_steps_down_at_first_tick_without_quorum() {
         let now = start();
         let (mut engine, timeout) = leader(now);
         while let Some(tick) = engine.next_deadline().filter(|_| engine.role() == RoleName::Leader) {
@@ -397,39 +403,39 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_comes_again_or_late_proves_nothing_new() {
+    fn duplicate_or_stale_response_does_not_renew_contact() {
         let now = start();
         let (mut engine, timeout) = leader(now);
         for ms in (0..300).step_by(30) {
             let at = now + Duration::from_millis(ms);
-            hear(
+            receive(
                 &mut engine,
                 at,
                 Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 },
             );
-            hear(&mut engine, at, Body::AppendResponse { result: AppendResult::StaleTerm });
-            hear(&mut engine, at, Body::AppendResponse { result: AppendResult::Matched { matched: 1 } });
+            receive(&mut engine, at, Body::AppendResponse { result: AppendResult::StaleTerm });
+            receive(&mut engine, at, Body::AppendResponse { result: AppendResult::Matched { matched: 1 } });
         }
-        assert!(!engine.hears_quorum(now + timeout));
+        assert!(!engine.has_quorum_contact(now + timeout));
     }
 
-    /// What an operator sees of it: the latest moment by which a quorum was heard of, not the latest answer of any peer.
+    /// The quorum's contact time is the latest that a whole quorum has reached, not that of the latest response.
     #[test]
-    fn the_metrics_say_how_long_ago_a_quorum_and_each_peer_was_heard_of() {
+    fn metrics_report_quorum_and_peer_contact() {
         let now = start();
         let at = |ms| now + Duration::from_millis(ms);
         let (mut engine, _) = leader_of(5, now);
-        // Round 1 began with the election.
+        // Round 1 was sent at the election.
         for (round, ms) in [(2, 50), (3, 70), (4, 80)] {
-            beat(&mut engine, at(ms));
+            heartbeat(&mut engine, at(ms));
             let peer = round;
-            hear_from(
+            receive_from(
                 peer,
                 &mut engine,
                 at(ms + 5),
                 Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 },
             );
-            // The leader and one other are no quorum of five.
+            // The leader and one peer are not a quorum of five.
             let quorum_contact = if peer == 2 { 0 } else { 50 + 20 * (peer - 3) };
             assert_eq!(engine.metrics(at(100)).quorum_contact_ms, Some(100 - quorum_contact), "peer {peer}");
         }
@@ -439,19 +445,19 @@ mod tests {
     }
 
     #[test]
-    fn rounds_in_quick_succession_share_a_time_that_is_not_too_late() {
+    fn close_rounds_share_a_lower_bound() {
         let start = start();
         let at = |us| start + Duration::from_micros(us);
         let horizon = Duration::from_millis(256);
-        let mut rounds = Rounds::default();
+        let mut rounds = RoundTimes::default();
         for round in 1..=10_000 {
             rounds.begin(round, at(round * 100), horizon);
         }
-        assert!(rounds.begun.len() <= TIMES_MAX as usize + 2, "{}", rounds.begun.len());
+        assert!(rounds.sent.len() <= TIMES_MAX as usize + 2, "{}", rounds.sent.len());
         for round in 8_000..=10_000 {
-            let begun = rounds.begun_at(round).unwrap();
-            assert!(begun <= at(round * 100) && at(round * 100) < begun + horizon / TIMES_MAX);
+            let sent = rounds.sent_at(round).unwrap();
+            assert!(sent <= at(round * 100) && at(round * 100) < sent + horizon / TIMES_MAX);
         }
-        assert_eq!(rounds.begun_at(1), None);
+        assert_eq!(rounds.sent_at(1), None);
     }
 }

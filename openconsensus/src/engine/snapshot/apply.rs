@@ -1,4 +1,4 @@
-//! What the state machine is given: committed entries, within limits, and snapshots of leaders in their place.
+//! Passes committed entries to the state machine, with backpressure.
 
 use std::time::Instant;
 
@@ -9,14 +9,14 @@ use crate::leadership::LeadershipEvent;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse};
 use crate::type_config::TypeConfig;
 
-/// A snapshot that is being installed, or that waits for that.
+/// A snapshot that is being installed, or is waiting for a log write first.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Installing<C: TypeConfig> {
     id: SnapshotId,
     pub(in crate::engine) request: RequestId,
     snapshot: InstallSnapshot<C>,
-    /// Begun only when this write is durable: entries that conflict with the snapshot must be gone before it becomes
-    /// current, or they would come back after a crash.
+    /// The write that must be durable before the installation starts, or `None` once it has started. Entries that
+    /// conflict with the snapshot must be gone before it becomes current, or a crash would bring them back.
     after: Option<WriteId>,
 }
 
@@ -27,8 +27,8 @@ fingerprint! { Installing<C> {
 } }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Hands over committed and stable entries, as many as the state machine may have before it. Called once for each
-    /// time that the effects are taken.
+    /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called once per
+    /// collection of effects.
     pub(in crate::engine) fn apply(&mut self) -> Option<Apply<C>> {
         if self.snapshots.installing.is_some() {
             return None;
@@ -40,10 +40,10 @@ impl<C: TypeConfig> Engine<C> {
         }
         let applied = self.log.applied().index;
         let bytes_end = self.log.sizes().end_of(applied, self.config.tuning.apply_bytes_max);
-        // Four calls ahead keep the state machine busy; more would only take memory.
-        let room_end = bytes_end.min(applied.saturating_add(4 * self.config.tuning.apply_entries_max));
-        // An entry that is larger than the limit goes alone.
-        let mut end = ready.min(room_end.max(applied + 1)) + 1;
+        // Four batches in the queue keep the state machine busy. More would only use memory.
+        let limit_end = bytes_end.min(applied.saturating_add(4 * self.config.tuning.apply_entries_max));
+        // An entry larger than the limit is applied on its own.
+        let mut end = ready.min(limit_end.max(applied + 1)) + 1;
         if end <= start {
             return None;
         }
@@ -51,7 +51,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Some(first) = entries.first()
             && start < first.index
         {
-            // What is not in memory goes first, and is read piece by piece.
+            // The entries that are not in memory come first. The driver reads them in batches.
             entries = crate::Entries::empty();
             end = first.index;
         }
@@ -74,7 +74,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(in crate::engine) fn install_refused(&self) -> Reply<C> {
+    pub(in crate::engine) fn install_rejection(&self) -> Reply<C> {
         Reply::InstallFinished(InstallSnapshotResponse { term: self.term, installed: None, received: None })
     }
 
@@ -87,62 +87,65 @@ impl<C: TypeConfig> Engine<C> {
         let last = snapshot.meta.last;
         let is_possible = snapshot.is_possible(self.term);
         if !is_possible {
-            self.refuse_impossible(now, snapshot.leader, snapshot.recipient, &snapshot);
+            self.reject_impossible(now, snapshot.leader, snapshot.recipient, &snapshot);
         }
-        // At the door: a snapshot that no leader of this cluster can have, or that is for another store.
-        let is_misplaced =
-            !is_possible || !self.is_meant(snapshot.recipient, true) || self.log.contradicts_committed(last);
+        // Reject a snapshot that no leader of this cluster could have, or that is addressed to another store.
+        let is_misplaced = !is_possible
+            || !self.is_recipient(snapshot.recipient, true)
+            || self.log.contradicts_committed(last);
         if is_misplaced || snapshot.term < self.term || snapshot.leader == self.id {
             self.counters.snapshots_refused += u64::from(is_misplaced);
-            return self.reply(request, self.install_refused());
+            return self.reply(request, self.install_rejection());
         }
         if self.term < snapshot.term {
             self.become_follower(now, snapshot.term);
         }
-        self.hear_leader(now, snapshot.leader);
+        self.record_leader_contact(now, snapshot.leader);
         if last.index <= self.log.committed() {
-            // Older than what is here: nothing to install, and nothing to take back.
+            // This node has already committed all of it. Installing it would roll the state back.
             let installed = Some(self.log.committed().min(self.log.stable()));
             let response = InstallSnapshotResponse { term: self.term, installed, received: None };
             return self.reply(request, Reply::InstallFinished(response));
         }
         if !snapshot.part.is_first() {
-            // The rest of a transfer that is not known here any more, or a question about it.
-            return self.reply(request, self.install_refused());
+            // This continues or probes a transfer that this node no longer knows.
+            return self.reply(request, self.install_rejection());
         }
         if let Some(installing) = &self.snapshots.installing {
-            // The one before it was given up by its sender. This one is refused until it has ended: the leader comes back.
+            // The sender has abandoned the previous snapshot. If that is being installed, cancel it and reject this
+            // one: the leader will retry.
             let obsolete = installing.id;
             let is_begun = installing.after.is_none();
             if is_begun {
                 self.effects.snapshots.push(SnapshotEffect::Discard { id: obsolete });
-                return self.reply(request, self.install_refused());
+                return self.reply(request, self.install_rejection());
             }
-            self.refuse_installing();
+            self.reject_pending_install();
         }
         self.prepare_install(request, snapshot);
     }
 
-    /// Ends an installation that has not begun.
-    pub(in crate::engine) fn refuse_installing(&mut self) {
+    /// Rejects the pending installation, if any.
+    pub(in crate::engine) fn reject_pending_install(&mut self) {
         if let Some(installing) = self.snapshots.installing.take() {
-            self.reply(installing.request, self.install_refused());
+            self.reply(installing.request, self.install_rejection());
         }
     }
 
     fn prepare_install(&mut self, request: RequestId, snapshot: InstallSnapshot<C>) {
         let last = snapshot.meta.last;
         if last.index <= self.log.last().index && !self.log.contains(last) {
-            // Another entry stands where the snapshot ends: it and all behind it are leftovers (Raft paper, section 7).
+            // The log has a different entry where the snapshot ends. That entry and all after it are stale (Raft paper,
+            // section 7).
             self.truncate(last.index);
         }
         let after = Some(self.writes.of_all(&self.log));
-        let id = SnapshotId(self.number());
+        let id = SnapshotId(self.next_id());
         self.snapshots.installing = Some(Box::new(Installing { id, request, snapshot, after }));
         self.begin_install();
     }
 
-    /// Hands the snapshot to the state machine once the log no longer contradicts it.
+    /// Starts the installation, once the durable log no longer contradicts the snapshot.
     pub(in crate::engine) fn begin_install(&mut self) {
         let Some(installing) = &mut self.snapshots.installing else { return };
         if installing.after.is_none_or(|write| !self.writes.is_done(write)) {
@@ -183,7 +186,7 @@ mod tests {
     use crate::metrics::RoleName;
     use crate::testing::U64;
 
-    /// The only voter, elected, with its disk always done.
+    /// An elected single voter whose writes are all durable.
     fn leader(config: Config) -> (Engine<U64>, Instant) {
         let start = Instant::now();
         let mut engine = Engine::new(config.validate().unwrap(), Recovered::empty(1, 1), start).unwrap();
@@ -206,45 +209,45 @@ mod tests {
         (engine, now)
     }
 
-    /// Lets the disk complete everything, and returns what is handed to the state machine.
-    fn handed(engine: &mut Engine<U64>, now: Instant) -> Vec<Apply<U64>> {
-        let mut handed = Vec::new();
+    /// Completes all writes, and returns the batches to apply.
+    fn dispatched_batches(engine: &mut Engine<U64>, now: Instant) -> Vec<Apply<U64>> {
+        let mut dispatched_batches = Vec::new();
         loop {
             let effects = engine.take_effects(now);
-            handed.extend(effects.apply);
+            dispatched_batches.extend(effects.apply);
             match effects.write {
                 Some(write) => engine.step(now, Input::Persisted { write: write.id }),
-                None => return handed,
+                None => return dispatched_batches,
             }
         }
     }
 
     #[test]
-    fn a_slow_state_machine_has_no_more_before_it_than_the_limit_in_bytes() {
+    fn slow_state_machine_gets_at_most_apply_bytes_max() {
         let (mut engine, now) = leader(Config {
             tuning: Tuning { apply_bytes_max: 1024, ..Tuning::default() },
             ..Config::default()
         });
-        for parts in handed(&mut engine, now) {
+        for parts in dispatched_batches(&mut engine, now) {
             engine.step(now, Input::Applied { last: parts.entries.last().unwrap() });
         }
         for request in 2..102 {
             engine.step(now, Input::Write { request: RequestId(request), commands: vec![request].into() });
         }
-        // Many turns pass, and the state machine does nothing.
-        let parts: Vec<_> = (0..50).flat_map(|_| handed(&mut engine, now)).collect();
+        // The state machine applies nothing during many collections.
+        let parts: Vec<_> = (0..50).flat_map(|_| dispatched_batches(&mut engine, now)).collect();
         let bytes: u64 = parts.iter().map(|part| part.entries.size_bytes()).sum();
-        assert!(0 < bytes && bytes <= 1024, "{bytes} bytes are handed over");
-        // What it has applied makes room for as much again.
+        assert!(0 < bytes && bytes <= 1024, "{bytes} bytes are dispatched");
+        // Applying the entries frees the same capacity again.
         engine.step(now, Input::Applied { last: parts.last().unwrap().entries.last().unwrap() });
-        let parts = (0..50).flat_map(|_| handed(&mut engine, now));
+        let parts = (0..50).flat_map(|_| dispatched_batches(&mut engine, now));
         let more: u64 = parts.map(|part| part.entries.size_bytes()).sum();
-        assert!(0 < more && more <= 1024, "{more} bytes are handed over");
-        // Nothing is counted any more when everything is applied, however often that is.
+        assert!(0 < more && more <= 1024, "{more} bytes are dispatched");
+        // No bytes are left unapplied at the end, even if `Applied` is repeated.
         loop {
-            let rest = handed(&mut engine, now);
+            let remaining = dispatched_batches(&mut engine, now);
             engine.step(now, Input::Applied { last: engine.log.log_id_at(engine.log.dispatched()).unwrap() });
-            if rest.is_empty() {
+            if remaining.is_empty() {
                 break;
             }
         }

@@ -13,7 +13,7 @@ use crate::entry::{Index, Term};
 use crate::message::{Body, VoteKind};
 use crate::type_config::TypeConfig;
 
-use super::MARK;
+use super::PROBATION_BIT;
 
 /// The period of the voter with the highest priority, in maximum election timeouts.
 const PERIOD_TIMEOUTS: u64 = 10;
@@ -32,14 +32,14 @@ struct Rehearsal<C: TypeConfig> {
     id: u64,
     deadline: Instant,
     /// The voters that have responded in time. Those that hear the leader reject the pre-vote, which also proves a round trip.
-    reached: BTreeSet<C::NodeId>,
+    responders: BTreeSet<C::NodeId>,
 }
 
 fingerprint!(Probation<C> { value: commit; deadline: ends, apply_by; parts: rehearsal });
-fingerprint!(Rehearsal<C> { value: id; deadline: deadline; node_set: reached });
+fingerprint!(Rehearsal<C> { value: id; deadline: deadline; node_set: responders });
 
 impl<C: TypeConfig> Engine<C> {
-    /// `leader` has sent a heartbeat, or an offer of quiescence, with this commit index.
+    /// Handles a heartbeat or quiesce request from `leader` that carries this commit index.
     pub(in crate::engine) fn advance_probation(&mut self, now: Instant, leader: C::NodeId, commit: Index) {
         self.note_incumbent(now, leader);
         let Some(state) = &mut self.priorities else { return };
@@ -54,7 +54,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// This node has lost its leader.
+    /// Called when this node loses its leader.
     pub(in crate::engine) fn cancel_probation(&mut self) {
         if let Some(state) = &mut self.priorities {
             state.probation = None;
@@ -98,7 +98,7 @@ impl<C: TypeConfig> Engine<C> {
         match &probation.rehearsal {
             None if probation.ends <= now => probation.rehearsal = Some(self.rehearse(now)),
             None => {}
-            Some(rehearsal) if self.log.membership().is_quorum(|id| rehearsal.reached.contains(&id)) => {
+            Some(rehearsal) if self.log.membership().is_quorum(|id| rehearsal.responders.contains(&id)) => {
                 self.send(leader, Body::TransferRequest { transfer: rehearsal.id, target: Some(self.id) });
                 return None;
             }
@@ -110,7 +110,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Rewrites the hard state first, because an idle node would not otherwise notice a stalled disk.
     fn rehearse(&mut self, now: Instant) -> Rehearsal<C> {
-        let (id, last) = (self.number() | MARK, self.log.last());
+        let (id, last) = (self.next_id() | PROBATION_BIT, self.log.last());
         self.writes.stage_hard_state();
         let voters: Vec<_> = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
         for voter in voters {
@@ -118,10 +118,11 @@ impl<C: TypeConfig> Engine<C> {
             self.send_after(self.writes.of_hard_state(), voter, body);
         }
         let deadline = now + millis(self.config.election_timeout_ms_max());
-        Rehearsal { id, deadline, reached: BTreeSet::from([self.id]) }
+        Rehearsal { id, deadline, responders: BTreeSet::from([self.id]) }
     }
 
-    /// A voter in a later term would not elect this node. That term is not adopted either, because it would depose a working leader.
+    /// Counts a response to the rehearsal, unless the voter is in a later term and so would not elect this node. That
+    /// term is not adopted either, because it would depose a working leader.
     pub(in crate::engine) fn on_rehearsal_response(
         &mut self,
         now: Instant,
@@ -135,7 +136,7 @@ impl<C: TypeConfig> Engine<C> {
             && now < rehearsal.deadline
             && term <= self.term
         {
-            rehearsal.reached.insert(from);
+            rehearsal.responders.insert(from);
         }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct NewcomerCheck<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// All nodes have responded.
+    /// Continues after all nodes have identified themselves. The driver may have to check their schemas first.
     pub(super) fn on_identified(&mut self, now: Instant, joining: Box<Joining<C>>) {
         self.timers.stop(Timer::Join);
         if self.schemas.checks_newcomers() && matches!(joining.purpose, Purpose::Change { .. }) {
@@ -33,11 +33,11 @@ impl<C: TypeConfig> Engine<C> {
         if !std::mem::take(&mut self.schemas.has_newcomers) {
             return None;
         }
-        let joining = self.joining.as_ref().filter(|joining| joining.silent.is_empty())?;
+        let joining = self.joining.as_ref().filter(|joining| joining.pending.is_empty())?;
         let Purpose::Change { change, .. } = &joining.purpose else { return None };
         let mut nodes = change.nodes()?.clone();
         nodes.retain(|id, _| joining.stores.contains_key(id));
-        Some(NewcomerCheck { id: joining.question, nodes })
+        Some(NewcomerCheck { id: joining.id, nodes })
     }
 
     /// Begins or rejects the membership change, unless the leadership has ended meanwhile.
@@ -47,12 +47,12 @@ impl<C: TypeConfig> Engine<C> {
         check: u64,
         verdict: Result<(), ChangeMembershipError<C>>,
     ) {
-        let Some(joining) = self.joining.take_if(|joining| joining.question == check) else { return };
+        let Some(joining) = self.joining.take_if(|joining| joining.id == check) else { return };
         // Advances the clock, and marks the effects as due.
         self.step(now, Input::Wake);
         match (verdict, &joining.purpose) {
-            (Err(error), Purpose::Change { asker, .. }) => self.answer_change(*asker, Err(error)),
-            (Ok(()), _) | (_, Purpose::Found { .. }) => self.join(now, *joining),
+            (Err(error), Purpose::Change { requester, .. }) => self.respond_to_change(*requester, Err(error)),
+            (Ok(()), _) | (_, Purpose::Bootstrap { .. }) => self.join(now, *joining),
         }
     }
 }
