@@ -6,20 +6,24 @@
 //! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, as with etcd/raft or
 //! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
 
-mod aside;
+mod apply;
 mod collect;
 mod deprecated;
+mod driver_messages;
 pub mod driving;
 mod effects;
 mod election;
 pub mod etcd;
 mod failure;
 mod fingerprint;
+mod forward;
 mod input;
 mod invariants;
+mod leader;
 mod log;
 mod membership;
 mod memory;
+mod progress;
 mod quiesce;
 mod read;
 mod reconfigure;
@@ -36,7 +40,7 @@ pub use effects::{Apply, Effects, LogRead, LogReadId, LogWrite, Reply, SnapshotE
 pub use fingerprint::{Fingerprint, Fingerprinted};
 pub use input::{Input, RequestId};
 pub use log::recovered::Recovered;
-pub use quiesce::beats::{Beats, Silent, Tick};
+pub use quiesce::host_heartbeats::{Beats, Silent, Tick};
 
 use crate::config::ValidConfig;
 use crate::entry::{HardState, Index, Term};
@@ -52,6 +56,9 @@ use election::Campaign;
 use election::priority::Priorities;
 use election::transfer::AwaitedTransfer;
 use fingerprint::fingerprint;
+use forward::Forwarded;
+use leader::Leader;
+use leader::tick::StallBackoff;
 use log::Log;
 use log::clock::LogClock;
 use log::writes::{HeldReply, Writes};
@@ -62,9 +69,6 @@ use quiesce::Activity;
 use read::PendingRead;
 use read::lease::Promise;
 use replication::follower::LeaderContact;
-use replication::forward::Forwarded;
-use replication::leader::Leader;
-use replication::tick::StallBackoff;
 use schemas::SchemaGate;
 pub(crate) use schemas::Verdict;
 use snapshot::Snapshots;

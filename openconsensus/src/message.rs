@@ -5,7 +5,7 @@
 
 mod compare;
 pub(crate) mod host;
-mod rest;
+mod quiesce;
 mod snapshot;
 mod transfer;
 mod write;
@@ -18,7 +18,7 @@ use crate::membership::MembershipChange;
 use crate::type_config::TypeConfig;
 
 pub use compare::{Compare, DigestStatus};
-pub use rest::{Between, Rest};
+pub use quiesce::{Between, Rest};
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
 pub use transfer::{TransferAnswer, TransferRefusal};
 pub use write::{Condition, WriteAnswer};

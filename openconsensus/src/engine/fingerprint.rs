@@ -11,7 +11,7 @@ use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferAnswe
 use crate::type_config::TypeConfig;
 
 use super::effects::WriteId;
-use super::replication::peers::Peers;
+use super::progress::peers::Peers;
 use super::{Engine, Role};
 
 /// Hashes engines and their messages, so that a model checker recognizes states that it has visited.

@@ -18,7 +18,7 @@ use crate::message::{Body, Rest};
 use crate::metrics::Standing;
 use crate::type_config::TypeConfig;
 
-use super::replication::leader::{Context, Leader};
+use super::leader::{Context, Leader};
 use super::{Engine, millis};
 
 /// The campaign id in a `Removed` that responds to a wake-up. No campaign has it.

@@ -9,10 +9,10 @@
 //!
 //! Quiescence affects only timers, so safety does not depend on it.
 
-pub(super) mod beats;
+mod duty;
 mod follower;
+pub(super) mod host_heartbeats;
 mod leader;
-mod owed;
 
 use std::time::Instant;
 
@@ -21,8 +21,8 @@ use crate::type_config::TypeConfig;
 
 use super::{Engine, Input, Role, fingerprint};
 
+pub(super) use duty::Checkpoint;
 pub(super) use leader::Presence;
-pub(super) use owed::Checkpoint;
 
 /// The quiescence state of a node.
 #[derive(Clone, Copy, Debug)]

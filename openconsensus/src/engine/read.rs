@@ -11,8 +11,8 @@ use crate::message::Body;
 use crate::type_config::TypeConfig;
 
 use super::fingerprint::fingerprint;
+use super::leader::{Context, Leader, Requester};
 use super::replication::follower::LeaderContact;
-use super::replication::leader::{Context, Leader, Requester};
 use super::timer::Timer;
 use super::{Engine, Reply, RequestId, Role, millis};
 

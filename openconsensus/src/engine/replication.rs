@@ -1,10 +1,5 @@
-//! Log replication: the leader, its followers, and the writes that they forward.
+//! Log replication: sending entries to followers, appending them there, and advancing the commit index.
 
-pub(super) mod commit;
+mod commit;
 pub(super) mod follower;
-pub(super) mod forward;
-pub(super) mod leader;
-pub(super) mod peers;
-pub(super) mod progress;
-pub(super) mod replicate;
-pub(super) mod tick;
+mod send;

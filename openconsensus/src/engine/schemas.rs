@@ -13,7 +13,7 @@ use crate::schema::rules;
 use crate::session::Commands;
 use crate::type_config::TypeConfig;
 
-use super::replication::leader::Requester;
+use super::leader::Requester;
 use super::{Engine, Input, Reply};
 
 /// The gate is not enforced under a custom driver, which has no way to report schemas.

@@ -1,8 +1,6 @@
 //! Snapshot policy and log compaction: when to build a snapshot, how to recover from a failed build or transfer, and
 //! how much of the log to purge.
 
-pub(super) mod apply;
-
 use std::time::Instant;
 
 use anyerror::AnyError;
@@ -13,8 +11,8 @@ use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
 use crate::type_config::TypeConfig;
 
-use super::replication::progress::{Progress, ProgressState};
-use super::snapshot::apply::Installing;
+use super::apply::Installing;
+use super::progress::{Progress, ProgressState};
 use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
 

@@ -10,7 +10,7 @@ use crate::membership::MembershipAt;
 use crate::metrics::{Counters, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
 use crate::type_config::TypeConfig;
 
-use super::replication::leader::Leader;
+use super::leader::Leader;
 use super::{Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::replication::leader::Requester;
+use crate::engine::leader::Requester;
 use crate::engine::{Engine, fingerprint, millis};
 use crate::type_config::TypeConfig;
 

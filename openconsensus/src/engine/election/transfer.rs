@@ -9,9 +9,9 @@
 use std::time::Instant;
 
 use crate::engine::fingerprint::fingerprint;
+use crate::engine::leader::{Context, Leader, Requester};
+use crate::engine::progress::ProgressState;
 use crate::engine::replication::follower::LeaderContact;
-use crate::engine::replication::leader::{Context, Leader, Requester};
-use crate::engine::replication::progress::ProgressState;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, millis};
 use crate::entry::Term;

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use crate::engine::fingerprint::fingerprint;
-use crate::engine::replication::leader::Requester;
-use crate::engine::replication::progress::Progress;
+use crate::engine::leader::Requester;
+use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, millis};
 use crate::entry::LogId;

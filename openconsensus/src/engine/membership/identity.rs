@@ -8,9 +8,9 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use crate::engine::fingerprint::Fingerprinted;
+use crate::engine::leader::Requester;
 use crate::engine::membership::Removal;
-use crate::engine::replication::leader::Requester;
-use crate::engine::replication::progress::WrongStore;
+use crate::engine::progress::WrongStore;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Reply, RequestId, millis};
 use crate::entry::{Entry, LogId, Payload};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::engine::replication::progress::Progress;
+use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
 use crate::entry::LogId;

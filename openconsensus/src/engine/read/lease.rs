@@ -55,8 +55,8 @@
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
+use crate::engine::leader::Leader;
 use crate::engine::log::Log;
-use crate::engine::replication::leader::Leader;
 use crate::engine::{Engine, Recovered, Role, fingerprint, millis};
 use crate::type_config::TypeConfig;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::replication::leader::Leader;
+use crate::engine::leader::Leader;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, millis};
 use crate::entry::Index;

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use crate::engine::election::priority::is_probation_id;
+use crate::engine::leader::Requester;
 use crate::engine::membership::NO_CAMPAIGN;
-use crate::engine::replication::leader::Requester;
 use crate::engine::{Engine, Role, fingerprint};
 use crate::entries::Entries;
 use crate::entry::{Index, LogId};

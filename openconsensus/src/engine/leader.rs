@@ -3,21 +3,23 @@
 //! Modules such as `replication`, `read` and `membership` add their own methods to [`Leader`]. These reach the
 //! remainder of the engine through a [`Context`].
 
+pub(super) mod tick;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
+use crate::engine::forward::ForwardedSeen;
+use crate::engine::leader::tick::{CommitStall, RoundTimes};
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
+use crate::engine::progress::peers::Peers;
+use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Checkpoint;
 use crate::engine::read::LeaderRead;
-use crate::engine::replication::forward::ForwardedSeen;
-use crate::engine::replication::peers::Peers;
-use crate::engine::replication::progress::{Progress, ProgressState};
-use crate::engine::replication::tick::{CommitStall, RoundTimes};
 use crate::engine::snapshot::Snapshots;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, WriteHold};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use crate::engine::leader::Requester;
 use crate::engine::replication::follower::LeaderContact;
-use crate::engine::replication::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
 use crate::entries::Entries;

@@ -7,8 +7,8 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::replication::leader::Leader;
-use crate::engine::replication::progress::Progress;
+use crate::engine::leader::Leader;
+use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
 use crate::entry::Index;

@@ -1,5 +1,7 @@
 //! Progress tracking: the leader's record of each peer, and the flow control that follows from it.
 
+pub(super) mod peers;
+
 use std::collections::VecDeque;
 use std::time::Instant;
 

@@ -1,6 +1,6 @@
 //! A leader's progress records, by node id.
 
-use crate::engine::replication::progress::Progress;
+use crate::engine::progress::Progress;
 
 /// A sorted list. A `BTreeMap` would reserve eleven records, 3 KiB, for the usual two.
 #[derive(Clone, Debug)]

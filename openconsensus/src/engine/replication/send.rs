@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
+use crate::engine::leader::{Context, Leader};
 use crate::engine::membership::identity::address;
-use crate::engine::replication::leader::{Context, Leader};
-use crate::engine::replication::progress::{Matched, Progress, ProgressState};
+use crate::engine::progress::{Matched, Progress, ProgressState};
 use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
 use crate::entries::Entries;
 use crate::entry::LogId;

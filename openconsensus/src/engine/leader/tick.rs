@@ -12,9 +12,9 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use crate::engine::leader::{Context, Leader};
+use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Presence;
-use crate::engine::replication::leader::{Context, Leader};
-use crate::engine::replication::progress::{Progress, ProgressState};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
 use crate::entry::Index;
