@@ -26,12 +26,14 @@ mod memory;
 mod progress;
 mod quiesce;
 mod read;
+mod receive;
 mod reconfigure;
 mod replication;
 mod schemas;
 mod snapshot;
 mod status;
 mod timer;
+mod write;
 
 use std::time::{Duration, Instant};
 
@@ -58,17 +60,16 @@ use election::transfer::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
 use leader::Leader;
-use leader::tick::StallBackoff;
+use leader::step_down::StallBackoff;
 use log::Log;
 use log::clock::LogClock;
 use log::writes::{HeldReply, Writes};
 use membership::Removal;
 use membership::change::PendingChange;
-use membership::identity::Joining;
+use membership::join::Joining;
 use quiesce::Activity;
 use read::PendingRead;
 use read::lease::Promise;
-use replication::follower::LeaderContact;
 use schemas::SchemaGate;
 pub(crate) use schemas::Verdict;
 use snapshot::Snapshots;
@@ -175,6 +176,16 @@ enum Role<C: TypeConfig> {
     Candidate(Campaign<C>),
     Leader(Box<Leader<C>>),
 }
+
+/// A follower's latest contact with its leader.
+#[derive(Clone, Copy, Debug)]
+struct LeaderContact<C: TypeConfig> {
+    leader: C::NodeId,
+    /// When the leader's latest message arrived.
+    at: Instant,
+}
+
+fingerprint!(LeaderContact<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// Starts a follower from the recovered state. The first leader of a [split-off](crate::AppliedState::split_off) group

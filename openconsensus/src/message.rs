@@ -18,7 +18,7 @@ use crate::membership::MembershipChange;
 use crate::type_config::TypeConfig;
 
 pub use compare::{Compare, DigestStatus};
-pub use quiesce::{Between, Rest};
+pub use quiesce::Rest;
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
 pub use transfer::{TransferAnswer, TransferRefusal};
 pub use write::{Condition, WriteAnswer};
@@ -43,6 +43,24 @@ pub struct Message<C: TypeConfig> {
     pub term: Term,
     /// The payload.
     pub body: Body<C>,
+}
+
+/// The route of a message between hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(
+    feature = "serde",
+    serde(bound(
+        serialize = "C::NodeId: serde::Serialize",
+        deserialize = "C::NodeId: serde::Deserialize<'de>"
+    ))
+)]
+#[doc(alias = "Route")]
+pub struct Between<C: TypeConfig> {
+    /// The node that sends it.
+    pub from: C::NodeId,
+    /// The node that it is for.
+    pub to: C::NodeId,
 }
 
 /// The payload of a [`Message`].

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::engine::leader::Requester;
-use crate::engine::replication::follower::LeaderContact;
 use crate::engine::timer::Timer;
-use crate::engine::{Dirty, Engine, Reply, RequestId, Role, WriteHold, fingerprint, millis};
+use crate::engine::{Dirty, Engine, LeaderContact, Reply, RequestId, Role, fingerprint, millis};
 use crate::entries::Entries;
 use crate::entry::Term;
 use crate::error::{ChangeMembershipError, JoinError};
@@ -19,22 +18,22 @@ const REASON: u64 = 1 << 63;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Forwarded<C: TypeConfig> {
-    pub(in crate::engine) request: RequestId,
+pub(super) struct Forwarded<C: TypeConfig> {
+    pub(super) request: RequestId,
     /// The id in the request and its response.
     number: u64,
     term: Term,
     /// When the request or its response is considered lost.
     deadline: Instant,
     /// The reply for the client if no response arrives.
-    pub(in crate::engine) timeout_reply: Reply<C>,
+    pub(super) timeout_reply: Reply<C>,
     /// The schema version of a write, if its callers are to learn why the leader rejects it.
     version: Option<u32>,
 }
 
 /// The highest request number that the leader has received from each process of one peer.
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct ForwardedSeen {
+pub(super) struct ForwardedSeen {
     latest: BTreeMap<u64, u64>,
 }
 
@@ -45,7 +44,7 @@ fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; no
 impl<C: TypeConfig> Engine<C> {
     /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
     /// learn the outcome.
-    pub(in crate::engine) fn forwarding_target(&self) -> Option<C::NodeId> {
+    pub(super) fn forwarding_target(&self) -> Option<C::NodeId> {
         let Role::Follower(Some(LeaderContact { leader, .. })) = self.role else { return None };
         let is_wanted = self.config.forward_writes && self.log.membership().is_member(self.id);
         is_wanted.then_some(leader)
@@ -53,12 +52,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Registers a request to forward, and returns its number. It is never retried: without a response this node cannot
     /// know whether the leader has executed it, and a retry could execute it twice.
-    pub(in crate::engine) fn forward(
-        &mut self,
-        now: Instant,
-        request: RequestId,
-        timeout_reply: Reply<C>,
-    ) -> u64 {
+    pub(super) fn forward(&mut self, now: Instant, request: RequestId, timeout_reply: Reply<C>) -> u64 {
         let (number, deadline) = (self.next_id(), now + millis(self.config.tuning.read_timeout_ms));
         self.timers.set_earlier(Timer::Write, deadline);
         self.dirty = Dirty::All;
@@ -74,7 +68,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Removes the forwarded request with this number, if it still awaits a response.
-    pub(in crate::engine) fn take_forwarded(&mut self, number: u64) -> Option<RequestId> {
+    pub(super) fn take_forwarded(&mut self, number: u64) -> Option<RequestId> {
         let position = self.forwarded.iter().position(|forwarded| forwarded.number == number)?;
         Some(self.forwarded.remove(position).request)
     }
@@ -83,7 +77,7 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// The network may duplicate and reorder requests, so the leader executes only one whose number is higher than all
     /// before it. No request is executed twice, and a client's writes keep their order.
-    pub(in crate::engine) fn is_new_request(&mut self, from: C::NodeId, process: u64, number: u64) -> bool {
+    pub(super) fn is_new_request(&mut self, from: C::NodeId, process: u64, number: u64) -> bool {
         // A node that is not the leader must not respond with a rejection: it may have executed another copy while it
         // led.
         let Role::Leader(leader) = &mut self.role else { return false };
@@ -93,7 +87,7 @@ impl<C: TypeConfig> Engine<C> {
         is_new
     }
 
-    pub(in crate::engine) fn forward_write(
+    pub(super) fn forward_write(
         &mut self,
         now: Instant,
         request: RequestId,
@@ -110,7 +104,7 @@ impl<C: TypeConfig> Engine<C> {
         self.send(leader, Body::WriteRequest { process, number, condition, commands: commands.into() });
     }
 
-    pub(in crate::engine) fn on_write_request(
+    pub(super) fn on_write_request(
         &mut self,
         from: C::NodeId,
         process: u64,
@@ -126,41 +120,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
-    #[inline]
-    pub(in crate::engine) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
-        let answer = match requester {
-            Requester::Peer { .. } if self.write_hold() == Some(WriteHold::Founding) => {
-                WriteAnswer::NotLeader
-            }
-            Requester::Peer { .. } | Requester::Local(_) => self.append_commands(commands),
-        };
-        if let Requester::Peer { peer, .. } = requester
-            && let Some((leader, cx)) = self.leading()
-        {
-            leader.expedite_commit(peer, cx.log.last().index);
-        }
-        self.respond_to_write(requester, answer);
-    }
-
-    #[inline]
-    pub(in crate::engine) fn respond_to_write(&mut self, requester: Requester<C>, answer: WriteAnswer) {
-        match requester {
-            Requester::Local(request) => self.reply_to_write(request, answer),
-            Requester::Peer { peer, id: number } => self.send(peer, Body::WriteResponse { number, answer }),
-        }
-    }
-
     /// Rejects a write for its schema version. `WriteAnswer` is exhaustive, so the reason travels ahead in a message of its own. A peer
     /// that misses or ignores it refers its callers to this leader.
-    pub(in crate::engine) fn reject_forwarded_write(&mut self, peer: C::NodeId, number: u64, reason: String) {
+    pub(super) fn reject_forwarded_write(&mut self, peer: C::NodeId, number: u64, reason: String) {
         let error = ChangeMembershipError::Join(JoinError::Refused { id: self.id, reason });
         self.send(peer, Body::ChangeResponse { number: number | REASON, answer: Err(error.into()) });
         self.send(peer, Body::WriteResponse { number, answer: WriteAnswer::NotLeader });
     }
 
     /// Handles a `ChangeResponse` that matches no membership change.
-    pub(in crate::engine) fn on_rejection_reason(&mut self, number: u64, error: ChangeMembershipError<C>) {
+    pub(super) fn on_rejection_reason(&mut self, number: u64, error: ChangeMembershipError<C>) {
         if let ChangeMembershipError::Join(JoinError::Refused { reason, .. }) = error
             && let Some(forwarded) =
                 self.forwarded.iter().find(|forwarded| forwarded.number | REASON == number)
@@ -171,18 +140,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(in crate::engine) fn reply_to_write(&mut self, request: RequestId, answer: WriteAnswer) {
-        let reply = match answer {
-            WriteAnswer::Appended { first } => Reply::Appended { first },
-            WriteAnswer::Busy { bytes, limit } => Reply::Busy { bytes, limit },
-            WriteAnswer::Outdated { term, last } => Reply::Outdated { term, last },
-            WriteAnswer::NotLeader => Reply::NotLeader { leader: self.next_leader_hint() },
-        };
-        self.reply(request, reply);
-    }
-
     /// Expires the forwarded requests whose term has ended or whose deadline has passed.
-    pub(in crate::engine) fn expire_forwarded(&mut self, now: Instant) {
+    pub(super) fn expire_forwarded(&mut self, now: Instant) {
         if self.forwarded.is_empty() {
             return;
         }

@@ -3,7 +3,9 @@
 //! Modules such as `replication`, `read` and `membership` add their own methods to [`Leader`]. These reach the
 //! remainder of the engine through a [`Context`].
 
-pub(super) mod tick;
+mod rounds;
+pub(super) mod step_down;
+mod tick;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -12,58 +14,59 @@ use crate::config::ValidConfig;
 use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::forward::ForwardedSeen;
-use crate::engine::leader::tick::{CommitStall, RoundTimes};
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
+use crate::engine::progress::ProgressState;
 use crate::engine::progress::peers::Peers;
-use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Checkpoint;
 use crate::engine::read::LeaderRead;
 use crate::engine::snapshot::Snapshots;
 use crate::engine::timer::Timer;
-use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect, WriteHold};
+use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect};
 use crate::entries::NewEntries;
 use crate::entry::{Entry, Index, LogId, Payload, Term};
 use crate::leadership::LeadershipEvent;
 use crate::membership::Membership;
-use crate::message::{Body, Condition, Message, WriteAnswer};
+use crate::message::{Body, Message};
 use crate::metrics::Counters;
-use crate::session::Commands;
 use crate::type_config::TypeConfig;
+
+use rounds::RoundTimes;
+use step_down::CommitStall;
 
 /// The state that exists only while a node leads.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Leader<C: TypeConfig> {
+pub(super) struct Leader<C: TypeConfig> {
     /// The progress of every other member, and of recently removed nodes.
-    pub(in crate::engine) peers: Peers<C::NodeId>,
+    pub(super) peers: Peers<C::NodeId>,
     /// The index of the first entry of this term. Earlier entries are never committed by counting replicas.
-    pub(in crate::engine) term_start: Index,
+    pub(super) term_start: Index,
     /// The number of the latest heartbeat round.
-    pub(in crate::engine) round: u64,
+    pub(super) round: u64,
     /// When recent heartbeat rounds were sent.
-    pub(in crate::engine) rounds: RoundTimes,
+    pub(super) rounds: RoundTimes,
     /// When this leadership began, or its timeouts were last reconfigured.
-    pub(in crate::engine) since: Instant,
+    pub(super) since: Instant,
     /// This leader was elected in a leadership transfer.
-    pub(in crate::engine) is_by_transfer: bool,
+    pub(super) is_by_transfer: bool,
     /// Detects that replication to a quorum makes no progress.
-    pub(in crate::engine) commit_stall: CommitStall,
+    pub(super) commit_stall: CommitStall,
     /// Reads that await confirmation, in the order of their heartbeat rounds.
-    pub(in crate::engine) reads: VecDeque<LeaderRead<C>>,
+    pub(super) reads: VecDeque<LeaderRead<C>>,
     /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
-    pub(in crate::engine) is_lease_revoked: bool,
-    pub(in crate::engine) transfer: Option<Transfer<C>>,
+    pub(super) is_lease_revoked: bool,
+    pub(super) transfer: Option<Transfer<C>>,
     /// The latest rejected transfer request of each peer.
-    pub(in crate::engine) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
+    pub(super) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
     /// Deduplicates the requests that peers forward.
-    pub(in crate::engine) forwarded_seen: BTreeMap<C::NodeId, ForwardedSeen>,
+    pub(super) forwarded_seen: BTreeMap<C::NodeId, ForwardedSeen>,
     /// The membership entry from which `peers` was built.
-    pub(in crate::engine) peers_membership: LogId,
+    pub(super) peers_membership: LogId,
     /// The heartbeat round at the latest wake-up. Quiesce requests up to this round are void.
-    pub(in crate::engine) woken_in: u64,
-    pub(in crate::engine) checkpoint: Option<Checkpoint>,
-    pub(in crate::engine) deferred_changes: Vec<DeferredChange<C>>,
+    pub(super) woken_in: u64,
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) deferred_changes: Vec<DeferredChange<C>>,
 }
 
 fingerprint! { Leader<C> {
@@ -76,7 +79,7 @@ fingerprint! { Leader<C> {
 
 /// The origin of a request to the leader, which determines where the response goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum Requester<C: TypeConfig> {
+pub(super) enum Requester<C: TypeConfig> {
     /// A client of this node.
     Local(RequestId),
     /// A client of `peer`, which has forwarded the request under this id.
@@ -96,48 +99,48 @@ impl<C: TypeConfig> Fingerprinted<C> for Requester<C> {
 }
 
 /// The parts of the engine that the methods of [`Leader`] use, borrowed together with the leader.
-pub(in crate::engine) struct Context<'a, C: TypeConfig> {
+pub(super) struct Context<'a, C: TypeConfig> {
     /// This node.
-    pub(in crate::engine) id: C::NodeId,
-    pub(in crate::engine) term: Term,
-    pub(in crate::engine) config: &'a ValidConfig,
-    pub(in crate::engine) log: &'a mut Log<C>,
+    pub(super) id: C::NodeId,
+    pub(super) term: Term,
+    pub(super) config: &'a ValidConfig,
+    pub(super) log: &'a mut Log<C>,
     clock: &'a LogClock,
-    pub(in crate::engine) snapshots: &'a Snapshots<C>,
-    pub(in crate::engine) counters: &'a mut Counters,
-    pub(in crate::engine) effects: &'a mut Outbox<C>,
+    pub(super) snapshots: &'a Snapshots<C>,
+    pub(super) counters: &'a mut Counters,
+    pub(super) effects: &'a mut Outbox<C>,
     last_id: &'a mut u64,
 }
 
 impl<C: TypeConfig> Context<'_, C> {
     #[inline]
-    pub(in crate::engine) fn send(&mut self, to: C::NodeId, body: Body<C>) {
+    pub(super) fn send(&mut self, to: C::NodeId, body: Body<C>) {
         self.effects.messages.push((to, Message::new(self.term, body)));
     }
 
-    pub(in crate::engine) fn reply(&mut self, request: RequestId, reply: Reply<C>) {
+    pub(super) fn reply(&mut self, request: RequestId, reply: Reply<C>) {
         self.effects.replies.push((request, reply));
     }
 
     /// Allocates a unique id.
-    pub(in crate::engine) fn next_id(&mut self) -> u64 {
+    pub(super) fn next_id(&mut self) -> u64 {
         *self.last_id += 1;
         *self.last_id
     }
 
     /// The last committed entry.
-    pub(in crate::engine) fn commit(&self) -> LogId {
+    pub(super) fn commit(&self) -> LogId {
         self.log.log_id_at(self.log.committed()).expect("the commit index is in the log")
     }
 
-    pub(in crate::engine) fn append_one(&mut self, payload: Payload<C>) -> LogId {
+    pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
         self.append([payload]);
         self.log.last()
     }
 
     /// Appends entries in batches of at most `append_bytes_max`. A reference to one entry, say from a peer's send
     /// queue, keeps its whole batch in memory.
-    fn append(&mut self, payloads: impl IntoIterator<Item = Payload<C>>) {
+    pub(super) fn append(&mut self, payloads: impl IntoIterator<Item = Payload<C>>) {
         let (term, first, time) = (self.term, self.log.last().index + 1, self.clock.time());
         let payloads = payloads.into_iter();
         let count = payloads.size_hint().0;
@@ -177,53 +180,17 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// The highest index that is durable on a quorum, given each peer's index by `matched`.
-    ///
-    /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a quorum of
-    /// followers can commit an entry before the leader has fsynced it (thesis 10.2.1).
-    pub(in crate::engine) fn quorum_matched(
-        &self,
-        cx: &Context<'_, C>,
-        matched: impl Fn(&Progress) -> Index,
-    ) -> Index {
-        cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
-            _ if id == cx.id => cx.log.stable(),
-            // The store that acknowledged those entries is lost or unreachable.
-            Some(progress) if progress.wrong_store.is_some() => 0,
-            Some(progress) => matched(progress),
-            None => 0,
-        })
-    }
-
     /// Whether a read, a transfer or a step of a membership change is pending.
-    pub(in crate::engine) fn has_requests(&self, membership: &Membership<C>) -> bool {
+    pub(super) fn has_requests(&self, membership: &Membership<C>) -> bool {
         let is_changing =
             membership.is_joint() || !membership.goal().is_empty() || !self.deferred_changes.is_empty();
         is_changing || !self.reads.is_empty() || self.transfer.is_some()
-    }
-
-    /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.
-    pub(in crate::engine) fn may_commit(&self, log: &Log<C>) -> bool {
-        self.peers.values().any(|peer| log.committed() < peer.matched())
-            || log.membership().voters().len() == 1
-    }
-
-    pub(in crate::engine) fn advance_commit(&self, cx: &mut Context<'_, C>) {
-        if !self.may_commit(cx.log) {
-            return;
-        }
-        let index = self.quorum_matched(cx, Progress::matched);
-        // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them
-        // (thesis 3.6.2).
-        if cx.log.committed() < index && self.term_start <= index {
-            cx.log.commit_to(index);
-        }
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader state and its context, if this node is the leader.
-    pub(in crate::engine) fn leading(&mut self) -> Option<(&mut Leader<C>, Context<'_, C>)> {
+    pub(super) fn leading(&mut self) -> Option<(&mut Leader<C>, Context<'_, C>)> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let context = Context {
             id: self.id,
@@ -240,14 +207,14 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The leader state, if this node is the leader.
-    pub(in crate::engine) fn as_leader(&self) -> Option<&Leader<C>> {
+    pub(super) fn as_leader(&self) -> Option<&Leader<C>> {
         match &self.role {
             Role::Leader(leader) => Some(leader),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
         }
     }
 
-    pub(in crate::engine) fn become_leader(&mut self, now: Instant) {
+    pub(super) fn become_leader(&mut self, now: Instant) {
         let Role::Candidate(campaign) = &self.role else { panic!("only a candidate can be elected") };
         let (started_at, voters, predecessor) =
             (campaign.started_at, campaign.granted.clone(), campaign.predecessor);
@@ -276,7 +243,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Ends the leadership: fails or requeues the pending requests, and cancels snapshot transfers.
-    pub(in crate::engine) fn end_leadership(&mut self) {
+    pub(super) fn end_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.role, Role::Follower(None)) else { return };
         self.effects.leadership.push(LeadershipEvent::Stopped { term: self.term });
         self.timers.stop(Timer::Tick);
@@ -297,58 +264,9 @@ impl<C: TypeConfig> Engine<C> {
         self.requeue_reads(leader.reads);
     }
 
-    pub(in crate::engine) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {
-        if let Some(leader) = self.forwarding_target() {
-            return self.forward_write(now, request, commands, leader);
-        }
-        self.submit_write(Requester::Local(request), commands);
-    }
-
-    /// Appends client commands, if this node is the leader, accepts writes, and their precondition holds.
-    pub(in crate::engine) fn append_commands(&mut self, commands: Commands<C>) -> WriteAnswer {
-        let hold = self.write_hold();
-        if let Some(WriteHold::Uncommitted { bytes }) = hold {
-            return WriteAnswer::Busy { bytes, limit: self.config.uncommitted_bytes_max };
-        }
-        let Some((_, mut cx)) = self.leading().filter(|_| hold != Some(WriteHold::Transfer)) else {
-            return WriteAnswer::NotLeader;
-        };
-        let (term, last) = (cx.term, cx.log.last().index);
-        let is_satisfied = match commands.condition() {
-            None => true,
-            Some(Condition::Term(wanted)) => wanted == term,
-            Some(Condition::NothingAfter(index)) => last <= index,
-        };
-        if !is_satisfied {
-            return WriteAnswer::Outdated { term, last };
-        }
-        cx.counters.commands_appended += commands.len() as u64;
-        cx.append(commands.into_payloads());
-        WriteAnswer::Appended { first: LogId { term, index: last + 1 } }
-    }
-
-    /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
-    /// a leadership transfer, and `Busy` while too many bytes are uncommitted.
-    pub fn write_hold(&self) -> Option<WriteHold> {
-        if self.transfer_target().is_some() || self.awaits_next_leader() || self.is_waking() {
-            return Some(WriteHold::Transfer);
-        }
-        let first = self.log.membership_at();
-        if first.log_id.index == 1 && !first.membership.goal().is_empty() {
-            let takes_writes = self.as_leader().is_some() || self.forwarding_target().is_some();
-            return takes_writes.then_some(WriteHold::Founding);
-        }
-        self.as_leader()?;
-        if self.log.sizes().all() < self.config.uncommitted_bytes_max {
-            return None;
-        }
-        let bytes = self.log.uncommitted_bytes();
-        (self.config.uncommitted_bytes_max <= bytes).then_some(WriteHold::Uncommitted { bytes })
-    }
-
     /// Does all work that follows from the leader's state. It is level-triggered, so no event handler has to request
     /// it. Periodic work is in [`tick`](Self::tick).
-    pub(in crate::engine) fn lead(&mut self, now: Instant) {
+    pub(super) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
         let is_quiesced = self.is_resting();
         let Some((leader, mut cx)) = self.leading() else { return };

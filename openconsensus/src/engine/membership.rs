@@ -5,6 +5,7 @@
 
 pub(super) mod change;
 pub(super) mod identity;
+pub(super) mod join;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
-use crate::engine::quiesce::Presence;
 use crate::engine::{fingerprint, millis};
 use crate::entry::Index;
 use crate::identity::ClusterId;
@@ -29,7 +28,7 @@ const DOUBLINGS_MAX: u32 = 4;
 ///
 /// Invariant: `matched < next`, and `matched` never decreases.
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct Progress {
+pub(super) struct Progress {
     matched: Index,
     next: Index,
     state: ProgressState,
@@ -39,39 +38,39 @@ pub(in crate::engine) struct Progress {
     /// old, so it does not prove that the peer is alive.
     sent: Index,
     /// The latest time at which the peer was certainly alive: the send time of a message to which it has responded.
-    pub(in crate::engine) contact: Option<Instant>,
+    pub(super) contact: Option<Instant>,
     /// The network has reported the peer as unreachable, and it has not responded to a heartbeat since.
-    pub(in crate::engine) is_unreachable: bool,
+    pub(super) is_unreachable: bool,
     /// The congestion window, in appends. It drops to 1 when an append is lost or reordered, and grows by 1 with each
     /// acknowledgement. That keeps a reordering network from being flooded with appends that the peer must reject.
     window: u64,
     /// The last index of the oldest append that was in flight at the previous heartbeat.
     oldest: Option<Index>,
     /// The latest heartbeat round that the peer has acknowledged.
-    pub(in crate::engine) acked_round: u64,
+    pub(super) acked_round: u64,
     /// When the peer's lease promise expires, on the leader's clock.
-    pub(in crate::engine) lease_until: Option<Instant>,
+    pub(super) lease_until: Option<Instant>,
     /// The latest commit index sent to the peer.
-    pub(in crate::engine) commit_sent: Index,
+    pub(super) commit_sent: Index,
     /// The commit index that the peer has acknowledged by quiescing.
-    pub(in crate::engine) commit_acked: Index,
+    pub(super) commit_acked: Index,
     /// Commits up to here are sent without delay.
-    pub(in crate::engine) commit_awaited: Index,
+    pub(super) commit_awaited: Index,
     /// The log read in flight for this peer, if it needs entries that are no longer in memory.
-    pub(in crate::engine) log_read: Option<LogReadId>,
+    pub(super) log_read: Option<LogReadId>,
     /// The end of the back-off after a loss. No entries or snapshots are sent before then.
-    pub(in crate::engine) not_before: Option<Instant>,
+    pub(super) not_before: Option<Instant>,
     /// The number of consecutive losses.
     failures: u32,
     /// The peer's election timeout, once it has reported it.
-    pub(in crate::engine) election_timeout_ms: Option<u64>,
+    pub(super) election_timeout_ms: Option<u64>,
     /// Set while a store other than the member's responds under this node id.
-    pub(in crate::engine) wrong_store: Option<WrongStore>,
-    pub(in crate::engine) presence: Presence,
+    pub(super) wrong_store: Option<WrongStore>,
+    pub(super) presence: Presence,
     /// Until when host heartbeats counted as evidence of life, the last time that the peer was quiesced.
-    pub(in crate::engine) host_alive_until: Option<Instant>,
+    pub(super) host_alive_until: Option<Instant>,
     /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
-    pub(in crate::engine) removal_deadline: Option<Instant>,
+    pub(super) removal_deadline: Option<Instant>,
 }
 
 fingerprint! { Progress {
@@ -83,7 +82,7 @@ fingerprint! { Progress {
 } }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::engine) enum ProgressState {
+pub(super) enum ProgressState {
     /// The leader searches for the index where the logs match, with one append in flight at a time.
     #[default]
     Probe,
@@ -91,6 +90,28 @@ pub(in crate::engine) enum ProgressState {
     Replicate,
     /// Only the snapshot `id` is being sent. Meanwhile the log must keep the entries after `pending`.
     Snapshot { id: SnapshotId, pending: Index },
+}
+
+/// A peer's quiescence state. The peers of an awake leader are in the first two states, those of a quiesced leader in
+/// the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Presence {
+    #[default]
+    Awake,
+    /// The peer has accepted a quiesce request, and the leader awaits other peers.
+    Accepted,
+    /// The peer is quiesced. Its host's heartbeats count as evidence that it is alive.
+    Quiesced,
+    /// The peer is unresponsive. It gets probes instead of entries.
+    Absent,
+    /// Absent, and not probed: the driver will report the return of its host.
+    HostDown,
+}
+
+impl Presence {
+    pub(super) fn is_absent(self) -> bool {
+        matches!(self, Self::Absent | Self::HostDown)
+    }
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -109,67 +130,67 @@ struct InflightAppend {
 
 /// A store that responds under a member's node id, but is not the store that the membership names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::engine) struct WrongStore {
+pub(super) struct WrongStore {
     /// Its cluster, if that differs: then the member's address is wrong. Otherwise the member has lost its data.
-    pub(in crate::engine) cluster: Option<ClusterId>,
+    pub(super) cluster: Option<ClusterId>,
     /// The current heartbeat round when the mismatch was detected.
-    pub(in crate::engine) round: u64,
+    pub(super) round: u64,
 }
 
 /// What the leader learns from an acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::engine) struct Matched {
+pub(super) struct Matched {
     /// A snapshot that the peer no longer needs.
-    pub(in crate::engine) obsolete: Option<SnapshotId>,
+    pub(super) obsolete: Option<SnapshotId>,
     /// The peer has received a message that was sent in this heartbeat round or later.
-    pub(in crate::engine) acked_in_round: Option<u64>,
+    pub(super) acked_in_round: Option<u64>,
 }
 
 impl Progress {
     /// The progress of a peer about which nothing is known, as at the start of each term. Probing starts at `last`, the
     /// end of the log. Entries up to `sent` may have been sent to the peer before.
-    pub(in crate::engine) fn new(last: Index, sent: Index) -> Self {
+    pub(super) fn new(last: Index, sent: Index) -> Self {
         Self { next: last + 1, sent, window: u64::MAX, ..Self::default() }
     }
 
-    pub(in crate::engine) fn matched(&self) -> Index {
+    pub(super) fn matched(&self) -> Index {
         self.matched
     }
 
-    pub(in crate::engine) fn next(&self) -> Index {
+    pub(super) fn next(&self) -> Index {
         self.next
     }
 
-    pub(in crate::engine) fn state(&self) -> &ProgressState {
+    pub(super) fn state(&self) -> &ProgressState {
         &self.state
     }
 
     /// Whether a snapshot is being sent, and the previous attempt did not fail.
-    pub(in crate::engine) fn awaits_snapshot(&self) -> bool {
+    pub(super) fn awaits_snapshot(&self) -> bool {
         self.failures == 0 && matches!(self.state, ProgressState::Snapshot { .. })
     }
 
     /// The time of the latest evidence that the peer is alive: its own response, or its host's heartbeat while it was
     /// quiesced.
-    pub(in crate::engine) fn alive_at(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn alive_at(&self, now: Instant) -> Option<Instant> {
         if self.presence == Presence::Quiesced { Some(now) } else { self.contact.max(self.host_alive_until) }
     }
 
     /// Whether there is evidence that the peer was alive within the last `ms`.
-    pub(in crate::engine) fn is_alive_within(&self, ms: u64, now: Instant) -> bool {
+    pub(super) fn is_alive_within(&self, ms: u64, now: Instant) -> bool {
         self.alive_at(now).is_some_and(|at| now < at + millis(ms))
     }
 
-    pub(in crate::engine) fn shrink_to_fit(&mut self) {
+    pub(super) fn shrink_to_fit(&mut self) {
         self.inflight.appends.shrink_to_fit();
     }
 
     /// Whether the peer itself has responded to a message sent within the last `ms`.
-    pub(in crate::engine) fn has_responded_within(&self, ms: u64, now: Instant) -> bool {
+    pub(super) fn has_responded_within(&self, ms: u64, now: Instant) -> bool {
         self.contact.is_some_and(|contact| now < contact + millis(ms))
     }
 
-    pub(in crate::engine) fn name(&self) -> ProgressName {
+    pub(super) fn name(&self) -> ProgressName {
         match self.state {
             ProgressState::Probe => ProgressName::Probe,
             ProgressState::Replicate => ProgressName::Replicate,
@@ -177,17 +198,17 @@ impl Progress {
         }
     }
 
-    pub(in crate::engine) fn inflight_appends(&self) -> u64 {
+    pub(super) fn inflight_appends(&self) -> u64 {
         self.inflight.appends.len() as u64
     }
 
-    pub(in crate::engine) fn inflight_bytes(&self) -> u64 {
+    pub(super) fn inflight_bytes(&self) -> u64 {
         self.inflight.bytes
     }
 
     /// How many bytes of entries the next append may carry, or `None` if replication is paused.
     #[inline]
-    pub(in crate::engine) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
+    pub(super) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
         let appends_max = match self.state {
             ProgressState::Probe => 1,
             ProgressState::Replicate => config.tuning.inflight_appends_max.min(self.window),
@@ -203,7 +224,7 @@ impl Progress {
 
     /// Records an append up to `last`, sent in `round`. An empty one is not tracked while others are in flight.
     #[inline]
-    pub(in crate::engine) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
+    pub(super) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
         assert!(
             !matches!(self.state, ProgressState::Snapshot { .. }),
             "append sent during a snapshot transfer"
@@ -223,7 +244,7 @@ impl Progress {
 
     /// Whether an append may be lost: it was in flight at the previous heartbeat, and still is. A probe is overdue at
     /// every heartbeat. Call this once per heartbeat, and send an empty append if it returns `true`.
-    pub(in crate::engine) fn is_overdue(&mut self) -> bool {
+    pub(super) fn is_overdue(&mut self) -> bool {
         let oldest = self.inflight.appends.front().map(|sent| sent.last);
         let is_old = std::mem::replace(&mut self.oldest, oldest) == oldest;
         oldest.is_some() && (is_old || self.state == ProgressState::Probe)
@@ -231,7 +252,7 @@ impl Progress {
 
     /// Records that the peer's log durably matches the leader's up to `matched`.
     #[inline]
-    pub(in crate::engine) fn on_matched(&mut self, matched: Index, purged: Index) -> Matched {
+    pub(super) fn on_matched(&mut self, matched: Index, purged: Index) -> Matched {
         if self.matched < matched {
             self.matched = matched;
             self.failures = 0;
@@ -260,13 +281,13 @@ impl Progress {
     }
 
     /// Returns to probing after a snapshot was lost or rejected, and backs off.
-    pub(in crate::engine) fn snapshot_failed(&mut self, now: Instant, retry_ms: u64) {
+    pub(super) fn snapshot_failed(&mut self, now: Instant, retry_ms: u64) {
         self.back_off(now, retry_ms);
         self.probe();
     }
 
     /// Pauses replication for `retry_ms`, doubled with each consecutive failure.
-    pub(in crate::engine) fn back_off(&mut self, now: Instant, retry_ms: u64) {
+    pub(super) fn back_off(&mut self, now: Instant, retry_ms: u64) {
         self.not_before = Some(now + millis(retry_ms << self.failures));
         self.failures = (self.failures + 1).min(DOUBLINGS_MAX);
     }
@@ -280,7 +301,7 @@ impl Progress {
 
     /// Handles the rejection of an append whose previous index was `rejected`. Returns whether the leader must probe
     /// further back, which it need not for a stale rejection.
-    pub(in crate::engine) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
+    pub(super) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
         // The rejection is stale, or the peer has lost data. The next heartbeat detects the latter.
         if rejected <= self.matched {
             return false;
@@ -300,18 +321,18 @@ impl Progress {
     }
 
     /// Starts probing, with `next` as the first entry to send.
-    pub(in crate::engine) fn probe_from(&mut self, next: Index) {
+    pub(super) fn probe_from(&mut self, next: Index) {
         self.state = ProgressState::Probe;
         self.inflight = Inflight::default();
         self.next = next.max(self.matched + 1);
     }
 
     /// Starts probing from the last acknowledged entry.
-    pub(in crate::engine) fn probe(&mut self) {
+    pub(super) fn probe(&mut self) {
         self.probe_from(self.matched + 1);
     }
 
-    pub(in crate::engine) fn snapshot(&mut self, id: SnapshotId, pending: Index) {
+    pub(super) fn snapshot(&mut self, id: SnapshotId, pending: Index) {
         self.state = ProgressState::Snapshot { id, pending };
         self.inflight = Inflight::default();
     }

@@ -19,10 +19,10 @@ use std::time::Instant;
 use crate::message::{Body, Message, Rest};
 use crate::type_config::TypeConfig;
 
+use super::progress::Presence;
 use super::{Engine, Input, Role, fingerprint};
 
 pub(super) use duty::Checkpoint;
-pub(super) use leader::Presence;
 
 /// The quiescence state of a node.
 #[derive(Clone, Copy, Debug)]

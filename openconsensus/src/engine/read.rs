@@ -12,9 +12,8 @@ use crate::type_config::TypeConfig;
 
 use super::fingerprint::fingerprint;
 use super::leader::{Context, Leader, Requester};
-use super::replication::follower::LeaderContact;
 use super::timer::Timer;
-use super::{Engine, Reply, RequestId, Role, millis};
+use super::{Engine, LeaderContact, Reply, RequestId, Role, millis};
 
 /// A local read on a node that is not the leader. It waits for a leader, or for the leader's response.
 #[derive(Clone, Debug)]

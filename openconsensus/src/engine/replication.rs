@@ -1,5 +1,5 @@
 //! Log replication: sending entries to followers, appending them there, and advancing the commit index.
 
 mod commit;
-pub(super) mod follower;
+mod follower;
 mod send;

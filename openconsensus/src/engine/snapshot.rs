@@ -1,6 +1,8 @@
 //! Snapshot policy and log compaction: when to build a snapshot, how to recover from a failed build or transfer, and
 //! how much of the log to purge.
 
+mod install;
+
 use std::time::Instant;
 
 use anyerror::AnyError;
@@ -11,10 +13,10 @@ use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
 use crate::type_config::TypeConfig;
 
-use super::apply::Installing;
 use super::progress::{Progress, ProgressState};
 use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
+use install::Installing;
 
 /// The back-off after a failed build. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 1000;

@@ -1,7 +1,6 @@
 //! The messages of quiescence, and host heartbeats.
 
 use crate::entry::LogId;
-use crate::type_config::TypeConfig;
 
 /// The quiescence protocol of a [`Host`](crate::Host). A quiesced group sends nothing until it has work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,22 +34,4 @@ pub enum Rest {
         /// A random id for this run of the host. A new one means that none of its nodes still leads or is quiesced.
         process: u64,
     },
-}
-
-/// The route of a message between hosts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(
-    feature = "serde",
-    serde(bound(
-        serialize = "C::NodeId: serde::Serialize",
-        deserialize = "C::NodeId: serde::Deserialize<'de>"
-    ))
-)]
-#[doc(alias = "Route")]
-pub struct Between<C: TypeConfig> {
-    /// The node that sends it.
-    pub from: C::NodeId,
-    /// The node that it is for.
-    pub to: C::NodeId,
 }

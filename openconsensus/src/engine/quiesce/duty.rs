@@ -8,14 +8,12 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::engine::leader::Leader;
-use crate::engine::progress::Progress;
+use crate::engine::progress::{Presence, Progress};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
 use crate::entry::Index;
 use crate::message::Body;
 use crate::type_config::TypeConfig;
-
-use super::Presence;
 
 /// The most urgent duty of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,33 +2,11 @@
 
 use std::time::Instant;
 
-use crate::engine::progress::Progress;
+use crate::engine::progress::{Presence, Progress};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
 use crate::entry::LogId;
 use crate::type_config::TypeConfig;
-
-/// A peer's quiescence state. The peers of an awake leader are in the first two states, those of a quiesced leader in
-/// the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::engine) enum Presence {
-    #[default]
-    Awake,
-    /// The peer has accepted a quiesce request, and the leader awaits other peers.
-    Accepted,
-    /// The peer is quiesced. Its host's heartbeats count as evidence that it is alive.
-    Quiesced,
-    /// The peer is unresponsive. It gets probes instead of entries.
-    Absent,
-    /// Absent, and not probed: the driver will report the return of its host.
-    HostDown,
-}
-
-impl Presence {
-    pub(in crate::engine) fn is_absent(self) -> bool {
-        matches!(self, Self::Absent | Self::HostDown)
-    }
-}
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether this leader sends quiesce requests instead of heartbeats. With leases it first stays awake for an

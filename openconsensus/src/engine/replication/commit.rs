@@ -1,8 +1,10 @@
-//! When a leader announces its commit index.
+//! How a leader advances its commit index, and when it announces it.
 
 use std::time::{Duration, Instant};
 
-use crate::engine::leader::Leader;
+use crate::engine::leader::{Context, Leader};
+use crate::engine::log::Log;
+use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, millis};
 use crate::entry::Index;
@@ -10,6 +12,42 @@ use crate::message::Body;
 use crate::type_config::TypeConfig;
 
 impl<C: TypeConfig> Leader<C> {
+    /// The highest index that is durable on a quorum, given each peer's index by `matched`.
+    ///
+    /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a quorum of
+    /// followers can commit an entry before the leader has fsynced it (thesis 10.2.1).
+    pub(in crate::engine) fn quorum_matched(
+        &self,
+        cx: &Context<'_, C>,
+        matched: impl Fn(&Progress) -> Index,
+    ) -> Index {
+        cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
+            _ if id == cx.id => cx.log.stable(),
+            // The store that acknowledged those entries is lost or unreachable.
+            Some(progress) if progress.wrong_store.is_some() => 0,
+            Some(progress) => matched(progress),
+            None => 0,
+        })
+    }
+
+    /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.
+    pub(in crate::engine) fn may_commit(&self, log: &Log<C>) -> bool {
+        self.peers.values().any(|peer| log.committed() < peer.matched())
+            || log.membership().voters().len() == 1
+    }
+
+    pub(in crate::engine) fn advance_commit(&self, cx: &mut Context<'_, C>) {
+        if !self.may_commit(cx.log) {
+            return;
+        }
+        let index = self.quorum_matched(cx, Progress::matched);
+        // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them
+        // (thesis 3.6.2).
+        if cx.log.committed() < index && self.term_start <= index {
+            cx.log.commit_to(index);
+        }
+    }
+
     /// Announces the commit of `index` to `peer` without delay, because a client there is waiting for it.
     pub(in crate::engine) fn expedite_commit(&mut self, peer: C::NodeId, index: Index) {
         if let Some(progress) = self.peers.get_mut(&peer) {

@@ -1,0 +1,97 @@
+//! Client writes: a node forwards them to its leader, appends them, or rejects them.
+
+use std::time::Instant;
+
+use crate::entry::LogId;
+use crate::message::{Body, Condition, WriteAnswer};
+use crate::session::Commands;
+use crate::type_config::TypeConfig;
+
+use super::leader::Requester;
+use super::{Engine, Reply, RequestId, WriteHold};
+
+impl<C: TypeConfig> Engine<C> {
+    /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
+    /// a leadership transfer, and `Busy` while too many bytes are uncommitted.
+    pub fn write_hold(&self) -> Option<WriteHold> {
+        if self.transfer_target().is_some() || self.awaits_next_leader() || self.is_waking() {
+            return Some(WriteHold::Transfer);
+        }
+        let first = self.log.membership_at();
+        if first.log_id.index == 1 && !first.membership.goal().is_empty() {
+            let takes_writes = self.as_leader().is_some() || self.forwarding_target().is_some();
+            return takes_writes.then_some(WriteHold::Founding);
+        }
+        self.as_leader()?;
+        if self.log.sizes().all() < self.config.uncommitted_bytes_max {
+            return None;
+        }
+        let bytes = self.log.uncommitted_bytes();
+        (self.config.uncommitted_bytes_max <= bytes).then_some(WriteHold::Uncommitted { bytes })
+    }
+
+    pub(super) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {
+        if let Some(leader) = self.forwarding_target() {
+            return self.forward_write(now, request, commands, leader);
+        }
+        self.submit_write(Requester::Local(request), commands);
+    }
+
+    /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
+    #[inline]
+    pub(super) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
+        let answer = match requester {
+            Requester::Peer { .. } if self.write_hold() == Some(WriteHold::Founding) => {
+                WriteAnswer::NotLeader
+            }
+            Requester::Peer { .. } | Requester::Local(_) => self.append_commands(commands),
+        };
+        if let Requester::Peer { peer, .. } = requester
+            && let Some((leader, cx)) = self.leading()
+        {
+            leader.expedite_commit(peer, cx.log.last().index);
+        }
+        self.respond_to_write(requester, answer);
+    }
+
+    /// Appends client commands, if this node is the leader, accepts writes, and their precondition holds.
+    fn append_commands(&mut self, commands: Commands<C>) -> WriteAnswer {
+        let hold = self.write_hold();
+        if let Some(WriteHold::Uncommitted { bytes }) = hold {
+            return WriteAnswer::Busy { bytes, limit: self.config.uncommitted_bytes_max };
+        }
+        let Some((_, mut cx)) = self.leading().filter(|_| hold != Some(WriteHold::Transfer)) else {
+            return WriteAnswer::NotLeader;
+        };
+        let (term, last) = (cx.term, cx.log.last().index);
+        let is_satisfied = match commands.condition() {
+            None => true,
+            Some(Condition::Term(wanted)) => wanted == term,
+            Some(Condition::NothingAfter(index)) => last <= index,
+        };
+        if !is_satisfied {
+            return WriteAnswer::Outdated { term, last };
+        }
+        cx.counters.commands_appended += commands.len() as u64;
+        cx.append(commands.into_payloads());
+        WriteAnswer::Appended { first: LogId { term, index: last + 1 } }
+    }
+
+    #[inline]
+    pub(super) fn respond_to_write(&mut self, requester: Requester<C>, answer: WriteAnswer) {
+        match requester {
+            Requester::Local(request) => self.reply_to_write(request, answer),
+            Requester::Peer { peer, id: number } => self.send(peer, Body::WriteResponse { number, answer }),
+        }
+    }
+
+    pub(super) fn reply_to_write(&mut self, request: RequestId, answer: WriteAnswer) {
+        let reply = match answer {
+            WriteAnswer::Appended { first } => Reply::Appended { first },
+            WriteAnswer::Busy { bytes, limit } => Reply::Busy { bytes, limit },
+            WriteAnswer::Outdated { term, last } => Reply::Outdated { term, last },
+            WriteAnswer::NotLeader => Reply::NotLeader { leader: self.next_leader_hint() },
+        };
+        self.reply(request, reply);
+    }
+}
