@@ -1,4 +1,4 @@
-//! What must hold, looked at after every step of a node.
+//! The safety rules, checked after every step of a node.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::node::Node;
 use crate::state::{Event, Rule, State};
 use crate::system::System;
 
-/// What a step is compared with.
+/// A node's state before a step.
 pub(crate) struct Before {
     role: RoleName,
     term: Term,
@@ -27,7 +27,7 @@ impl Before {
         Self { role: node.engine.role(), ..Self::started(node) }
     }
 
-    /// A node that has just started.
+    /// The baseline for a node that has just started.
     pub(crate) fn started(node: &Node) -> Self {
         let at = node.engine.membership_at();
         Self {
@@ -45,7 +45,7 @@ impl Before {
 }
 
 impl System {
-    /// Looks at a node that has taken a step, and at what that means for the others.
+    /// Checks a node that has taken a step, both alone and against the others.
     pub(crate) fn check(&self, state: &mut State, id: u64, before: &Before) {
         self.check_leader(state, id, before);
         self.check_log(state, id);
@@ -62,13 +62,13 @@ impl System {
         if !node.view.covers(before.last) && node.view.purged.index < before.last.index {
             state.note(Event::Truncated);
         }
-        if self.is_blind(state) {
+        if self.is_violation_ignored(state) {
             state.violation = None;
         }
     }
 
-    fn is_blind(&self, state: &State) -> bool {
-        state.violation.as_ref().is_some_and(|violation| self.blind_to.contains(&violation.rule))
+    fn is_violation_ignored(&self, state: &State) -> bool {
+        state.violation.as_ref().is_some_and(|violation| self.ignored_rules.contains(&violation.rule))
     }
 
     fn check_leader(&self, state: &mut State, id: u64, before: &Before) {
@@ -89,7 +89,7 @@ impl System {
             let lost = lost.map(|(index, _)| index);
             if let Some(index) = lost {
                 state.violate(Rule::LeaderAppendOnly, || {
-                    format!("leader {id} of {term} gives up its entry {index}")
+                    format!("leader {id} of term {term} has dropped its entry {index}")
                 });
             }
             if before.membership != membership && is_joint {
@@ -101,15 +101,15 @@ impl System {
             return;
         }
         state.note(Event::Elected);
-        let seen = Arc::make_mut(&mut state.seen);
-        let known = *seen.leaders.entry(term).or_insert(id);
+        let history = Arc::make_mut(&mut state.history);
+        let known = *history.leaders.entry(term).or_insert(id);
         if known != id {
             state
                 .violate(Rule::ElectionSafety, || format!("nodes {known} and {id} both lead in term {term}"));
         }
     }
 
-    /// Log Matching (5.3): where two logs have the same entry, they are the same up to there.
+    /// Log Matching (5.3): two logs that share a log id are equal up to that entry.
     fn check_log(&self, state: &mut State, id: u64) {
         let differs = |one: &Disk, other: &Disk| {
             let start = one.purged.index.max(other.purged.index) + 1;
@@ -122,22 +122,22 @@ impl System {
         let found = others.filter_map(|other| Some((other.id, differs(view, &other.view)?))).next();
         if let Some((other, index)) = found {
             state.violate(Rule::LogMatching, || {
-                format!("nodes {id} and {other} differ at {index}, but not behind it")
+                format!("nodes {id} and {other} differ at {index}, but share a later entry")
             });
         }
     }
 
-    /// What one node holds to be committed, a quorum has durably, and no other node ever contradicts.
+    /// An entry that a node considers committed is durable on a quorum, and no node ever contradicts it.
     fn check_committed(&self, state: &mut State, id: u64) {
         let node = state.node(id);
         let committed = node.engine.committed();
         let purged = node.view.purged.index;
-        let known = state.seen.committed.len() as Index;
+        let known = state.history.committed.len() as Index;
         for index in purged.max(1)..=committed.min(known) {
-            let (expected, ..) = state.seen.committed[index as usize - 1];
+            let (expected, ..) = state.history.committed[index as usize - 1];
             if state.node(id).view.id_at(index) != Some(expected) {
                 return state.violate(Rule::StateMachineSafety, || {
-                    format!("node {id} holds index {index} to be committed, where {expected} is")
+                    format!("node {id} has committed another entry at index {index} than {expected}")
                 });
             }
         }
@@ -145,9 +145,7 @@ impl System {
             let node = state.node(id);
             let Some(entry) = node.view.at(index) else {
                 return state.violate(Rule::StateMachineSafety, || {
-                    format!(
-                        "node {id} holds {index} to be committed, which nobody else does, and has purged it"
-                    )
+                    format!("node {id} has purged index {index}, which no node was seen to commit")
                 });
             };
             let log_id = entry.log_id;
@@ -160,7 +158,7 @@ impl System {
                     format!("node {id} commits {log_id}, which no quorum of {membership} has on its disk")
                 });
             }
-            Arc::make_mut(&mut state.seen).committed.push((log_id, command, term));
+            Arc::make_mut(&mut state.history).committed.push((log_id, command, term));
             if command.is_some() {
                 state.note(Event::Committed);
             }
@@ -170,12 +168,12 @@ impl System {
         }
     }
 
-    /// Leader Completeness (5.4): a leader of a later term has everything that was committed before.
+    /// Leader Completeness (5.4): a leader has every entry that was committed in its own or an earlier term.
     fn check_leaders_are_complete(&self, state: &mut State) {
         let leaders = state.nodes.iter().filter(|node| node.engine.role() == RoleName::Leader);
         let lacks = |node: &Arc<Node>| {
             let term = node.engine.term();
-            let before = state.seen.committed.iter().filter(|(.., known_in)| *known_in <= term);
+            let before = state.history.committed.iter().filter(|(.., known_in)| *known_in <= term);
             let lost = before.map(|(log_id, ..)| *log_id).find(|log_id| !node.view.covers(*log_id))?;
             Some((node.id, term, lost))
         };
@@ -187,13 +185,13 @@ impl System {
         }
     }
 
-    /// State Machine Safety (5.4.3): every state is that of the committed commands up to some entry.
+    /// State Machine Safety (5.4.3): every state machine has applied a prefix of the committed commands.
     fn check_machine(&self, state: &mut State, id: u64) {
         let image = &state.node(id).machine;
         let applied = image.applied.last_applied.index;
-        let committed = state.seen.committed.iter().take(applied as usize);
+        let committed = state.history.committed.iter().take(applied as usize);
         let expected = committed.filter_map(|(log_id, command, _)| Some((*log_id, (*command)?)));
-        if applied <= state.seen.committed.len() as Index && expected.eq(image.commands.iter().copied()) {
+        if applied <= state.history.committed.len() as Index && expected.eq(image.commands.iter().copied()) {
             return;
         }
         let commands = image.commands.clone();
@@ -202,13 +200,13 @@ impl System {
         });
     }
 
-    /// At most one change of the membership is under way (thesis 4.1).
+    /// At most one membership change is uncommitted (thesis 4.1).
     fn check_changes(&self, state: &mut State, id: u64) {
-        let committed = state.seen.committed.len() as Index;
-        let behind = state.node(id).view.entries().iter().filter(|entry| committed < entry.log_id.index);
-        let changes = behind.filter(|entry| matches!(entry.payload, Payload::Membership(_))).count();
+        let committed = state.history.committed.len() as Index;
+        let uncommitted = state.node(id).view.entries().iter().filter(|entry| committed < entry.log_id.index);
+        let changes = uncommitted.filter(|entry| matches!(entry.payload, Payload::Membership(_))).count();
         if 1 < changes {
-            state.violate(Rule::OneChangeAtATime, || format!("node {id} has {changes} changes under way"));
+            state.violate(Rule::OneChangeAtATime, || format!("node {id} has {changes} uncommitted changes"));
         }
     }
 
@@ -222,7 +220,7 @@ impl System {
         let node = state.node(id);
         let snapshot = node.snapshot.as_ref().map_or(0, |image| image.applied.last_applied.index);
         if let Err(violation) = check(Durable { id, disk: &node.disk, view: &node.view, snapshot })
-            && !self.blind_to.contains(&Rule::DurableBeforeSent)
+            && !self.ignored_rules.contains(&Rule::DurableBeforeSent)
         {
             state.violate(Rule::DurableBeforeSent, || violation);
         }

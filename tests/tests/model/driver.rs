@@ -1,5 +1,4 @@
-//! What a driver does with the effects of an engine. State machines and snapshots are done at once, writes when the
-//! checker says so.
+//! The model's driver. It applies entries and builds snapshots at once, and completes writes when the checker chooses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +10,24 @@ use openconsensus::{Body, Config, Entries, Entry, InstallSnapshot, Message, Payl
 use openconsensus_tests::engines::Test;
 
 use crate::check::Before;
-use crate::letter::{Letter, What};
+use crate::envelope::{Envelope, Packet};
 use crate::node::{Arrival, HORIZON, Installation, meta_of, recover};
 use crate::state::{Event, Rule, State};
-use crate::system::{Break, System, empty_disk};
+use crate::system::{Fault, System, empty_disk};
 
 impl System {
-    /// One input, and everything that its effects ask for.
+    /// Steps a node, executes its effects, and checks the rules.
     pub(crate) fn step(&self, state: &mut State, id: u64, input: Input<Test>) {
         let before = Before::of(state.node(id));
         let node = state.node_mut(id);
         node.engine.step(node.now, input);
-        self.carry_out(state, id);
+        self.execute_effects(state, id);
         self.check(state, id, &before);
     }
 
-    /// The same after so long a time that nothing is recent any more.
+    /// Like `step`, after a pause that is longer than every timeout.
     pub(crate) fn step_late(&self, state: &mut State, id: u64, input: Input<Test>) {
-        if self.one_clock {
+        if self.shared_clock {
             self.pass_time(state);
         } else {
             state.node_mut(id).now += HORIZON;
@@ -36,7 +35,7 @@ impl System {
         self.step(state, id, input);
     }
 
-    /// Nothing is recent any more, on no node.
+    /// Advances all clocks by more than every timeout.
     pub(crate) fn pass_time(&self, state: &mut State) {
         for id in 1..=self.size {
             state.node_mut(id).now += HORIZON;
@@ -49,15 +48,15 @@ impl System {
         self.step(state, id, Input::Timeout);
     }
 
-    pub(crate) fn deliver(&self, state: &mut State, letter: &Letter, late: bool) {
-        let (from, to) = (letter.from, letter.to);
-        match &letter.what {
-            What::Message(message) => {
+    pub(crate) fn deliver(&self, state: &mut State, envelope: &Envelope, late: bool) {
+        let (from, to) = (envelope.from, envelope.to);
+        match &envelope.packet {
+            Packet::Message(message) => {
                 let mut message = message.clone();
-                if self.breaks == Break::NetworkGarblesCommands {
+                if self.fault == Fault::NetworkGarblesCommands {
                     garble(&mut message);
                 }
-                if self.breaks == Break::LeaderKnowsNoPriorities {
+                if self.fault == Fault::LeaderIgnoresPriorities {
                     crate::priority::unmark(&mut message);
                 }
                 let input = Input::Receive { from, message };
@@ -67,38 +66,38 @@ impl System {
                     self.step(state, to, input);
                 }
             }
-            What::Snapshot { id, request: snapshot, image } => {
+            Packet::Snapshot { id, request: snapshot, image } => {
                 let node = state.node_mut(to);
                 let request = node.next_request();
                 node.arrivals.insert(request, Arrival { from, id: *id, image: image.clone() });
                 self.step(state, to, Input::InstallSnapshot { request, snapshot: snapshot.clone() });
             }
-            What::Answer { id, response } => {
+            Packet::SnapshotResponse { id, response } => {
                 self.step(state, to, Input::SnapshotSent { id: *id, response: *response });
             }
         }
     }
 
-    /// The oldest write of a node is done.
+    /// Completes the oldest write of a node.
     pub(crate) fn persist(&self, state: &mut State, id: u64) {
-        let write = state.node_mut(id).persist(self.remembers());
-        self.drop_void(state, id);
-        if self.breaks != Break::DriverAcknowledgesEarly {
+        let write = state.node_mut(id).persist(self.keeps_old_content());
+        self.drop_stale(state, id);
+        if self.fault != Fault::DriverAcknowledgesEarly {
             self.step(state, id, Input::Persisted { write });
         }
     }
 
-    /// Whether disks remember what they must forget.
-    fn remembers(&self) -> bool {
-        matches!(self.breaks, Break::DiskLosesCompletedWrite | Break::DiskRestoresOldVote)
+    /// Whether disks keep their previous content, for the faults that restore it.
+    fn keeps_old_content(&self) -> bool {
+        matches!(self.fault, Fault::DiskLosesCompletedWrite | Fault::DiskRestoresOldVote)
     }
 
     pub(crate) fn read(&self, state: &mut State, id: u64) {
         let request = RequestId(2000 + u64::from(state.left.reads));
-        let floor = state.seen.committed.len() as u64;
-        Arc::make_mut(&mut state.seen).reads.insert(request, (id, floor));
+        let floor = state.history.committed.len() as u64;
+        Arc::make_mut(&mut state.history).reads.insert(request, (id, floor));
         let engine = &state.node(id).engine;
-        if self.breaks == Break::DriverReadsWithoutAsking && engine.role() == RoleName::Leader {
+        if self.fault == Fault::DriverSkipsReadIndex && engine.role() == RoleName::Leader {
             let index = engine.committed();
             return self.take_reply(state, id, request, Reply::ReadReady { index });
         }
@@ -109,43 +108,43 @@ impl System {
         }
     }
 
-    /// A node loses everything but what is on its disk, and starts again.
+    /// Crashes and restarts a node. The first `parts` parts of its oldest pending write survive.
     pub(crate) fn restart(&self, state: &mut State, id: u64, parts: usize) {
         let arrivals = std::mem::take(&mut state.node_mut(id).arrivals);
         for arrival in arrivals.into_values() {
-            // Whoever was sending a snapshot sees the connection end.
-            self.post(state, id, arrival.from, What::Answer { id: arrival.id, response: None });
+            // The sender of a snapshot sees its connection close.
+            self.send(state, id, arrival.from, Packet::SnapshotResponse { id: arrival.id, response: None });
         }
-        Arc::make_mut(&mut state.seen).reads.retain(|_, (node, _)| *node != id);
+        Arc::make_mut(&mut state.history).reads.retain(|_, (node, _)| *node != id);
         let node = state.node_mut(id);
         node.starts += 1;
         node.installing = None;
         if 0 < parts {
-            let torn = first_parts(&node.writes[0], parts);
+            let torn = torn_write(&node.writes[0], parts);
             Arc::make_mut(&mut node.disk).carry_out(&torn);
         }
         node.writes.clear();
-        match self.breaks {
-            Break::DiskLosesCompletedWrite => {
+        match self.fault {
+            Fault::DiskLosesCompletedWrite => {
                 if let Some(before) = node.disk_before.take() {
                     node.disk = before;
                 }
             }
-            Break::DiskRestoresOldVote => {
+            Fault::DiskRestoresOldVote => {
                 if let Some(before) = node.hard_state_before.take() {
                     Arc::make_mut(&mut node.disk).hard_state = before;
                 }
             }
-            Break::Nothing
-            | Break::DriverAcknowledgesEarly
-            | Break::DriverReadsWithoutAsking
-            | Break::RestartForgetsPromise
-            | Break::NetworkGarblesCommands
-            | Break::LeaderKnowsNoPriorities
-            | Break::SnapshotLacksLastCommand => {}
+            Fault::Nothing
+            | Fault::DriverAcknowledgesEarly
+            | Fault::DriverSkipsReadIndex
+            | Fault::RestartForgetsPromise
+            | Fault::NetworkGarblesCommands
+            | Fault::LeaderIgnoresPriorities
+            | Fault::SnapshotLacksLastCommand => {}
         }
         if self.loses_disk {
-            // Letters that were void for the old store are refused by the new one.
+            // Dropping stale messages stays sound: the new store would reject those addressed to the old one.
             node.disk = Arc::new(empty_disk(10 * id));
             node.machine = Arc::default();
             node.snapshot = None;
@@ -154,25 +153,25 @@ impl System {
             node.machine = node.snapshot.clone().unwrap_or_default();
         }
         let mut config = self.config.clone();
-        if self.breaks == Break::RestartForgetsPromise {
+        if self.fault == Fault::RestartForgetsPromise {
             let without = Config { lease_clock_drift_ppm_max: None, ..Config::clone(&config) };
             config = without.validate().expect("leases are optional");
         }
         let disk = Arc::make_mut(&mut node.disk);
         let recovered = recover(id, node.starts, disk, &node.machine, node.snapshot.as_deref());
-        let recovered = Recovered { is_watched: self.may_rest, ..recovered };
+        let recovered = Recovered { is_watched: self.may_quiesce, ..recovered };
         match Engine::new(config, recovered, node.now) {
             Ok(engine) => node.engine = engine,
-            // It is right to refuse a disk that has lost something, and then nothing happens any more. It must refuse no
-            // other.
-            Err(_) if self.breaks != Break::Nothing => {
+            // An engine may reject a disk that an injected fault has corrupted, which ends this path. It must accept
+            // every other disk.
+            Err(_) if self.fault != Fault::Nothing => {
                 state.is_over = true;
                 return;
             }
-            Err(refusal) => panic!("node {id} refuses to start: {refusal}"),
+            Err(error) => panic!("node {id} fails to start: {error}"),
         }
         node.view = node.disk.clone();
-        self.carry_out(state, id);
+        self.execute_effects(state, id);
         state.note(Event::Restarted);
         let before = Before::started(state.node(id));
         self.check(state, id, &before);
@@ -184,15 +183,18 @@ impl System {
             node.installing.take().expect("a snapshot is being installed");
         let image = node.arrivals[&request].image.clone();
         assert_eq!(meta_of(&image), announced.meta);
-        assert!(node.machine.applied.last_applied.index <= announced.meta.last.index, "the state goes back");
+        assert!(
+            node.machine.applied.last_applied.index <= announced.meta.last.index,
+            "the snapshot would roll the state back"
+        );
         node.machine = image.clone();
         node.snapshot = Some(image);
         state.note(Event::SnapshotInstalled);
         self.step(state, id, Input::SnapshotInstalled { id: snapshot, installed: true });
     }
 
-    /// Carries out effects until there are none.
-    pub(crate) fn carry_out(&self, state: &mut State, id: u64) {
+    /// Executes effects until there are none.
+    pub(crate) fn execute_effects(&self, state: &mut State, id: u64) {
         loop {
             let node = state.node_mut(id);
             let now = node.now;
@@ -207,14 +209,14 @@ impl System {
                 leadership: _,
                 state_changed: _,
             } = effects;
-            let mut has_news = !reads.is_empty() || apply.is_some() || !snapshots.is_empty();
+            let mut has_stepped = !reads.is_empty() || apply.is_some() || !snapshots.is_empty();
             if let Some(write) = write {
-                has_news |= self.take_write(state, id, write);
+                has_stepped |= self.take_write(state, id, write);
             }
             for (to, message) in messages {
                 self.check_durable(state, id, |durable| durable.check_message(to, &message));
-                if !self.is_left_out(&message) {
-                    self.post(state, id, to, What::Message(message));
+                if !self.is_dropped(&message) {
+                    self.send(state, id, to, Packet::Message(message));
                 }
             }
             for (request, reply) in replies {
@@ -233,13 +235,13 @@ impl System {
             for snapshot in snapshots {
                 self.take_snapshot_effect(state, id, snapshot);
             }
-            if !has_news {
+            if !has_stepped {
                 return;
             }
         }
     }
 
-    /// Returns whether the engine has been told something.
+    /// Submits a write. Returns whether the engine was stepped with its completion.
     fn take_write(&self, state: &mut State, id: u64, write: LogWrite<Test>) -> bool {
         let node = state.node_mut(id);
         Arc::make_mut(&mut node.view).carry_out(&write);
@@ -247,59 +249,59 @@ impl System {
         node.writes.push_back(write);
         let now = node.now;
         if !self.slow_disks {
-            let write = node.persist(self.remembers());
+            let write = node.persist(self.keeps_old_content());
             node.engine.step(now, Input::Persisted { write });
-            self.drop_void(state, id);
+            self.drop_stale(state, id);
             return true;
         }
-        if self.breaks == Break::DriverAcknowledgesEarly {
+        if self.fault == Fault::DriverAcknowledgesEarly {
             node.engine.step(now, Input::Persisted { write: number });
             return true;
         }
         false
     }
 
-    /// Letters that a bound of the exploration lets get lost.
-    fn is_left_out(&self, message: &Message<Test>) -> bool {
+    /// Whether the model drops this message, to keep the state space small.
+    fn is_dropped(&self, message: &Message<Test>) -> bool {
         matches!(message.body, Body::Heartbeat { round: 1, .. }) && !self.first_heartbeats
     }
 
-    fn post(&self, state: &mut State, from: u64, to: u64, what: What) {
-        let letter = Letter::new(from, to, what, &self.ways);
+    fn send(&self, state: &mut State, from: u64, to: u64, packet: Packet) {
+        let envelope = Envelope::new(from, to, packet, &self.permutations);
         let term: Term = state.nodes.get(to as usize - 1).map_or(0, |node| node.disk.hard_state.term);
-        if to <= self.size && !letter.is_void_in(term) {
-            state.letters.insert(letter.prints[0], letter);
+        if to <= self.size && !envelope.is_stale_in(term) {
+            state.in_flight.insert(envelope.fingerprints[0], envelope);
         }
     }
 
-    /// Lets go of letters to a node that it will never look at: its term is durable.
-    fn drop_void(&self, state: &mut State, id: u64) {
+    /// Drops the messages that a node will always ignore, now that it is durably in a later term.
+    fn drop_stale(&self, state: &mut State, id: u64) {
         let term = state.node(id).disk.hard_state.term;
-        state.letters.retain(|_, letter| letter.to != id || !letter.is_void_in(term));
+        state.in_flight.retain(|_, envelope| envelope.to != id || !envelope.is_stale_in(term));
     }
 
     fn take_reply(&self, state: &mut State, id: u64, request: RequestId, reply: Reply<Test>) {
         match reply {
             Reply::ReadReady { index } => {
-                let (_, floor) = state.seen.reads[&request];
-                Arc::make_mut(&mut state.seen).reads.remove(&request);
+                let (_, floor) = state.history.reads[&request];
+                Arc::make_mut(&mut state.history).reads.remove(&request);
                 state.note(Event::ReadConfirmed);
                 if index < floor {
                     state.violate(Rule::FreshReads, || {
-                        format!("node {id} reads at {index}, but {floor} was committed before it was asked")
+                        format!("node {id} reads at {index}, but {floor} was committed before the request")
                     });
                 }
             }
             Reply::ReadFailed { .. } => {
-                Arc::make_mut(&mut state.seen).reads.remove(&request);
+                Arc::make_mut(&mut state.history).reads.remove(&request);
             }
             Reply::InstallFinished(response) => {
                 if let Some(arrival) = state.node_mut(id).arrivals.remove(&request) {
-                    let what = What::Answer { id: arrival.id, response: Some(response) };
-                    self.post(state, id, arrival.from, what);
+                    let packet = Packet::SnapshotResponse { id: arrival.id, response: Some(response) };
+                    self.send(state, id, arrival.from, packet);
                 }
             }
-            // What becomes of the rest is seen in the log.
+            // The outcomes of other requests are checked in the log.
             _ => {}
         }
     }
@@ -310,7 +312,7 @@ impl System {
         match effect {
             SnapshotEffect::Build { id: snapshot } => {
                 let mut image = node.machine.clone();
-                if self.breaks == Break::SnapshotLacksLastCommand {
+                if self.fault == Fault::SnapshotLacksLastCommand {
                     Arc::make_mut(&mut image).commands.pop();
                 }
                 let meta = meta_of(&image);
@@ -318,7 +320,7 @@ impl System {
                 node.engine.step(now, Input::SnapshotBuilt { id: snapshot, meta });
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
-                let image = node.snapshot.clone().expect("a snapshot is sent only where there is one");
+                let image = node.snapshot.clone().expect("the sender has a snapshot");
                 let request = InstallSnapshot {
                     recipient,
                     term,
@@ -326,7 +328,7 @@ impl System {
                     meta: meta_of(&image),
                     part: Default::default(),
                 };
-                self.post(state, id, peer, What::Snapshot { id: snapshot, request, image });
+                self.send(state, id, peer, Packet::Snapshot { id: snapshot, request, image });
             }
             SnapshotEffect::Install { id, request, snapshot: announced } => {
                 assert!(node.installing.is_none(), "two snapshots are installed at once");
@@ -337,11 +339,11 @@ impl System {
     }
 
     fn discard(&self, state: &mut State, id: u64, snapshot: SnapshotId) {
-        let is_sent = |letter: &Letter| match &letter.what {
-            What::Snapshot { id: sent, .. } => letter.from == id && *sent == snapshot,
-            What::Message(_) | What::Answer { .. } => false,
+        let is_sent = |envelope: &Envelope| match &envelope.packet {
+            Packet::Snapshot { id: sent, .. } => envelope.from == id && *sent == snapshot,
+            Packet::Message(_) | Packet::SnapshotResponse { .. } => false,
         };
-        state.letters.retain(|_, letter| !is_sent(letter));
+        state.in_flight.retain(|_, envelope| !is_sent(envelope));
         let node = state.node_mut(id);
         if node.installing.take_if(|installation| installation.id == snapshot).is_some() {
             let now = node.now;
@@ -350,7 +352,7 @@ impl System {
     }
 }
 
-/// Changes the commands of a message.
+/// Corrupts the commands in a message.
 fn garble(message: &mut Message<Test>) {
     if let Body::Append { entries, .. } = &mut message.body {
         let garbled = entries.iter().map(|entry| match entry.payload {
@@ -361,8 +363,8 @@ fn garble(message: &mut Message<Test>) {
     }
 }
 
-/// What a crash in the middle leaves of a write.
-fn first_parts(write: &LogWrite<Test>, mut parts: usize) -> LogWrite<Test> {
+/// The prefix of a write that survives a crash: its first `parts` parts.
+fn torn_write(write: &LogWrite<Test>, mut parts: usize) -> LogWrite<Test> {
     let mut torn = write.clone();
     let mut keeps = |is_there: bool| {
         let keeps = is_there && 0 < parts;
@@ -376,7 +378,7 @@ fn first_parts(write: &LogWrite<Test>, mut parts: usize) -> LogWrite<Test> {
     let is_whole = entries.len() == write.append.len();
     torn.append = entries.into();
     if !is_whole {
-        // The hint rides along with all of them.
+        // The commit hint is stored only with the whole append.
         torn.commit = 0;
     }
     torn

@@ -1,4 +1,4 @@
-//! One node of the model: the real engine, and a disk whose writes are done when the checker says so.
+//! One node of the model: the real engine, and a disk whose writes complete when the checker chooses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hasher;
@@ -14,13 +14,13 @@ use openconsensus_tests::engines::{Disk, Image, Test};
 /// Longer than any timeout of a model.
 pub(crate) const HORIZON: Duration = Duration::from_secs(100_000);
 
-/// When all clocks begin.
+/// The initial time of all clocks.
 pub(crate) fn start() -> Instant {
     static START: OnceLock<Instant> = OnceLock::new();
     *START.get_or_init(Instant::now)
 }
 
-/// A hasher that is made for many small numbers: each is mixed in by a multiplication to 128 bits, folded.
+/// A fast hasher for many small integers. It mixes each in with a folded 128-bit multiplication.
 #[derive(Default)]
 pub(crate) struct Folded(u64);
 
@@ -64,14 +64,14 @@ fn fold(one: u64, other: u64) -> u64 {
     (product as u64) ^ (product >> 64) as u64
 }
 
-/// Another name for each node: the names exchanged, or not.
-pub(crate) type Names = [u64; 4];
+/// A permutation of the nodes, indexed by node id.
+pub(crate) type Permutation = [u64; 4];
 
-/// A snapshot on its way to the state machine.
+/// A received snapshot that has not been installed or rejected yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     pub from: u64,
-    /// How the sender names the transfer.
+    /// The sender's id for the transfer.
     pub id: SnapshotId,
     pub image: Arc<Image>,
 }
@@ -84,33 +84,33 @@ pub(crate) struct Installation {
     pub announced: InstallSnapshot<Test>,
 }
 
-/// A node. It is never down: one that is not running is one to which nothing happens.
+/// A node. It is never marked as down, because that is equivalent to taking no steps.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub id: u64,
     pub engine: Engine<Test>,
-    /// The time on its clock.
+    /// The node's clock.
     pub now: Instant,
-    /// What survives a crash.
+    /// The durable state.
     pub disk: Arc<Disk>,
-    /// What the disk will be when all writes are done: the log as the engine sees it. Follows from the two others.
+    /// `disk` with all of `writes` applied: the log as the engine sees it.
     pub view: Arc<Disk>,
-    /// Handed over and not done.
+    /// The writes in flight.
     pub writes: VecDeque<LogWrite<Test>>,
-    /// The disk before the last write that was done, for disks that lie.
+    /// The disk before the last completed write, for fault injection.
     pub disk_before: Option<Arc<Disk>>,
-    /// The hard state before the last change of it, for disks that lie.
+    /// The hard state before its last change, for fault injection.
     pub hard_state_before: Option<HardState<Test>>,
     pub machine: Arc<Image>,
     pub snapshot: Option<Arc<Image>>,
     pub installing: Option<Installation>,
     pub arrivals: BTreeMap<RequestId, Arrival>,
     pub starts: u64,
-    /// The fingerprint of all this, by each way to name the nodes.
-    pub prints: Vec<u64>,
+    /// The node's fingerprint under each permutation.
+    pub fingerprints: Vec<u64>,
 }
 
-/// What a driver finds on the disk, for the engine.
+/// Recovers the state from which an engine starts.
 pub(crate) fn recover(
     id: u64,
     starts: u64,
@@ -120,23 +120,29 @@ pub(crate) fn recover(
 ) -> Recovered<Test> {
     let applied = machine.applied.clone();
     if !disk.covers(applied.last_applied) {
-        // The crash came between installing a snapshot and resetting the log behind it.
+        // The node crashed between installing a snapshot and purging the log up to it.
         disk.purge(applied.last_applied);
     }
     let snapshot = snapshot.map_or(LogId::ZERO, |image| image.applied.last_applied);
-    // The seed is the same on all nodes, so that they can exchange their places.
+    // The seed does not depend on the node id, so that nodes stay interchangeable.
     disk.recover(id, starts, applied, snapshot)
 }
 
 impl Node {
-    pub(crate) fn new(id: u64, config: &ValidConfig, may_rest: bool, mut disk: Disk, machine: Image) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        config: &ValidConfig,
+        may_quiesce: bool,
+        mut disk: Disk,
+        machine: Image,
+    ) -> Self {
         let machine = Arc::new(machine);
-        let recovered = Recovered { is_watched: may_rest, ..recover(id, 0, &mut disk, &machine, None) };
+        let recovered = Recovered { is_watched: may_quiesce, ..recover(id, 0, &mut disk, &machine, None) };
         let engine = Engine::new(config.clone(), recovered, start());
         let disk = Arc::new(disk);
         Self {
             id,
-            engine: engine.expect("a model begins with disks that are in order"),
+            engine: engine.expect("the initial disks are valid"),
             now: start(),
             view: disk.clone(),
             disk,
@@ -148,14 +154,14 @@ impl Node {
             installing: None,
             arrivals: BTreeMap::new(),
             starts: 0,
-            prints: Vec::new(),
+            fingerprints: Vec::new(),
         }
     }
 
-    /// The oldest write is done.
-    pub(crate) fn persist(&mut self, remembers: bool) -> WriteId {
+    /// Completes the oldest write.
+    pub(crate) fn persist(&mut self, keeps_old_content: bool) -> WriteId {
         let write = self.writes.pop_front().expect("a write is in flight");
-        if remembers {
+        if keeps_old_content {
             self.disk_before = Some(self.disk.clone());
             if write.hard_state.is_some() {
                 self.hard_state_before = Some(self.disk.hard_state);
@@ -165,13 +171,13 @@ impl Node {
         write.id
     }
 
-    /// Applies entries, those that are not in memory any more from the disk.
+    /// Applies entries, reading those that are no longer in memory from the disk.
     pub(crate) fn apply(&mut self, apply: openconsensus::engine::Apply<Test>) -> LogId {
         let in_memory = apply.entries.range();
         let from_disk_to = if in_memory.is_empty() { apply.range.end } else { in_memory.start };
         let old = self.disk.read(apply.range.start..from_disk_to, u64::MAX);
         let entries = Entries::concat([old, apply.entries]);
-        assert_eq!(entries.range(), apply.range, "what is applied is in memory or on the disk");
+        assert_eq!(entries.range(), apply.range, "entries to apply are in memory or on disk");
         let batch = ApplyBatch::new(&self.machine.applied, entries);
         let machine = Arc::make_mut(&mut self.machine);
         machine.commands.extend(batch.commands().map(|(at, command)| (at.log_id, *command)));
@@ -179,45 +185,45 @@ impl Node {
         self.machine.applied.last_applied
     }
 
-    /// Whether an entry, or the effect of it, would survive a crash.
+    /// Whether an entry would survive a crash, in the log or in the snapshot.
     pub(crate) fn has_durably(&self, id: LogId) -> bool {
         let in_snapshot = |image: &Arc<Image>| id.index <= image.applied.last_applied.index;
         self.snapshot.as_ref().is_some_and(in_snapshot) || self.disk.covers(id)
     }
 
-    /// A name for a snapshot that arrives.
+    /// An unused request id for an incoming snapshot.
     pub(crate) fn next_request(&self) -> RequestId {
         let is_free = |number: &u64| !self.arrivals.contains_key(&RequestId(*number));
-        RequestId((1_000_000..).find(is_free).expect("there are many numbers"))
+        RequestId((1_000_000..).find(is_free).expect("the range is unbounded"))
     }
 
-    /// Takes the fingerprints again, after a change.
-    pub(crate) fn print(&mut self, ways: &[Names]) {
-        self.prints = ways.iter().map(|names| self.print_as(names)).collect();
+    /// Recomputes the fingerprints after a change.
+    pub(crate) fn update_fingerprints(&mut self, permutations: &[Permutation]) {
+        self.fingerprints = permutations.iter().map(|names| self.fingerprint_as(names)).collect();
     }
 
-    fn print_as(&self, names: &Names) -> u64 {
+    fn fingerprint_as(&self, names: &Permutation) -> u64 {
         let name = |id: u64| names[id as usize];
         let mut hasher = Folded::default();
         let mut to = Fingerprint::new(self.now, HORIZON, &name, &mut hasher);
         to.engine(&self.engine);
         to.value(self.starts);
-        print_disk(&self.disk, &mut to);
+        hash_disk(&self.disk, &mut to);
         to.value(self.writes.len());
         for write in &self.writes {
-            print_write(write, &mut to);
+            hash_write(write, &mut to);
         }
         to.value((self.disk_before.is_some(), self.hard_state_before.is_some()));
         if let Some(disk) = &self.disk_before {
-            print_disk(disk, &mut to);
+            hash_disk(disk, &mut to);
         }
         if let Some(hard_state) = &self.hard_state_before {
-            print_hard_state(hard_state, &mut to);
+            hash_hard_state(hard_state, &mut to);
         }
-        print_image(&self.machine, &mut to);
+        hash_image(&self.machine, &mut to);
         to.value(self.snapshot.is_some());
         if let Some(snapshot) = &self.snapshot {
-            print_image(snapshot, &mut to);
+            hash_image(snapshot, &mut to);
         }
         if let Some(Installation { id, request, announced }) = &self.installing {
             to.value((id, request));
@@ -227,39 +233,39 @@ impl Node {
         for (request, Arrival { from, id, image }) in &self.arrivals {
             to.value((request, id));
             to.node(from);
-            print_image(image, &mut to);
+            hash_image(image, &mut to);
         }
         hasher.finish()
     }
 }
 
-fn print_hard_state(hard_state: &HardState<Test>, to: &mut Fingerprint<'_, Test>) {
+fn hash_hard_state(hard_state: &HardState<Test>, to: &mut Fingerprint<'_, Test>) {
     let HardState { term, voted_for, commit, store } = hard_state;
     to.value((term, commit, store));
     to.node(voted_for);
 }
 
-fn print_disk(disk: &Disk, to: &mut Fingerprint<'_, Test>) {
-    print_hard_state(&disk.hard_state, to);
+fn hash_disk(disk: &Disk, to: &mut Fingerprint<'_, Test>) {
+    hash_hard_state(&disk.hard_state, to);
     to.value(disk.purged);
     to.parts(disk.entries());
 }
 
-/// The number of a write is left out: the engine has it.
-fn print_write(write: &LogWrite<Test>, to: &mut Fingerprint<'_, Test>) {
+/// Omits the write id, which the engine's fingerprint covers.
+fn hash_write(write: &LogWrite<Test>, to: &mut Fingerprint<'_, Test>) {
     let LogWrite { id: _, hard_state, truncate, purge, append, commit } = write;
     to.value((hard_state.is_some(), truncate, purge, commit));
-    hard_state.iter().for_each(|hard_state| print_hard_state(hard_state, to));
+    hard_state.iter().for_each(|hard_state| hash_hard_state(hard_state, to));
     to.part(append);
 }
 
-pub(crate) fn print_image(image: &Image, to: &mut Fingerprint<'_, Test>) {
+pub(crate) fn hash_image(image: &Image, to: &mut Fingerprint<'_, Test>) {
     let Image { applied: AppliedState { last_applied, membership, .. }, commands } = image;
     to.value((last_applied, commands));
     to.part(membership);
 }
 
-/// What a snapshot of this state covers.
+/// The metadata of a snapshot of this state.
 pub(crate) fn meta_of(image: &Image) -> SnapshotMeta<Test> {
     image.meta()
 }

@@ -1,13 +1,13 @@
-//! Election priority: where its explorations begin, and when a leader may yield.
+//! Election priority: the initial state of its models, and the rule for when a leader may yield.
 
 use openconsensus::{Body, Message};
 use openconsensus_tests::engines::{Priorities, Test};
 
-use crate::letter::{Letter, What};
+use crate::envelope::{Envelope, Packet};
 use crate::state::{Event, Rule, State};
 use crate::system::System;
 
-/// Makes a voter's request look like an operator's, as it does to a leader that knows no priorities.
+/// Makes a voter's request look like an operator's, as it does to a leader without support for priorities.
 pub(crate) fn unmark(message: &mut Message<Test>) {
     if let Body::TransferRequest { transfer, .. } = &mut message.body {
         *transfer &= u64::MAX >> 1;
@@ -17,25 +17,25 @@ pub(crate) fn unmark(message: &mut Message<Test>) {
 impl System {
     /// Each voter that outranks the leader passes its probation. The requests are left in flight.
     pub(crate) fn pass_probations(&self, state: &mut State, leader: u64) {
-        let is_request = |letter: &Letter| {
-            matches!(letter.what, What::Message(Message { body: Body::TransferRequest { .. }, .. }))
+        let is_request = |envelope: &Envelope| {
+            matches!(envelope.packet, Packet::Message(Message { body: Body::TransferRequest { .. }, .. }))
         };
         self.pass_time(state);
         for _ in 0..3 {
-            if state.letters.values().any(|letter| is_request(letter)) {
+            if state.in_flight.values().any(|envelope| is_request(envelope)) {
                 break;
             }
             self.settle(state);
             self.heartbeat(state, leader);
-            for heartbeat in std::mem::take(&mut state.letters).into_values() {
+            for heartbeat in std::mem::take(&mut state.in_flight).into_values() {
                 self.deliver(state, &heartbeat, false);
             }
         }
         let (requests, responses) =
-            std::mem::take(&mut state.letters).into_iter().partition(|(_, letter)| is_request(letter));
-        state.letters = responses;
+            std::mem::take(&mut state.in_flight).into_iter().partition(|(_, envelope)| is_request(envelope));
+        state.in_flight = responses;
         self.settle(state);
-        state.letters = requests;
+        state.in_flight = requests;
     }
 
     /// No operator transfers leadership in a model. So a leader that remains a voter yields only to a higher priority, outside any

@@ -1,4 +1,4 @@
-//! Runs the checker, and says what it has found.
+//! Runs the checker, and reports its findings.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,7 +10,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 use crate::system::System;
 use crate::systems::Bound;
 
-/// The names of the events, in their order.
+/// The names of the events, in the order of `Event`.
 const EVENTS: [&str; 11] = [
     "elections",
     "commits",
@@ -18,20 +18,20 @@ const EVENTS: [&str; 11] = [
     "reads",
     "installs",
     "joint memberships entered",
-    "and left",
+    "joint memberships left",
     "memberships committed",
     "restarts",
-    "states at rest",
+    "quiesced states",
     "transfers by priority",
 ];
 
-/// What an exploration has come to.
+/// The result of an exploration.
 pub(crate) struct Explored {
     pub states: usize,
     pub depth: usize,
-    /// The rules that were broken, each with the path to it.
-    pub broken: BTreeMap<&'static str, String>,
-    /// What should have been seen at least once, and was not.
+    /// The violated rules, each with its counterexample.
+    pub violations: BTreeMap<&'static str, String>,
+    /// The events that should have occurred, but never did.
     pub missing: Vec<&'static str>,
     pub is_complete: bool,
 }
@@ -42,14 +42,14 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is {text}, which is not a number")))
 }
 
-/// Explores all states of a system, or until a rule is broken, or for as many steps as it may take.
+/// Explores a system until all states are visited, a rule is violated, or the step limit is reached.
 ///
-/// One thread finds the shortest path to what is broken; `MODEL_THREADS` asks for more.
+/// With one thread the counterexample is the shortest. `MODEL_THREADS` selects more threads.
 pub(crate) fn explore(system: System, steps_max: u64) -> Explored {
     let name = system.name;
-    let begun = Instant::now();
+    let started = Instant::now();
     let threads = number("MODEL_THREADS").unwrap_or(1) as usize;
-    let until = number("MODEL_SECONDS").map(|seconds| begun + Duration::from_secs(seconds));
+    let until = number("MODEL_SECONDS").map(|seconds| started + Duration::from_secs(seconds));
     let steps_max = number("MODEL_STEPS").unwrap_or(steps_max);
     let checker = System { until, steps_max, ..system }
         .checker()
@@ -58,8 +58,8 @@ pub(crate) fn explore(system: System, steps_max: u64) -> Explored {
         .spawn_bfs()
         .join();
     checker.model().is_explored.store(true, Ordering::Relaxed);
-    let elapsed = begun.elapsed();
-    let is_complete = !checker.model().is_cut.load(Ordering::Relaxed);
+    let elapsed = started.elapsed();
+    let is_complete = !checker.model().is_truncated.load(Ordering::Relaxed);
     let counts = checker.model().counts.iter().map(|count| count.load(Ordering::Relaxed));
     let counts: Vec<String> = EVENTS
         .iter()
@@ -70,7 +70,7 @@ pub(crate) fn explore(system: System, steps_max: u64) -> Explored {
     let explored = Explored {
         states: checker.unique_state_count(),
         depth: checker.max_depth(),
-        broken: BTreeMap::new(),
+        violations: BTreeMap::new(),
         missing: Vec::new(),
         is_complete,
     };
@@ -92,7 +92,7 @@ fn finish(mut explored: Explored, checker: &impl Checker<System>) -> Explored {
         let found = discoveries.get(property.name);
         match (property.expectation.discovery_is_failure(), found) {
             (true, Some(path)) => {
-                explored.broken.insert(property.name, describe(checker.model(), path.clone()));
+                explored.violations.insert(property.name, describe(checker.model(), path.clone()));
             }
             (false, None) => explored.missing.push(property.name),
             (true, None) | (false, Some(_)) => {}
@@ -101,7 +101,7 @@ fn finish(mut explored: Explored, checker: &impl Checker<System>) -> Explored {
     explored
 }
 
-/// A path as text: each action, and the nodes after it.
+/// Formats a counterexample: each action, and the nodes after it.
 fn describe(model: &System, path: stateright::Path<crate::state::State, crate::system::Action>) -> String {
     let mut text = String::new();
     let steps = path.into_vec();
@@ -114,37 +114,37 @@ fn describe(model: &System, path: stateright::Path<crate::state::State, crate::s
         violation = state.violation;
     }
     if let Some(violation) = violation {
-        let _ = writeln!(text, "     {:?}: {}", violation.rule, violation.what);
+        let _ = writeln!(text, "     {:?}: {}", violation.rule, violation.description);
     }
     text
 }
 
-/// Explores a system in which nothing must be broken, and in which everything must have happened that can.
+/// Asserts that a system violates no rule, and that every possible event occurs.
 pub(crate) fn check_all(system: System) {
     let name = system.name;
     let steps_max = Bound::from_environment().steps_max();
     let explored = explore(system, steps_max);
-    if let Some((rule, path)) = explored.broken.first_key_value() {
-        panic!("{name}: {rule} is broken:\n{path}\nTo repeat: {}", command());
+    if let Some((rule, path)) = explored.violations.first_key_value() {
+        panic!("{name}: {rule} is violated:\n{path}\nTo repeat: {}", command());
     }
     if explored.is_complete {
         assert!(explored.missing.is_empty(), "{name}: never seen: {:?}", explored.missing);
     }
     assert!(
         explored.is_complete || steps_max < u64::MAX || number("MODEL_SECONDS").is_some(),
-        "{name}: {} states, not all there are",
+        "{name}: the exploration stopped early, after {} states",
         explored.states
     );
 }
 
-/// Explores a system in which something is broken on purpose, until the checker finds it.
+/// Asserts that the checker finds a violation of `rule` in a system with an injected fault.
 pub(crate) fn find(rule: &str, system: System) {
-    let (name, breaks) = (system.name, system.breaks);
+    let (name, fault) = (system.name, system.fault);
     let explored = explore(system, u64::MAX);
-    let Some(path) = explored.broken.get(rule) else {
-        panic!("{name} with {breaks:?}: {rule} was not found to be broken, but {:#?}", explored.broken);
+    let Some(path) = explored.violations.get(rule) else {
+        panic!("{name} with {fault:?}: expected a violation of {rule}, found {:#?}", explored.violations);
     };
-    println!("{rule} is broken by {breaks:?}:\n{path}");
+    println!("{rule} is violated by {fault:?}:\n{path}");
 }
 
 fn command() -> String {

@@ -1,4 +1,4 @@
-//! The state of a whole cluster, and what is told apart.
+//! The state of a whole cluster, and its fingerprint.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use openconsensus::engine::RequestId;
 use openconsensus::{Index, LogId, RoleName, Term};
 
-use crate::letter::Letter;
+use crate::envelope::Envelope;
 use crate::node::{Folded, Node};
 
-/// What must hold in every state. Each is a property of the checker.
+/// An invariant. Each is a property of the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rule {
     ElectionSafety,
@@ -24,12 +24,12 @@ pub(crate) enum Rule {
     FreshReads,
     OneChangeAtATime,
     NoAssertionFails,
-    AnswersSoon,
+    RespondsInTime,
     YieldsToPriority,
 }
 
-/// What has happened at least once, so that an exploration that does nothing is noticed. Each is a bit of
-/// [`State::events`] and a property of the checker.
+/// An event that must occur at least once, so that a vacuous exploration fails. Each is a bit of [`State::events`] and
+/// a property of the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Event {
@@ -42,60 +42,60 @@ pub(crate) enum Event {
     JointLeft,
     MembershipCommitted,
     Restarted,
-    Rested,
+    Quiesced,
     Yielded,
 }
 
-/// What may still happen. A bound of the exploration.
+/// How many more actions of each kind may occur. This bounds the exploration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Budget {
-    /// Timers that run out.
+    /// Timer expiries.
     pub timeouts: u8,
-    /// Commands of clients.
+    /// Client commands.
     pub writes: u8,
     /// Crashes.
     pub crashes: u8,
-    /// Messages that arrive and are still on their way.
+    /// Deliveries that leave the message in flight.
     pub duplicates: u8,
-    /// Heartbeats of a leader beside those that it sends when it is elected and for reads.
+    /// Heartbeat rounds, in addition to those for elections and reads.
     pub heartbeats: u8,
     pub reads: u8,
-    /// Changes of the membership.
+    /// Membership changes.
     pub changes: u8,
-    /// Snapshots that are built.
+    /// Snapshot builds.
     pub snapshots: u8,
 }
 
-/// What has been seen, and must not be contradicted.
+/// The history that later states must not contradict.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct History {
     pub leaders: BTreeMap<Term, u64>,
-    /// From index 1: the entry that was committed, its command if it has one, and the term in which this became known.
+    /// The committed entries from index 1: log id, command if any, and the term in which the commit became known.
     pub committed: Vec<(LogId, Option<u64>, Term)>,
-    /// Reads that are not answered: who was asked, and what was committed then.
+    /// The pending reads, each with its node and the commit index when it was requested.
     pub reads: BTreeMap<RequestId, (u64, Index)>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Violation {
     pub rule: Rule,
-    pub what: String,
+    pub description: String,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct State {
-    /// Node 1, 2 and so on.
+    /// In order of id, from 1.
     pub nodes: Vec<Arc<Node>>,
-    /// By their first fingerprints: two letters that say the same are one.
-    pub letters: BTreeMap<u64, Arc<Letter>>,
-    pub seen: Arc<Seen>,
+    /// The messages in flight, keyed by their first fingerprint so that equal ones count once.
+    pub in_flight: BTreeMap<u64, Arc<Envelope>>,
+    pub history: Arc<History>,
     pub left: Budget,
     pub violation: Option<Arc<Violation>>,
-    /// Nothing happens any more.
+    /// This path has ended.
     pub is_over: bool,
-    /// What has happened in the step that led here; not part of what is told apart.
+    /// The events of the step that led here. Not part of the fingerprint.
     pub events: u32,
-    /// The fingerprint of the state and of all that follow from it by exchanging the places of nodes.
+    /// The minimum fingerprint over all permutations of interchangeable nodes.
     pub canonical: u64,
 }
 
@@ -124,7 +124,7 @@ impl State {
         &self.nodes[id as usize - 1]
     }
 
-    /// A node that is about to change.
+    /// A node for modification, copied on write.
     pub(crate) fn node_mut(&mut self, id: u64) -> &mut Node {
         Arc::make_mut(&mut self.nodes[id as usize - 1])
     }
@@ -133,22 +133,23 @@ impl State {
         self.events |= 1 << event as u32;
     }
 
-    pub(crate) fn violate(&mut self, rule: Rule, what: impl FnOnce() -> String) {
+    pub(crate) fn violate(&mut self, rule: Rule, description: impl FnOnce() -> String) {
         if self.violation.is_none() {
-            self.violation = Some(Arc::new(Violation { rule, what: what() }));
+            self.violation = Some(Arc::new(Violation { rule, description: description() }));
         }
     }
 
-    /// What is told apart, with the nodes named in the way of this number.
-    fn print(&self, way: usize, names: &[u64; 4]) -> u64 {
+    /// The fingerprint under the permutation `names`, which has the index `permutation`.
+    fn fingerprint(&self, permutation: usize, names: &[u64; 4]) -> u64 {
         let mut hasher = Folded::default();
         let mut nodes: Vec<_> =
-            self.nodes.iter().map(|node| (names[node.id as usize], node.prints[way])).collect();
+            self.nodes.iter().map(|node| (names[node.id as usize], node.fingerprints[permutation])).collect();
         nodes.sort_unstable();
-        let mut letters: Vec<_> = self.letters.values().map(|letter| letter.prints[way]).collect();
-        letters.sort_unstable();
-        (nodes, letters, self.left).hash(&mut hasher);
-        let Seen { leaders, committed, reads } = &*self.seen;
+        let mut in_flight: Vec<_> =
+            self.in_flight.values().map(|envelope| envelope.fingerprints[permutation]).collect();
+        in_flight.sort_unstable();
+        (nodes, in_flight, self.left).hash(&mut hasher);
+        let History { leaders, committed, reads } = &*self.history;
         for (term, leader) in leaders {
             (term, names[*leader as usize]).hash(&mut hasher);
         }
@@ -160,13 +161,18 @@ impl State {
         hasher.finish()
     }
 
-    /// The fingerprint of the state and of all that follow from it by exchanging the places of nodes.
-    pub(crate) fn canonical(&self, ways: &[[u64; 4]]) -> u64 {
-        ways.iter().enumerate().map(|(way, names)| self.print(way, names)).min().expect("there is a way")
+    /// The minimum fingerprint over the permutations `permutations`.
+    pub(crate) fn canonical(&self, permutations: &[[u64; 4]]) -> u64 {
+        permutations
+            .iter()
+            .enumerate()
+            .map(|(permutation, names)| self.fingerprint(permutation, names))
+            .min()
+            .expect("there is at least one permutation")
     }
 }
 
-/// A line for each node.
+/// One line per node.
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for node in &self.nodes {
@@ -179,7 +185,7 @@ impl fmt::Display for State {
             };
             writeln!(
                 f,
-                "      node {}: {role} in term {}, voted {:?}; log behind {} has terms {:?}, on disk {:?} with vote \
+                "      node {}: {role} in term {}, voted {:?}; log after {} has terms {:?}, on disk {:?} with vote \
                  {:?} in term {}; committed {}, applied {:?}",
                 node.id,
                 metrics.term,

@@ -1,4 +1,4 @@
-//! The cluster as a model: where it begins, what may happen next, and what must hold.
+//! The cluster as a stateright model: its initial state, actions and properties.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,114 +13,114 @@ use openconsensus::{
 use openconsensus_tests::engines::{Disk, Priorities, Test, log_of, nodes, split_off};
 use stateright::{Model, Property};
 
-use crate::letter::{Letter, What};
-use crate::node::{Names, Node};
-use crate::state::{Budget, Event, Rule, Seen, State};
+use crate::envelope::{Envelope, Packet};
+use crate::node::{Node, Permutation};
+use crate::state::{Budget, Event, History, Rule, State};
 use openconsensus_tests::panics;
 
-/// How the world around the engines is broken on purpose.
+/// A fault injected into the engines' environment, to test the checker itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Break {
+pub(crate) enum Fault {
     Nothing,
-    /// A crash takes back the last write that was done.
+    /// A crash undoes the last completed write.
     DiskLosesCompletedWrite,
-    /// The driver says that a write is done when it has only been handed over.
+    /// The driver reports a write as durable when it has only been submitted.
     DriverAcknowledgesEarly,
-    /// A node comes back with the vote and the term that it had before the last change of them.
+    /// A node restarts with its previous term and vote.
     DiskRestoresOldVote,
-    /// The driver answers reads on a leader without asking the others.
-    DriverReadsWithoutAsking,
-    /// A node that restarts is not bound by what it may have promised.
+    /// The driver serves reads on a leader without confirming the leadership.
+    DriverSkipsReadIndex,
+    /// A restarted node ignores the start-up promise.
     RestartForgetsPromise,
-    /// The state machine forgets the last command when it builds a snapshot.
+    /// The state machine omits the last command from a snapshot.
     SnapshotLacksLastCommand,
-    /// The network changes the commands that it carries.
+    /// The network corrupts commands.
     NetworkGarblesCommands,
-    /// The leader takes a voter's request by priority for an operator's, as older versions do.
-    LeaderKnowsNoPriorities,
+    /// The leader treats a voter's request by priority as an operator's, as older versions do.
+    LeaderIgnoresPriorities,
 }
 
-/// A cluster, and how far it is explored.
+/// A cluster, and the bounds of its exploration.
 #[derive(Debug)]
 pub(crate) struct System {
     pub name: &'static str,
     pub config: ValidConfig,
-    /// The members of entry 1; the others among nodes 1 to `size` are not members yet.
+    /// The voters in entry 1. Nodes up to `size` that are neither voters nor learners have yet to join.
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
     pub size: u64,
-    /// Instead of the same entry 1 on all of them: the terms of the entries of each, its term, and its vote there.
+    /// If not empty, each node's initial log (as terms), term and vote. Otherwise all members start with entry 1.
     pub logs: Vec<(&'static [Term], Term, Option<u64>)>,
-    /// Who has led before, by term.
+    /// The leaders of earlier terms.
     pub leaders: &'static [(Term, u64)],
-    /// Begin with this leader, which has committed its first entry everywhere.
+    /// The initial leader, whose first entry is committed on all nodes.
     pub led_by: Option<u64>,
-    /// Writes are done at any later time; otherwise as soon as they are handed over.
+    /// Writes complete at any later time, instead of immediately.
     pub slow_disks: bool,
-    /// Followers may be asked to vote while they hear from a leader; otherwise always long after.
+    /// A vote request may also arrive while the follower is in contact with its leader, not only long after.
     pub leases: bool,
-    /// A long time passes on all clocks or on none, as leases need it. It begins when node 2 has promised and node 3 has
-    /// not, and whoever may time out may be asked to campaign at once instead.
-    pub one_clock: bool,
-    /// The heartbeats that a leader sends when it is elected are not lost.
+    /// All clocks jump together, as leases require. In the initial state node 2 has made a promise and node 3 has not.
+    /// A node that may time out may instead be told to campaign.
+    pub shared_clock: bool,
+    /// Deliver a new leader's first heartbeats, instead of dropping them.
     pub first_heartbeats: bool,
-    /// A crash may come in the middle of a write.
+    /// A crash may tear a write.
     pub torn_writes: bool,
-    /// It is node 2 that crashes, and its disk is replaced by an empty one. The cluster is begun as users do it, so that its
-    /// membership names the stores of its nodes.
+    /// Only node 2 crashes, and it restarts with an empty disk. The cluster is bootstrapped as in production, so that
+    /// its membership has store ids.
     pub loses_disk: bool,
-    /// It begins when the group has just been split off from another one, with node 1 as its leader.
+    /// The group has just been split off from another, with node 1 as its leader.
     pub is_split_off: bool,
-    /// Hosts watch each other, so nodes may rest. It begins with all of them at rest.
-    pub may_rest: bool,
-    /// A crash takes the state machine back to its snapshot.
+    /// Hosts monitor each other, and all nodes start quiesced.
+    pub may_quiesce: bool,
+    /// A crash resets the state machine to its snapshot.
     pub volatile_machine: bool,
-    /// Whether the budget is enough for a snapshot to be installed.
+    /// Whether the budget suffices to install a snapshot.
     pub installs: bool,
-    /// Election priorities by node id. It begins with the requests of the voters that outrank the leader.
+    /// Election priorities by node id. The requests of the voters that outrank the leader are initially in flight.
     pub priorities: &'static [u32],
     pub change: Option<MembershipChange<Test>>,
     pub budget: Budget,
-    pub breaks: Break,
-    /// Not looked at, so that what follows from breaking it is seen.
-    pub blind_to: &'static [Rule],
-    /// The ways to exchange nodes that make no difference. The first one exchanges nothing.
-    pub ways: Vec<Names>,
-    /// When to give up.
+    pub fault: Fault,
+    /// Rules that are not checked, so that the exploration reaches the consequences of violating them.
+    pub ignored_rules: &'static [Rule],
+    /// The permutations of interchangeable nodes. The first is the identity.
+    pub permutations: Vec<Permutation>,
+    /// The time limit.
     pub until: Option<Instant>,
-    /// How many steps may be taken before it is given up: they take memory.
+    /// The step limit, which bounds memory.
     pub steps_max: u64,
     pub steps: AtomicU64,
-    /// Whether it was given up.
-    pub is_cut: AtomicBool,
-    /// Set when that is over: whoever asks for the way to a state must be shown all of it.
+    /// Whether a limit has ended the exploration.
+    pub is_truncated: AtomicBool,
+    /// Set after the exploration. It lifts the limits, so that the checker can reconstruct whole paths.
     pub is_explored: AtomicBool,
-    /// How often each event was seen.
+    /// How often each event occurred.
     pub counts: [AtomicU64; 11],
 }
 
-/// Every way to exchange three nodes.
-pub(crate) fn exchange_all() -> Vec<Names> {
+/// All permutations of three nodes.
+pub(crate) fn permute_all() -> Vec<Permutation> {
     vec![[0, 1, 2, 3], [0, 1, 3, 2], [0, 2, 1, 3], [0, 2, 3, 1], [0, 3, 1, 2], [0, 3, 2, 1]]
 }
 
-/// Nodes 2 and 3 can be exchanged, while node 1 has a part of its own.
-pub(crate) fn exchange_followers() -> Vec<Names> {
+/// Nodes 2 and 3 are interchangeable, while node 1 has a distinct role.
+pub(crate) fn permute_followers() -> Vec<Permutation> {
     vec![[0, 1, 2, 3], [0, 1, 3, 2]]
 }
 
-/// Nodes that cannot be exchanged.
-pub(crate) fn exchange_none() -> Vec<Names> {
+/// No nodes are interchangeable.
+pub(crate) fn permute_none() -> Vec<Permutation> {
     vec![[0, 1, 2, 3]]
 }
 
-/// Timeouts far apart: a heartbeat is a millisecond, everything else takes minutes.
+/// Widely separated timeouts: the heartbeat interval is a millisecond, and all others are minutes.
 pub(crate) fn config() -> Config {
     Config {
         election_timeout_ms: 100_000,
         snapshot_after_entries: None,
         log_keep_entries: 0,
-        // A command can be in one place only, and a model has copies of every state.
+        // A forwarded command must have a single owner, but the checker clones every state.
         forward_writes: false,
         tuning: Tuning {
             heartbeat_interval_ms: Some(1),
@@ -139,39 +139,40 @@ pub(crate) fn config() -> Config {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
-    /// A letter arrives; `late`: the receiver has heard nothing for long. `again`: it may arrive once more.
+    /// Delivers a message. With `late`, the receiver has had no contact for longer than every timeout. With `again`,
+    /// the message stays in flight.
     Deliver {
-        letter: Arc<Letter>,
+        envelope: Arc<Envelope>,
         late: bool,
         again: bool,
     },
-    /// A snapshot does not arrive, and its sender learns of it. A message that is lost is one that never arrives.
-    Lose(Arc<Letter>),
-    /// The oldest write of a node is done.
+    /// Loses a snapshot, and notifies its sender. Other messages are lost by never being delivered.
+    Lose(Arc<Envelope>),
+    /// Completes a node's oldest write.
     Persist(u64),
-    /// The host of a node has heard nothing of those on which the node relies.
+    /// Wakes a quiesced node, as its host does when the hosts of its peers are unresponsive.
     Silence(u64),
-    /// Nothing has happened to a node for so long that all its timers run out.
+    /// Advances a node's clock until all its timers expire.
     Timeout(u64),
     /// An operator asks a node to campaign.
     Campaign(u64),
-    /// It is time for the next heartbeat of a leader.
+    /// Fires a leader's heartbeat timer.
     Heartbeat(u64),
     Write(u64),
     Read(u64),
     Change(u64),
     BuildSnapshot(u64),
-    /// A node crashes and comes back. So many parts of its oldest write had been done.
+    /// Crashes and restarts a node. The first `parts` parts of its oldest pending write survive.
     Restart {
         node: u64,
         parts: usize,
     },
-    /// The state machine has installed a snapshot.
+    /// Completes the installation of a snapshot.
     FinishInstall(u64),
 }
 
 impl System {
-    /// Three voters, of whom one leads, and nothing that may happen.
+    /// Three voters with a leader, and an empty budget.
     pub(crate) fn new(name: &'static str) -> Self {
         Self {
             name,
@@ -184,24 +185,24 @@ impl System {
             led_by: Some(1),
             slow_disks: true,
             leases: false,
-            one_clock: false,
+            shared_clock: false,
             first_heartbeats: false,
             torn_writes: false,
             loses_disk: false,
             is_split_off: false,
-            may_rest: false,
+            may_quiesce: false,
             volatile_machine: false,
             installs: true,
             priorities: &[],
             change: None,
             budget: Budget::default(),
-            breaks: Break::Nothing,
-            blind_to: &[],
-            ways: exchange_followers(),
+            fault: Fault::Nothing,
+            ignored_rules: &[],
+            permutations: permute_followers(),
             until: None,
             steps_max: u64::MAX,
             steps: AtomicU64::new(0),
-            is_cut: AtomicBool::new(false),
+            is_truncated: AtomicBool::new(false),
             is_explored: AtomicBool::new(false),
             counts: Default::default(),
         }
@@ -214,7 +215,7 @@ impl System {
         Disk::new(HardState { term: 1, voted_for: None, commit: 1, ..HardState::default() }, vec![entry])
     }
 
-    /// The state before anything has happened.
+    /// The initial state.
     fn first_state(&self) -> State {
         let split = self.is_split_off.then(|| split_off(self.size));
         let node = |id: u64| {
@@ -231,15 +232,15 @@ impl System {
                 None => Disk::default(),
             };
             let machine = split.clone().unwrap_or_default();
-            Arc::new(Node::new(id, &self.config, self.may_rest, disk, machine))
+            Arc::new(Node::new(id, &self.config, self.may_quiesce, disk, machine))
         };
         let mut state = State {
             nodes: (1..=self.size).map(node).collect(),
-            letters: BTreeMap::new(),
-            seen: Arc::new(Seen {
+            in_flight: BTreeMap::new(),
+            history: Arc::new(History {
                 leaders: self.leaders.iter().copied().collect(),
                 committed: if self.loses_disk { Vec::new() } else { vec![(LogId::new(1, 1), None, 1)] },
-                ..Seen::default()
+                ..History::default()
             }),
             left: Budget::default(),
             violation: None,
@@ -248,45 +249,45 @@ impl System {
             canonical: 0,
         };
         for id in 1..=self.size {
-            self.carry_out(&mut state, id);
+            self.execute_effects(&mut state, id);
             if !self.is_split_off {
                 self.settle(&mut state);
             }
         }
         if self.loses_disk {
-            self.found(&mut state);
+            self.bootstrap(&mut state);
         } else if let Some(leader) = self.led_by {
             self.step_late(&mut state, leader, Input::Timeout);
             self.settle(&mut state);
-            // The first heartbeats may have been left out.
+            // The first heartbeats may have been dropped.
             self.heartbeat(&mut state, leader);
             self.settle(&mut state);
             assert_eq!(state.node(leader).engine.role(), RoleName::Leader, "{state}");
         }
-        if let (true, Some(leader)) = (self.one_clock, self.led_by) {
+        if let (true, Some(leader)) = (self.shared_clock, self.led_by) {
             self.pass_time(&mut state);
             self.heartbeat(&mut state, leader);
-            state.letters.retain(|_, letter| letter.from != 3 && letter.to != 3);
+            state.in_flight.retain(|_, envelope| envelope.from != 3 && envelope.to != 3);
             self.settle(&mut state);
         }
-        if let (true, Some(leader)) = (self.may_rest, self.led_by) {
-            self.fall_asleep(&mut state, leader);
+        if let (true, Some(leader)) = (self.may_quiesce, self.led_by) {
+            self.run_until_quiesced(&mut state, leader);
         }
         if let (false, Some(leader)) = (self.priorities.is_empty(), self.led_by) {
             self.pass_probations(&mut state, leader);
         }
-        // What is broken on purpose may be seen already.
+        // An injected fault may already have caused a violation.
         let violation = state.violation.take();
-        assert!(violation.is_none() || self.breaks != Break::Nothing, "{violation:?}");
+        assert!(violation.is_none() || self.fault != Fault::Nothing, "{violation:?}");
         state.left = self.budget;
         state.events = 0;
-        self.print_all(&mut state);
+        self.update_fingerprints(&mut state);
         state
     }
 
-    /// Node 1 begins the cluster and leads it, and all the others vote too. Then it commits a command with node 2, and node 3 hears
-    /// nothing of that.
-    fn found(&self, state: &mut State) {
+    /// Bootstraps the cluster on node 1 until all nodes are voters. Then commits a command on nodes 1 and 2 that node 3
+    /// never receives.
+    fn bootstrap(&self, state: &mut State) {
         let request = openconsensus::engine::RequestId(5000);
         let nodes = nodes(self.voters.iter().copied());
         self.step(state, 1, Input::Initialize { request, cluster: ClusterId::new(7), nodes });
@@ -297,19 +298,19 @@ impl System {
         }
         let request = openconsensus::engine::RequestId(5001);
         self.step(state, 1, Input::Write { request, commands: vec![100].into() });
-        while !state.letters.is_empty() {
-            state.letters.retain(|_, letter| letter.from != 3 && letter.to != 3);
-            let Some((_, letter)) = state.letters.pop_first() else { break };
-            self.deliver(state, &letter, false);
+        while !state.in_flight.is_empty() {
+            state.in_flight.retain(|_, envelope| envelope.from != 3 && envelope.to != 3);
+            let Some((_, envelope)) = state.in_flight.pop_first() else { break };
+            self.deliver(state, &envelope, false);
         }
         assert_eq!(state.node(1).engine.committed(), state.node(3).engine.last().index + 1, "{state}");
     }
 
-    /// Everything that is under way arrives, and all writes are done.
+    /// Delivers all messages and completes all writes.
     pub(crate) fn settle(&self, state: &mut State) {
         loop {
-            if let Some((_, letter)) = state.letters.pop_first() {
-                self.deliver(state, &letter, false);
+            if let Some((_, envelope)) = state.in_flight.pop_first() {
+                self.deliver(state, &envelope, false);
             } else if let Some(id) = (1..=self.size).find(|id| !state.node(*id).writes.is_empty()) {
                 self.persist(state, id);
             } else {
@@ -318,18 +319,18 @@ impl System {
         }
     }
 
-    fn print_all(&self, state: &mut State) {
+    fn update_fingerprints(&self, state: &mut State) {
         for node in &mut state.nodes {
-            Arc::make_mut(node).print(&self.ways);
+            Arc::make_mut(node).update_fingerprints(&self.permutations);
         }
-        state.canonical = state.canonical(&self.ways);
+        state.canonical = state.canonical(&self.permutations);
     }
 
-    /// Whom an action changes.
+    /// The node that an action changes.
     fn actor(action: &Action) -> u64 {
         match action {
-            Action::Deliver { letter, .. } => letter.to,
-            Action::Lose(letter) => letter.from,
+            Action::Deliver { envelope, .. } => envelope.to,
+            Action::Lose(envelope) => envelope.from,
             Action::Persist(id)
             | Action::Timeout(id)
             | Action::Silence(id)
@@ -346,18 +347,18 @@ impl System {
 
     fn act(&self, state: &mut State, action: &Action) {
         match action {
-            Action::Deliver { letter, late, again } => {
+            Action::Deliver { envelope, late, again } => {
                 if *again {
                     state.left.duplicates -= 1;
                 } else {
-                    state.letters.remove(&letter.prints[0]);
+                    state.in_flight.remove(&envelope.fingerprints[0]);
                 }
-                self.deliver(state, letter, *late);
+                self.deliver(state, envelope, *late);
             }
-            Action::Lose(letter) => {
-                state.letters.remove(&letter.prints[0]);
-                if let What::Snapshot { id, .. } = letter.what {
-                    self.step(state, letter.from, Input::SnapshotSent { id, response: None });
+            Action::Lose(envelope) => {
+                state.in_flight.remove(&envelope.fingerprints[0]);
+                if let Packet::Snapshot { id, .. } = envelope.packet {
+                    self.step(state, envelope.from, Input::SnapshotSent { id, response: None });
                 }
             }
             Action::Persist(id) => self.persist(state, *id),
@@ -406,27 +407,27 @@ impl System {
         }
     }
 
-    fn actions_of_letters(&self, state: &State, actions: &mut Vec<Action>) {
-        for letter in state.letters.values() {
-            let is_message = matches!(letter.what, What::Message(_));
-            let lates: &[bool] = match (letter.is_vote_request() && !self.one_clock, self.leases) {
+    fn network_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for envelope in state.in_flight.values() {
+            let is_message = matches!(envelope.packet, Packet::Message(_));
+            let lates: &[bool] = match (envelope.is_vote_request() && !self.shared_clock, self.leases) {
                 (false, _) => &[false],
                 (true, false) => &[true],
                 (true, true) => &[false, true],
             };
             for late in lates {
-                actions.push(Action::Deliver { letter: letter.clone(), late: *late, again: false });
+                actions.push(Action::Deliver { envelope: envelope.clone(), late: *late, again: false });
                 if 0 < state.left.duplicates && is_message {
-                    actions.push(Action::Deliver { letter: letter.clone(), late: *late, again: true });
+                    actions.push(Action::Deliver { envelope: envelope.clone(), late: *late, again: true });
                 }
             }
-            if matches!(letter.what, What::Snapshot { .. }) {
-                actions.push(Action::Lose(letter.clone()));
+            if matches!(envelope.packet, Packet::Snapshot { .. }) {
+                actions.push(Action::Lose(envelope.clone()));
             }
         }
     }
 
-    fn actions_of_node(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
+    fn node_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
         let id = node.id;
         let left = &state.left;
         let is_leader = node.engine.role() == RoleName::Leader;
@@ -441,22 +442,22 @@ impl System {
             && (!is_leader && membership.is_voter(id) || is_leader && self.config.tuning.check_quorum)
         {
             actions.push(Action::Timeout(id));
-            if self.one_clock {
+            if self.shared_clock {
                 actions.push(Action::Campaign(id));
             }
         }
         if 0 < left.timeouts && node.engine.is_resting() {
             actions.push(Action::Silence(id));
         }
-        // With one clock the node that has promised.
-        if 0 < left.crashes && (!self.one_clock && !self.loses_disk || id == 2) {
+        // With a shared clock or a lost disk, only node 2 crashes.
+        if 0 < left.crashes && (!self.shared_clock && !self.loses_disk || id == 2) {
             actions.push(Action::Restart { node: id, parts: 0 });
         }
         if node.installing.is_some() {
             actions.push(Action::FinishInstall(id));
         }
-        // Followers ask their leader.
-        let may_read = if self.one_clock { is_leader } else { node.engine.leader().is_some() };
+        // Followers forward reads to their leader.
+        let may_read = if self.shared_clock { is_leader } else { node.engine.leader().is_some() };
         if 0 < left.reads && may_read {
             actions.push(Action::Read(id));
         }
@@ -480,7 +481,7 @@ pub(crate) fn empty_disk(store: u64) -> Disk {
     Disk::new(HardState { store: StoreId::new(store.into()), ..HardState::default() }, Vec::new())
 }
 
-/// Of how many parts a write consists: the hard state, the truncation, the purge, and each entry.
+/// The number of parts in a write: the hard state, the truncation, the purge, and each entry.
 pub(crate) fn parts_of(write: &openconsensus::engine::LogWrite<Test>) -> usize {
     usize::from(write.hard_state.is_some())
         + usize::from(write.truncate.is_some())
@@ -504,12 +505,12 @@ impl Model for System {
         let is_late = self.until.is_some_and(|until| until <= Instant::now());
         let is_enough = is_late || self.steps_max <= self.steps.load(Ordering::Relaxed);
         if is_enough && !self.is_explored.load(Ordering::Relaxed) {
-            self.is_cut.store(true, Ordering::Relaxed);
+            self.is_truncated.store(true, Ordering::Relaxed);
             return;
         }
-        self.actions_of_letters(state, actions);
+        self.network_actions(state, actions);
         for node in &state.nodes {
-            self.actions_of_node(state, node, actions);
+            self.node_actions(state, node, actions);
         }
     }
 
@@ -521,7 +522,7 @@ impl Model for System {
         state.events = 0;
         let acted = panics::catch(|| self.act(&mut state, &action));
         if let Err(panic) = acted {
-            // What a half-way step has left behind is not looked at any more.
+            // Discard the partial changes of the step that panicked.
             state = last.clone();
             state.events = 0;
             state.violate(Rule::NoAssertionFails, || panic.message);
@@ -531,15 +532,15 @@ impl Model for System {
         if state.is_over {
             return None;
         }
-        self.check_answers(&mut state);
-        if self.one_clock {
+        self.check_liveness(&mut state);
+        if self.shared_clock {
             for node in &mut state.nodes {
-                Arc::make_mut(node).print(&self.ways);
+                Arc::make_mut(node).update_fingerprints(&self.permutations);
             }
         } else {
-            state.node_mut(actor).print(&self.ways);
+            state.node_mut(actor).update_fingerprints(&self.permutations);
         }
-        state.canonical = state.canonical(&self.ways);
+        state.canonical = state.canonical(&self.permutations);
         for (event, count) in self.counts.iter().enumerate() {
             if state.events & 1 << event != 0 {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -550,15 +551,15 @@ impl Model for System {
 
     fn format_action(&self, action: &Action) -> String {
         match action {
-            Action::Deliver { letter, late, again } => {
+            Action::Deliver { envelope, late, again } => {
                 let late = if *late { " after a long silence" } else { "" };
-                let again = if *again { ", and may once more" } else { "" };
-                format!("arrives{late}{again}: {letter}")
+                let again = if *again { ", and stays in flight" } else { "" };
+                format!("arrives{late}{again}: {envelope}")
             }
-            Action::Lose(letter) => format!("is lost: {letter}"),
-            Action::Persist(id) => format!("node {id}: the oldest write is done"),
-            Action::Timeout(id) => format!("node {id}: the timers run out"),
-            Action::Silence(id) => format!("node {id}: its host hears nothing of the others"),
+            Action::Lose(envelope) => format!("is lost: {envelope}"),
+            Action::Persist(id) => format!("node {id}: the oldest write completes"),
+            Action::Timeout(id) => format!("node {id}: all timers expire"),
+            Action::Silence(id) => format!("node {id}: its host loses contact with the others"),
             Action::Campaign(id) => format!("node {id}: is asked to campaign"),
             Action::Heartbeat(id) => format!("node {id}: sends heartbeats"),
             Action::Write(id) => format!("node {id}: a client writes"),
@@ -592,8 +593,8 @@ impl Model for System {
             Property::always("reads are fresh", |_, state: &State| state.keeps(Rule::FreshReads)),
             Property::always("one change at a time", |_, state: &State| state.keeps(Rule::OneChangeAtATime)),
             Property::always("no assertion fails", |_, state: &State| state.keeps(Rule::NoAssertionFails)),
-            Property::always("whoever asks is answered soon", |_, state: &State| {
-                state.keeps(Rule::AnswersSoon)
+            Property::always("clients get a timely response", |_, state: &State| {
+                state.keeps(Rule::RespondsInTime)
             }),
             Property::always("yields to priority", |_, state: &State| state.keeps(Rule::YieldsToPriority)),
         ];
@@ -636,7 +637,7 @@ impl Model for System {
             0 < budget.crashes,
             Property::sometimes("a node restarts", |_, s: &State| s.saw(Event::Restarted)),
         );
-        may(self.may_rest, Property::sometimes("a node rests", |_, s: &State| s.saw(Event::Rested)));
+        may(self.may_quiesce, Property::sometimes("a node quiesces", |_, s: &State| s.saw(Event::Quiesced)));
         may(
             !self.priorities.is_empty(),
             Property::sometimes("a leader yields", |_, s: &State| s.saw(Event::Yielded)),

@@ -1,4 +1,4 @@
-//! The clusters that are explored, and how far.
+//! The models and their budgets.
 
 use std::collections::BTreeSet;
 
@@ -6,16 +6,16 @@ use openconsensus::{Config, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Test, nodes};
 
 use crate::state::{Budget, Rule};
-use crate::system::{Break, System, config, exchange_all, exchange_followers, exchange_none};
+use crate::system::{Fault, System, config, permute_all, permute_followers, permute_none};
 
-/// How far to explore. `MODEL_BOUND` says which.
+/// How far to explore, as selected by `MODEL_BOUND`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bound {
-    /// Seconds in a release build. A debug build sees only the first steps of it, unless `MODEL_BOUND` names it.
+    /// Seconds in a release build. A debug build explores only the first steps, unless `MODEL_BOUND` is set.
     Small,
-    /// A minute for all of them together in a release build: what is run before a change goes in.
+    /// A minute for all models together in a release build. Run it before merging a change.
     Medium,
-    /// Some minutes each. `MODEL_STEPS` lets it go on for longer: a thousand steps take about a megabyte.
+    /// Minutes per model. `MODEL_STEPS` extends it, at about a megabyte per thousand steps.
     Large,
 }
 
@@ -29,10 +29,10 @@ impl Bound {
         }
     }
 
-    /// How many steps each exploration may take. What is cut is complete up to the depth before the one it has reached.
+    /// The step limit of each exploration. A truncated one is complete for all depths below the last.
     pub(crate) fn steps_max(self) -> u64 {
         match self {
-            // Whoever names it wants all of it.
+            // An explicit `MODEL_BOUND=small` explores everything, even in a debug build.
             Self::Small if cfg!(debug_assertions) && std::env::var_os("MODEL_BOUND").is_none() => 10_000,
             Self::Small => u64::MAX,
             Self::Medium => 1_200_000,
@@ -45,7 +45,7 @@ impl Bound {
     }
 }
 
-/// Nothing may happen.
+/// The empty budget.
 const NONE: Budget = Budget {
     timeouts: 0,
     writes: 0,
@@ -63,11 +63,11 @@ const fn of(timeouts: u8, writes: u8) -> Budget {
 
 // ---- three voters
 
-/// From the first entry on, nobody leads yet.
+/// Starts from the first entry, without a leader.
 pub(crate) fn first_elections(bound: Bound) -> System {
     System {
         led_by: None,
-        ways: exchange_all(),
+        permutations: permute_all(),
         first_heartbeats: bound == Bound::Small,
         slow_disks: bound != Bound::Medium,
         budget: bound.pick([of(1, 0), of(2, 0), of(3, 1)]),
@@ -75,39 +75,39 @@ pub(crate) fn first_elections(bound: Bound) -> System {
     }
 }
 
-/// A leader, a write, an election against it, and disks that take their time.
+/// A leader, a write and a competing election, on slow disks.
 pub(crate) fn slow_disks(bound: Bound) -> System {
     System { budget: bound.pick([of(1, 1), of(1, 2), of(2, 1)]), ..System::new("slow disks") }
 }
 
-/// The same with a crash, also in the middle of a write.
+/// Adds a crash, which may tear a write.
 pub(crate) fn crashes(bound: Bound) -> System {
     let budgets = [of(1, 0), of(1, 1), of(2, 1)].map(|budget| Budget { crashes: 1, ..budget });
     let slow_disks = bound != Bound::Medium;
     System { slow_disks, torn_writes: true, budget: bound.pick(budgets), ..System::new("crashes") }
 }
 
-/// A voter that comes back with an empty disk, under its old name. What it had acknowledged counts, so it is not asked whether a
-/// quorum has still on its disks what is committed.
+/// A voter restarts with an empty disk under its old id. Its earlier acknowledgements have counted, so the rule that
+/// committed entries are durable on a quorum is disabled.
 pub(crate) fn lost_disk(bound: Bound) -> System {
     let budgets = [of(1, 0), of(2, 0), of(2, 1)].map(|budget| Budget { crashes: 1, ..budget });
     System {
         loses_disk: true,
         slow_disks: false,
-        ways: exchange_none(),
-        blind_to: &[Rule::CommittedIsDurable],
+        permutations: permute_none(),
+        ignored_rules: &[Rule::CommittedIsDurable],
         budget: bound.pick(budgets),
-        ..System::new("a voter comes back empty")
+        ..System::new("wiped voter")
     }
 }
 
-/// Messages that arrive twice.
+/// Duplicated messages.
 pub(crate) fn duplicates(bound: Bound) -> System {
     let budgets = [of(1, 0), of(1, 1), of(2, 1)].map(|budget| Budget { duplicates: 1, ..budget });
     System { slow_disks: bound == Bound::Large, budget: bound.pick(budgets), ..System::new("duplicates") }
 }
 
-/// Appends that are lost and found to be by heartbeats; entries that are in memory no longer than they must.
+/// Heartbeats detect lost appends. The cache of entries is empty, so resending needs log reads.
 pub(crate) fn lost_appends(bound: Bound) -> System {
     let config = Config { tuning: Tuning { tail_bytes_max: 0, ..config().tuning }, ..config() };
     let budgets = [of(0, 1), of(1, 1), of(1, 2)].map(|budget| Budget { heartbeats: 1, ..budget });
@@ -119,7 +119,7 @@ pub(crate) fn lost_appends(bound: Bound) -> System {
     }
 }
 
-/// Pre-votes, leaders that look after their quorum, and followers that hear from a leader or do not.
+/// Pre-vote and check-quorum, with and without leader stickiness.
 pub(crate) fn pre_votes(bound: Bound) -> System {
     let config =
         Config { tuning: Tuning { pre_vote: true, check_quorum: true, ..config().tuning }, ..config() };
@@ -134,13 +134,13 @@ pub(crate) fn pre_votes(bound: Bound) -> System {
 
 /// Reads on leaders, deposed or not, and on followers.
 pub(crate) fn reads(bound: Bound) -> System {
-    // A leader that has just been elected confirms a read with its second heartbeat when the first is lost.
+    // If a new leader's first heartbeat is lost, the second confirms the read.
     let heartbeats = u8::from(bound != Bound::Small);
     let budgets = [of(1, 0), of(1, 0), of(2, 1)].map(|budget| Budget { reads: 1, heartbeats, ..budget });
     System { slow_disks: false, budget: bound.pick(budgets), ..System::new("reads") }
 }
 
-/// Reads by lease, while a voter that has promised crashes, or is asked to campaign, or time passes.
+/// Lease reads, while a voter that has promised crashes or is told to campaign, or while time passes.
 pub(crate) fn lease_reads(bound: Bound) -> System {
     let config = Config { lease_clock_drift_ppm_max: Some(1), ..config() };
     let small = Budget { reads: 1, crashes: 1, ..of(1, 0) };
@@ -148,11 +148,11 @@ pub(crate) fn lease_reads(bound: Bound) -> System {
     System {
         config: config.validate().expect("the configuration of a model is valid"),
         leases: true,
-        one_clock: true,
+        shared_clock: true,
         slow_disks: false,
-        ways: exchange_none(),
+        permutations: permute_none(),
         budget: bound.pick(budgets),
-        ..System::new("reads by lease")
+        ..System::new("lease reads")
     }
 }
 
@@ -163,17 +163,17 @@ pub(crate) fn leases_on_slow_disks(bound: Bound) -> System {
     System {
         config: config.validate().expect("the configuration of a model is valid"),
         led_by: None,
-        ways: exchange_all(),
+        permutations: permute_all(),
         first_heartbeats: true,
         budget: bound.pick([of(1, 0), crash(of(1, 0)), crash(of(2, 0))]),
         ..System::new("leases on slow disks")
     }
 }
 
-/// All nodes rest; then some of them are woken, by clients, by a host that is not heard, or by an election, and others sleep on. After
-/// each step everything that is under way is lost, and one node with or without its host.
-pub(crate) fn rest(bound: Bound) -> System {
-    // Hosts watch each other as often, and what comes of a loss takes two election timeouts.
+/// All nodes start quiesced. Clients, an unresponsive host or an election wake some of them. After each step, liveness
+/// is checked against the loss of all messages in flight and of one node, with or without its host.
+pub(crate) fn quiesce(bound: Bound) -> System {
+    // Host heartbeats use this interval too, and recovery from a loss is simulated for two election timeouts.
     let heartbeat_interval_ms = Some(config().election_timeout_ms / 10);
     let tuning = Tuning { pre_vote: true, check_quorum: true, heartbeat_interval_ms, ..config().tuning };
     let config = Config { tuning, ..config() };
@@ -181,21 +181,26 @@ pub(crate) fn rest(bound: Bound) -> System {
     let budgets = [of(1, 0), crash(of(1, 0)), crash(of(2, 1))];
     System {
         config: config.validate().expect("the configuration of a model is valid"),
-        may_rest: true,
+        may_quiesce: true,
         leases: true,
         slow_disks: false,
         budget: bound.pick(budgets),
-        ..System::new("rest")
+        ..System::new("quiescence")
     }
 }
 
-/// A quiesced group serves a read, and in the largest bound a write. Offers and acceptances arrive late, out of order or never.
+/// A quiesced group serves a read, and in the largest bound a write. Quiesce requests and their responses are delayed,
+/// reordered or lost.
 pub(crate) fn quiesced_work(bound: Bound) -> System {
     let work = |writes, heartbeats| Budget { reads: 1, writes, heartbeats, ..Budget::default() };
-    System { name: "quiesced work", budget: bound.pick([work(0, 0), work(0, 1), work(1, 1)]), ..rest(bound) }
+    System {
+        name: "quiesced work",
+        budget: bound.pick([work(0, 0), work(0, 1), work(1, 1)]),
+        ..quiesce(bound)
+    }
 }
 
-/// A group that has just been split off from another one begins with a leader, which crashes, or is too slow.
+/// A newly split-off group starts with a leader, which crashes or is too slow.
 pub(crate) fn split_off(bound: Bound) -> System {
     let size = if bound == Bound::Small { 2 } else { 3 };
     let crash = |budget| Budget { crashes: 1, ..budget };
@@ -205,7 +210,7 @@ pub(crate) fn split_off(bound: Bound) -> System {
         size,
         led_by: None,
         torn_writes: true,
-        ways: if bound == Bound::Small { exchange_none() } else { exchange_followers() },
+        permutations: if bound == Bound::Small { permute_none() } else { permute_followers() },
         budget: bound.pick([crash(of(0, 2)), crash(of(1, 0)), crash(of(1, 2))]),
         ..System::new("a group that was split off")
     }
@@ -219,13 +224,13 @@ pub(crate) fn figure_8(bound: Bound) -> System {
         leaders: &[(2, 1), (3, 3)],
         led_by: None,
         slow_disks: false,
-        ways: exchange_none(),
+        permutations: permute_none(),
         budget: bound.pick([of(1, 0), of(2, 0), of(3, 0)]),
         ..System::new("figure 8")
     }
 }
 
-// ---- one change of the membership
+// ---- membership changes
 
 fn change(
     name: &'static str,
@@ -239,8 +244,8 @@ fn change(
         learners: learners.iter().copied().collect(),
         change: Some(change),
         slow_disks: false,
-        // Nodes have parts of their own in the change.
-        ways: exchange_none(),
+        // Nodes have distinct roles in the change.
+        permutations: permute_none(),
         budget: Budget { changes: 1, ..budget },
         ..System::new(name)
     }
@@ -272,20 +277,20 @@ pub(crate) fn demote(bound: Bound) -> System {
     change("demote a voter", &[1, 2, 3], &[], to, bound.pick([of(1, 0), of(1, 1), of(2, 1)]))
 }
 
-/// The leader itself goes.
+/// The leader removes itself.
 pub(crate) fn remove_leader(bound: Bound) -> System {
     let to = MembershipChange::Remove(BTreeSet::from([1]));
     change("remove the leader", &[1, 2, 3], &[], to, bound.pick([of(1, 0), of(1, 1), of(2, 1)]))
 }
 
-/// A voter is replaced by a learner: joint.
+/// A learner replaces a voter, by joint consensus.
 pub(crate) fn replace_voter(bound: Bound) -> System {
     let to = MembershipChange::SetVoters(BTreeSet::from([1, 3]));
     let large = Budget { crashes: 1, ..of(2, 1) };
     change("replace a voter", &[1, 2], &[3], to, bound.pick([of(1, 0), of(2, 0), large]))
 }
 
-/// Two voters of three go at once: joint.
+/// Two of three voters are removed at once, by joint consensus.
 pub(crate) fn remove_two(bound: Bound) -> System {
     let to = MembershipChange::SetVoters(BTreeSet::from([1]));
     let name = "remove two voters at once";
@@ -294,12 +299,19 @@ pub(crate) fn remove_two(bound: Bound) -> System {
 
 // ---- election priority
 
-/// Node 2 outranks the leader, and has asked to take over.
+/// Node 2 outranks the leader, and has requested leadership.
 fn with_priority(name: &'static str, budget: Budget, system: System) -> System {
-    System { name, budget, priorities: &[0, 0, 1, 0], slow_disks: false, ways: exchange_none(), ..system }
+    System {
+        name,
+        budget,
+        priorities: &[0, 0, 1, 0],
+        slow_disks: false,
+        permutations: permute_none(),
+        ..system
+    }
 }
 
-/// Both followers have asked, while a client writes.
+/// Both followers have requested leadership, while a client writes.
 pub(crate) fn rival_priorities(bound: Bound) -> System {
     let budget = bound.pick([of(0, 1), Budget { duplicates: 1, ..of(0, 1) }, of(1, 1)]);
     System { priorities: &[0, 0, 2, 1], ..with_priority("rival priorities", budget, System::new("")) }
@@ -317,19 +329,19 @@ pub(crate) fn priority_and_crash(bound: Bound) -> System {
     System { slow_disks: true, ..with_priority("priority and a crash", bound.pick(budgets), crashes(bound)) }
 }
 
-/// The leader holds a lease when it is asked.
+/// The leader holds a lease when the request arrives.
 pub(crate) fn priority_and_lease(bound: Bound) -> System {
     let budgets = [of(0, 0), of(0, 1), of(1, 0)].map(|budget| Budget { reads: 1, ..budget });
     with_priority("priority and a lease", bound.pick(budgets), lease_reads(bound))
 }
 
-/// The voter that has asked is replaced, by joint consensus.
+/// The requesting voter is replaced, by joint consensus.
 pub(crate) fn priority_and_removal(bound: Bound) -> System {
     let budgets = [of(0, 0), of(0, 1), of(1, 1)].map(|budget| Budget { changes: 1, ..budget });
     with_priority("priority and a removal", bound.pick(budgets), replace_voter(bound))
 }
 
-/// The leader that is asked is replaced, by joint consensus.
+/// The leader that receives the request is replaced, by joint consensus.
 pub(crate) fn priority_and_change(bound: Bound) -> System {
     let change = Some(MembershipChange::SetVoters(BTreeSet::from([2, 3])));
     System { name: "priority and a membership change", change, ..priority_and_removal(bound) }
@@ -339,15 +351,15 @@ pub(crate) fn priority_and_change(bound: Bound) -> System {
 pub(crate) fn priority_and_older_leader(bound: Bound) -> System {
     System {
         name: "priority and an older leader",
-        breaks: Break::LeaderKnowsNoPriorities,
-        blind_to: &[Rule::YieldsToPriority],
+        fault: Fault::LeaderIgnoresPriorities,
+        ignored_rules: &[Rule::YieldsToPriority],
         ..priority_and_change(bound)
     }
 }
 
 // ---- snapshots
 
-/// Any node builds a snapshot and purges its log; a leader sends one to whom it lacks the entries for.
+/// Any node builds a snapshot and purges its log. A leader sends it to a peer that needs purged entries.
 pub(crate) fn snapshots(bound: Bound) -> System {
     let one = Budget { snapshots: 1, ..of(1, 1) };
     System {
@@ -362,14 +374,14 @@ pub(crate) fn snapshots(bound: Bound) -> System {
     }
 }
 
-/// State machines that begin with their snapshot after a crash.
+/// State machines that restart from their snapshot.
 pub(crate) fn volatile_snapshots(bound: Bound) -> System {
     let one = Budget { snapshots: 1, crashes: 1, ..of(1, 0) };
     System {
         slow_disks: bound == Bound::Large,
         torn_writes: true,
         volatile_machine: true,
-        // Without a write there is nothing that a snapshot could save anyone from sending.
+        // Without a write, no peer ever needs a snapshot.
         installs: bound != Bound::Small,
         budget: bound.pick([one, Budget { writes: 1, ..one }, Budget { writes: 1, crashes: 2, ..one }]),
         ..System::new("snapshots of volatile state machines")

@@ -1,4 +1,4 @@
-//! Rest: from every state, whoever asks is answered soon.
+//! Liveness of quiescence: from every state, a client gets a response in time.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use openconsensus_tests::engines::{Host, Test};
 use crate::state::{Event, Rule, State};
 use crate::system::System;
 
-/// How a node is gone from now on.
+/// How a node fails, permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
-    /// Its host with it.
+    /// The node's host fails with it.
     Host,
-    /// Its host lives, and is heard.
+    /// The host stays alive, and keeps sending heartbeats.
     NodeAlone,
 }
 
-/// A node and what watches over it.
+/// A node and its host's failure detector.
 struct Watched {
     id: u64,
     host: Host,
@@ -25,14 +25,14 @@ struct Watched {
 }
 
 impl Watched {
-    fn lives(&self) -> bool {
+    fn is_alive(&self) -> bool {
         self.loss.is_none()
     }
 }
 
 impl System {
-    /// Time goes on with nothing to do, until all nodes rest.
-    pub(crate) fn fall_asleep(&self, state: &mut State, leader: u64) {
+    /// Lets the idle cluster run until all nodes have quiesced.
+    pub(crate) fn run_until_quiesced(&self, state: &mut State, leader: u64) {
         for _ in 0..10 {
             if state.nodes.iter().all(|node| node.engine.is_resting()) {
                 return;
@@ -43,33 +43,33 @@ impl System {
             self.heartbeat(state, leader);
             self.settle(state);
         }
-        panic!("the nodes do not come to rest:\n{state}");
+        panic!("the nodes do not quiesce:\n{state}");
     }
 
-    /// Whatever was lost: if it is the last thing that is lost, and a quorum lives, a client that asks any node is answered within two
-    /// election timeouts.
-    pub(crate) fn check_answers(&self, state: &mut State) {
+    /// Checks that a read on any node completes within two election timeouts, provided that a quorum is alive and that
+    /// no message is lost after those now in flight.
+    pub(crate) fn check_liveness(&self, state: &mut State) {
         if state.violation.is_some() || !state.nodes.iter().any(|node| node.engine.is_resting()) {
             return;
         }
-        state.note(Event::Rested);
-        for asked in 1..=self.size {
-            // The loss of a node that it does not follow would make less of a difference.
-            let leader = state.node(asked).engine.leader().filter(|leader| *leader != asked);
+        state.note(Event::Quiesced);
+        for target in 1..=self.size {
+            // Only the loss of its leader is tried, because any other loss matters less.
+            let leader = state.node(target).engine.leader().filter(|leader| *leader != target);
             let losses =
                 leader.into_iter().flat_map(|id| [(id, Loss::Host), (id, Loss::NodeAlone)]).map(Some);
             for loss in losses.chain([None]) {
-                if !self.answers_soon(state.clone(), asked, loss) {
-                    return state.violate(Rule::AnswersSoon, || {
-                        format!("a client that asks node {asked} waits too long, after the loss {loss:?}")
+                if !self.responds_in_time(state.clone(), target, loss) {
+                    return state.violate(Rule::RespondsInTime, || {
+                        format!("a read on node {target} takes too long after the loss {loss:?}")
                     });
                 }
             }
         }
     }
 
-    fn answers_soon(&self, mut state: State, asked: u64, loss: Option<(u64, Loss)>) -> bool {
-        state.letters.clear();
+    fn responds_in_time(&self, mut state: State, target: u64, loss: Option<(u64, Loss)>) -> bool {
+        state.in_flight.clear();
         let mut nodes: Vec<Watched> = (1..=self.size)
             .map(|id| {
                 let now = state.node(id).now;
@@ -83,18 +83,18 @@ impl System {
                 self.persist(&mut state, id);
             }
         }
-        // It numbers the read, which must differ from those in flight.
+        // This determines the read's id, which must differ from those in flight.
         state.left.reads = u8::MAX;
         // A leader must confirm reads without being woken for them.
-        if state.node(asked).engine.leading_term().is_none() {
-            self.step(&mut state, asked, Input::Wake);
+        if state.node(target).engine.leading_term().is_none() {
+            self.step(&mut state, target, Input::Wake);
         }
-        self.read(&mut state, asked);
+        self.read(&mut state, target);
         let limit = Duration::from_millis(2 * self.config.election_timeout_ms_max());
         let mut passed = Duration::ZERO;
         while passed <= limit {
             self.deliver_all(&mut state, &mut nodes);
-            if state.seen.reads.values().all(|(id, _)| !nodes[*id as usize - 1].lives()) {
+            if state.history.reads.values().all(|(id, _)| !nodes[*id as usize - 1].is_alive()) {
                 return true;
             }
             passed += self.pass_until_next(&mut state, &mut nodes);
@@ -102,12 +102,13 @@ impl System {
         false
     }
 
-    /// Everything arrives, but for what is sent to a node that is gone.
+    /// Completes all writes, and delivers all messages between live nodes.
     fn deliver_all(&self, state: &mut State, nodes: &mut [Watched]) {
         loop {
-            if let Some((_, letter)) = state.letters.pop_first() {
-                if nodes[letter.to as usize - 1].lives() && nodes[letter.from as usize - 1].lives() {
-                    self.deliver(state, &letter, false);
+            if let Some((_, envelope)) = state.in_flight.pop_first() {
+                if nodes[envelope.to as usize - 1].is_alive() && nodes[envelope.from as usize - 1].is_alive()
+                {
+                    self.deliver(state, &envelope, false);
                 }
             } else if let Some(id) = (1..=self.size).find(|id| !state.node(*id).writes.is_empty()) {
                 self.persist(state, id);
@@ -115,15 +116,15 @@ impl System {
                 break;
             }
         }
-        for node in nodes.iter_mut().filter(|node| node.lives()) {
+        for node in nodes.iter_mut().filter(|node| node.is_alive()) {
             node.host.look(state.node(node.id).now, &state.node(node.id).engine);
         }
     }
 
-    /// All clocks go on to the next moment at which something is due, and that is done. Returns how much later it is.
+    /// Advances all clocks to the next deadline, and fires it. Returns the elapsed time.
     fn pass_until_next(&self, state: &mut State, nodes: &mut [Watched]) -> Duration {
         let due = |node: &Watched| {
-            let engine = state.node(node.id).engine.next_deadline().filter(|_| node.lives());
+            let engine = state.node(node.id).engine.next_deadline().filter(|_| node.is_alive());
             let next = engine.into_iter().chain([node.host.ticks_at]).min()?;
             Some((next.saturating_duration_since(state.node(node.id).now), node.id))
         };
@@ -140,24 +141,24 @@ impl System {
         let node = &mut nodes[next as usize - 1];
         if node.host.ticks_at <= now {
             let (others, inputs) = node.host.tick(now);
-            self.step_those(state, next, node.lives(), inputs);
+            self.step_if_alive(state, next, node.is_alive(), inputs);
             for other in others {
-                let hears = &mut nodes[other as usize - 1];
-                if hears.loss != Some(Loss::Host) {
-                    let inputs = hears.host.hear(state.node(other).now, next, next);
-                    let lives = hears.lives();
-                    self.step_those(state, other, lives, inputs);
+                let receiver = &mut nodes[other as usize - 1];
+                if receiver.loss != Some(Loss::Host) {
+                    let inputs = receiver.host.hear(state.node(other).now, next, next);
+                    let is_alive = receiver.is_alive();
+                    self.step_if_alive(state, other, is_alive, inputs);
                 }
             }
         }
-        if nodes[next as usize - 1].lives() {
+        if nodes[next as usize - 1].is_alive() {
             self.step(state, next, Input::Timeout);
         }
         wait
     }
 
-    fn step_those(&self, state: &mut State, id: u64, lives: bool, inputs: Vec<Input<Test>>) {
-        if lives {
+    fn step_if_alive(&self, state: &mut State, id: u64, is_alive: bool, inputs: Vec<Input<Test>>) {
+        if is_alive {
             inputs.into_iter().for_each(|input| self.step(state, id, input));
         }
     }
