@@ -158,6 +158,7 @@ pub enum WriteHold {
     Transfer,
     /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
     /// The leader still accepts local writes, and rejects forwarded ones.
+    #[doc(alias = "bootstrap")]
     Founding,
     /// Entries that are uncommitted or not locally durable, including those of earlier leaders, have reached
     /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
@@ -170,7 +171,7 @@ pub enum WriteHold {
 /// A node's role, with the state that exists only in that role.
 #[derive(Clone, Debug)]
 enum Role<C: TypeConfig> {
-    /// Holds the leader of the current term, once known.
+    /// With the leader of the current term, once that is known.
     Follower(Option<LeaderContact<C>>),
     PreCandidate(Campaign<C>),
     Candidate(Campaign<C>),
@@ -300,7 +301,7 @@ impl<C: TypeConfig> Engine<C> {
                 self.on_change_membership(now, request, change, expected);
             }
             Input::TransferLeadership { request, target } => self.on_transfer(now, request, target),
-            Input::HandOver { request } => self.on_hand_over(now, request),
+            Input::HandOver { request } => self.on_shutdown_transfer(now, request),
             Input::Campaign => self.on_campaign(now, VoteKind::Pre),
             Input::ForceCampaign => self.on_campaign(now, VoteKind::Normal),
             Input::ClockJumped => self.on_clock_jump(),

@@ -182,6 +182,7 @@ pub enum Reply<C: TypeConfig> {
         limit: u64,
     },
     /// The commands of a `Write` were not appended and never will be: their condition does not hold.
+    #[doc(alias = "PreconditionFailed")]
     Outdated {
         /// The term of the leader.
         term: Term,

@@ -35,6 +35,7 @@ pub enum Input<C: TypeConfig> {
     },
     /// A host heartbeat arrived from the leader's host. It replaces the leader's heartbeats while the node is
     /// [quiesced](super::Engine::is_resting); step with it before any other input then.
+    #[doc(alias = "HostHeartbeat")]
     LeaderLives {
         /// When the latest one arrived.
         at: Instant,
@@ -110,6 +111,7 @@ pub enum Input<C: TypeConfig> {
     },
     /// Before a graceful shutdown, transfer leadership to the most up-to-date voter. Replies as `TransferLeadership`, but is never
     /// forwarded: on a follower it fails with `NotLeader`.
+    #[doc(alias = "graceful shutdown")]
     HandOver {
         /// The request id.
         request: RequestId,

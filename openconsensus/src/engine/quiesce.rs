@@ -107,7 +107,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The silent members without which this leader has quiesced. It probes them once per maximum election timeout, until they respond
+    /// The unresponsive members without which this leader has quiesced. It probes them once per maximum election timeout, until they respond
     /// or the driver reports [`Input::HostDown`].
     pub fn absent_peers(&self) -> Vec<C::NodeId> {
         self.peers_with(Presence::is_absent)
@@ -188,8 +188,8 @@ impl<C: TypeConfig> Engine<C> {
         self.wake(now, true);
     }
 
-    pub(super) fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, rest: Rest) {
-        match rest {
+    pub(super) fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, message: Rest) {
+        match message {
             Rest::Offered { round, last } => self.on_quiesce_request(now, from, round, last),
             Rest::Begun { round, last } => self.on_quiesce_ack(now, from, round, last),
             Rest::Over => {

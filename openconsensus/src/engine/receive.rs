@@ -198,7 +198,7 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Body::TransferResponse { transfer, answer } => self.on_transfer_response(from, transfer, answer),
-            Body::Rest(rest) => self.on_quiesce_message(now, from, rest),
+            Body::Rest(message) => self.on_quiesce_message(now, from, message),
         }
     }
 }

@@ -19,9 +19,9 @@ pub enum Rest {
     /// The sender has quiesced.
     #[doc(alias = "QuiesceAck")]
     Begun {
-        /// As in the offer.
+        /// As in the request.
         round: u64,
-        /// As in the offer.
+        /// As in the request.
         last: LogId,
     },
     /// The sender has woken, and the receiver should too.

@@ -12,6 +12,7 @@ use crate::type_config::TypeConfig;
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
+#[doc(alias = "TransferStatus")]
 pub enum TransferAnswer<C: TypeConfig> {
     /// It is in progress.
     Begun {
@@ -37,6 +38,7 @@ pub enum TransferAnswer<C: TypeConfig> {
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
+#[doc(alias = "TransferRejection")]
 pub enum TransferRefusal<C: TypeConfig> {
     /// Another transfer is in progress.
     InProgress {

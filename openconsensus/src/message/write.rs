@@ -16,6 +16,7 @@ pub enum Condition {
 /// Whether a leader has appended commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "WriteResult")]
 pub enum WriteAnswer {
     /// They are in its log.
     Appended {
@@ -30,6 +31,7 @@ pub enum WriteAnswer {
         limit: u64,
     },
     /// Rejected: the precondition failed.
+    #[doc(alias = "PreconditionFailed")]
     Outdated {
         /// The term of the leader.
         term: Term,

@@ -252,7 +252,7 @@ impl<C: TypeConfig> Leader<C> {
         let Some(Transfer { requester, .. }) = self.transfer.take() else { return false };
         cx.counters.transfers_failed += 1;
         requester.into_iter().for_each(|requester| {
-            self.respond_to_transfer(cx, requester, TransferAnswer::Refused(rejection))
+            self.respond_to_transfer(cx, requester, TransferAnswer::Refused(rejection));
         });
         requester.is_none()
     }
@@ -275,7 +275,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Transfers leadership before a shutdown. A follower does not forward this, since its shutdown needs no transfer.
-    pub(in crate::engine) fn on_hand_over(&mut self, now: Instant, request: RequestId) {
+    pub(in crate::engine) fn on_shutdown_transfer(&mut self, now: Instant, request: RequestId) {
         if let Some((leader, mut cx)) = self.leading() {
             leader.request_transfer(&mut cx, now, Requester::Local(request), None);
         } else {

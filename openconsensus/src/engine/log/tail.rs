@@ -1,4 +1,4 @@
-//! The cache of recent entries.
+//! The cache of recent entries, and the running sum that gives the size of any range of the log.
 
 use std::collections::VecDeque;
 use std::ops::Range;

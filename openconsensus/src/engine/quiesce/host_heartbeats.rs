@@ -49,6 +49,7 @@ pub struct Tick<C: TypeConfig> {
 
 /// A host on which a quiesced node relies is unreachable or has restarted. Step the node with [`Input::HostSilent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "HostUnreachable")]
 pub struct Silent<C: TypeConfig> {
     /// The group of the node.
     pub group: GroupId,
@@ -65,6 +66,7 @@ impl<C: TypeConfig> Beats<C> {
     }
 
     /// The node of `group` has quiesced and relies on `host`, whose address is `node`.
+    #[doc(alias = "quiesced")]
     pub fn rests(&mut self, now: Instant, group: GroupId, host: C::NodeId, node: &C::Node) {
         let begin = || Watched { node: node.clone(), heard_at: now, process: None, groups: BTreeSet::new() };
         let watched = self.hosts.entry(host).or_insert_with(begin);
