@@ -18,17 +18,17 @@ mod stores;
 mod worker;
 mod write;
 
-pub(crate) use hosting::place::{Common, Place};
+pub(crate) use hosting::host_context::{Common, Place};
 pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use snapshot::outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
 pub(crate) use start::{Workers, start_alone};
-pub(crate) use state::item::{CompareCall, Item, Reader, Recall, Request, SchemaQuery, Schemas};
+pub(crate) use state::event::{CompareCall, Item, Reader, Recall, Request, SchemaQuery, Schemas};
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::shared::Shared;
 pub(crate) use state::task::panic_text;
-pub(crate) use write::answers::{Answer, ManyResponses};
 pub(crate) use write::queue::{Asked, Refused, WRITE_OVERHEAD_BYTES, write_bytes};
+pub(crate) use write::responders::{Answer, ManyResponses};
 
 #[cfg(test)]
 mod tests;

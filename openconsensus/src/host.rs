@@ -1,7 +1,7 @@
 //! Multi-Raft: many groups in one process.
 
-mod beating;
 mod groups;
+mod heartbeat;
 mod identity;
 mod opener;
 mod options;
@@ -172,7 +172,7 @@ impl<C: TypeConfig> Host<C> {
             workers,
             opener: Arc::new(opener),
         });
-        runtime.spawn(beating::beat(Arc::downgrade(&inner), runtime.clone(), network));
+        runtime.spawn(heartbeat::beat(Arc::downgrade(&inner), runtime.clone(), network));
         let host = Self { inner };
         let recover = |(group, stored)| host.clone().recover(group, stored);
         stream::iter(stored).for_each_concurrent(OPENED_AT_ONCE, recover).await;

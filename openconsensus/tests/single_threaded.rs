@@ -1,5 +1,6 @@
 //! With the feature `single-threaded` three nodes live on one thread with stores that cannot leave it.
 
+#[path = "support/small_cluster.rs"]
 mod small_cluster;
 
 use tokio::task::LocalSet;

@@ -1,6 +1,7 @@
 //! Three real nodes on one thread: the whole path of a write, a read, a change, a snapshot and a restart. With the
 //! feature `single-threaded` none of their stores can leave the thread.
 
+#[path = "support/small_cluster.rs"]
 mod small_cluster;
 
 use std::future::Future;

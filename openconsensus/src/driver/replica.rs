@@ -20,7 +20,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::join;
 
-use crate::driver::hosting::place::Place;
+use crate::driver::hosting::host_context::Place;
 use crate::driver::hosting::presence::Presence;
 use crate::driver::round::Round;
 use crate::driver::state::shared::Shared;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::driver::state::item::Item;
+use crate::driver::state::event::Item;
 use crate::driver::state::task::guarded;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};

@@ -13,9 +13,9 @@ use futures::{FutureExt, select_biased, stream};
 use tracing::Instrument;
 
 use crate::clock::reached;
-use crate::driver::state::item::Item;
+use crate::driver::state::event::Item;
 use crate::driver::state::shared::Shared;
-use crate::driver::state::turns::Turn;
+use crate::driver::state::throttle::Turn;
 use crate::engine::{Input, SnapshotId};
 use crate::entry::{LogId, Term};
 use crate::error::Fatal;

@@ -16,7 +16,7 @@ use crate::session::Sessions;
 use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::hosting::place::Place;
+use super::hosting::host_context::Place;
 use super::recovery::log_sizes;
 use super::recovery::recover::{damaged, load, recover, state_machine_error};
 use super::replica::Replica;

@@ -1,10 +1,10 @@
 //! What a node's handles and tasks share with its worker.
 
 pub(super) mod backlog;
+pub(super) mod event;
 pub(super) mod incoming;
-pub(super) mod item;
+pub(super) mod integrity;
 pub(super) mod leadership;
 pub(super) mod shared;
-pub(super) mod streams;
 pub(super) mod task;
-pub(super) mod turns;
+pub(super) mod throttle;

@@ -604,12 +604,12 @@ fn a_shutdown_waits_for_the_append_that_is_under_way() {
     node.check_stopped(&Fatal::Stopped);
 }
 
+mod backpressure;
 mod disk;
-mod endings;
-mod flow;
+mod failures;
 mod known_bugs;
+mod latency;
 mod queue;
 mod sessions;
-mod times;
 mod transfers;
 mod worker;

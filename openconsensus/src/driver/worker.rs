@@ -1,9 +1,9 @@
 //! The one loop of the driver. Each round takes all input, visits every replica that has some, and sends one batch to each peer host.
 
-mod alarm;
 mod group_map;
 mod pacing;
 mod slots;
+mod timer;
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Weak};
@@ -21,9 +21,9 @@ use crate::runtime::AsyncRuntime;
 use crate::sync::{RunQueue, lock};
 use crate::type_config::TypeConfig;
 
-use alarm::Alarm;
 use pacing::Pacing;
 use slots::Slots;
+use timer::Alarm;
 
 /// A longer round pauses after this many visits, to send its messages and let other tasks run.
 const VISITS_PER_POLL_MAX: usize = 256;

@@ -1,6 +1,6 @@
 //! The path of a client's write outside the engine: admission, the queue, and the response.
 
 pub(super) mod admission;
-pub(super) mod answers;
 pub(super) mod pending;
 pub(super) mod queue;
+pub(super) mod responders;

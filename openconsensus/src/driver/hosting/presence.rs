@@ -9,8 +9,8 @@ use crate::message::host::replica_hash;
 use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
+use super::host_context::{Common, Place};
 use super::monitor::{HeardAt, Link};
-use super::place::{Common, Place};
 
 /// A replica's registration with its host. Drop it when the replica stops, so that the host stops vouching for it.
 ///

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-use crate::driver::state::item::CompareCall;
+use crate::driver::state::event::CompareCall;
 use crate::driver::stores::digest::Capture;
 use crate::entry::{Index, Term};
 use crate::error::CompareError;

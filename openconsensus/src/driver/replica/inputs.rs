@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
-use crate::driver::state::item::Item;
+use crate::driver::state::event::Item;
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;

@@ -7,8 +7,8 @@ use futures::channel::oneshot;
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::driver::state::item::{Reader, Request};
-use crate::driver::write::answers::Waiting;
+use crate::driver::state::event::{Reader, Request};
+use crate::driver::write::responders::Waiting;
 use crate::engine::{Input, Reply, RequestId};
 use crate::entry::{Index, LogId};
 use crate::error::{ReadError, WriteError};

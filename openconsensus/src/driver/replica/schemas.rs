@@ -10,7 +10,7 @@ use futures::{FutureExt, select_biased};
 
 use crate::clock::reached;
 use crate::driver::round::Round;
-use crate::driver::state::item::{Item, SchemaQuery, SchemaReport, Schemas};
+use crate::driver::state::event::{Item, SchemaQuery, SchemaReport, Schemas};
 use crate::driver::state::task::supervised;
 use crate::engine::Verdict;
 use crate::error::{ChangeMembershipError, JoinError};

@@ -6,8 +6,8 @@ use futures::channel::oneshot;
 
 use crate::driver::round::Round;
 use crate::driver::snapshot::Transfer;
+use crate::driver::state::event::Item;
 use crate::driver::state::incoming::Incoming;
-use crate::driver::state::item::Item;
 use crate::driver::stores::applier::Work;
 use crate::engine::{Input, SnapshotEffect, SnapshotId};
 use crate::sync::lock;

@@ -13,8 +13,8 @@ use futures::StreamExt;
 use futures::stream::try_unfold;
 
 use crate::clock::reached;
+use crate::driver::state::integrity::{Checksum, checked};
 use crate::driver::state::shared::Shared;
-use crate::driver::state::streams::{Checksum, checked};
 use crate::message::ReceivedSnapshot;
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::lock;

@@ -19,8 +19,8 @@ use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::{TaskGuard, Tasks, lock};
 use crate::type_config::TypeConfig;
 
+use super::integrity::{Checksum, checked};
 use super::shared::Shared;
-use super::streams::{Checksum, checked};
 
 /// The transfer that brings a snapshot, from the moment in which it is to be installed until it is, or cannot be.
 pub(crate) struct Incoming<C: TypeConfig> {

@@ -17,10 +17,10 @@ use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::type_config::TypeConfig;
 
 use super::backlog::Backlog;
+use super::event::Item;
 use super::incoming::Incoming;
-use super::item::Item;
 use super::leadership::Leadership;
-use super::turns::Traffic;
+use super::throttle::Traffic;
 
 /// The limits that all nodes of a host share.
 #[derive(Clone)]

@@ -13,11 +13,11 @@ use futures::{FutureExt, select_biased};
 use tracing::Instrument;
 
 use crate::driver::snapshot;
+use crate::driver::state::event::{Item, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
-use crate::driver::state::item::{Item, Recall, SnapshotReader};
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::spawn;
-use crate::driver::write::answers::{Waiting, answer};
+use crate::driver::write::responders::{Waiting, answer};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
 use crate::entry::{Index, LogId};

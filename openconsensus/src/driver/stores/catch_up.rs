@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use futures::lock::Mutex;
 
-use crate::driver::state::item::{Item, Request};
+use crate::driver::state::event::{Item, Request};
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::supervised;
 use crate::engine::{Input, LogRead, Reply, RequestId};

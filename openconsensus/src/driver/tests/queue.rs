@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 
-use super::flow::{WRITE_BYTES, leader_admitting};
+use super::backpressure::{WRITE_BYTES, leader_admitting};
 use super::*;
 
 /// The peers answer whatever they are sent, until `future` resolves.

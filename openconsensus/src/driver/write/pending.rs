@@ -7,7 +7,7 @@ use crate::entry::{Index, LogId, Term};
 use crate::error::WriteError;
 use crate::type_config::TypeConfig;
 
-use super::answers::Waiting;
+use super::responders::Waiting;
 
 /// Who waits for which entry, by its whole name: index *and* term.
 ///

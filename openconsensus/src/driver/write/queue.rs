@@ -10,7 +10,7 @@ use crate::session::{Commands, SessionWrite};
 use crate::sync::{Reasons, Signal, lock};
 use crate::type_config::TypeConfig;
 
-use super::answers::{Answer, Waiting};
+use super::responders::{Answer, Waiting};
 
 /// All commands that were asked for and that the engine has not seen, in the order in which they came.
 ///

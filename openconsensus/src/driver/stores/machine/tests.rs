@@ -17,9 +17,9 @@ use crate::driver::fakes::{
 use crate::driver::snapshot::Transfer;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::task::spawn;
-use crate::driver::write::answers::Answer;
-use crate::driver::write::answers::tests::waiting;
 use crate::driver::write::queue::tests::answers;
+use crate::driver::write::responders::Answer;
+use crate::driver::write::responders::tests::waiting;
 use crate::driver::{Item, Shared, snapshot};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entry::Index;

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use super::*;
 use crate::driver::fakes::FakeRuntime;
-use crate::driver::write::answers::{ManyResponses, SHARED_BY_MAX};
+use crate::driver::write::responders::{ManyResponses, SHARED_BY_MAX};
 use crate::entry::LogId;
 use crate::error::WriteError;
 use crate::testing::U64;
