@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use crate::runtime::{AsyncRuntime, BoxTimer, MaybeSend, MaybeSync};
 
-/// The clock and timer of some runtime, as a trait object: the handle has no type parameter for the runtime.
+/// A runtime's clock, timer and randomness as a trait object.
 pub(crate) trait Clock: MaybeSend + MaybeSync {
     fn now(&self) -> Instant;
     fn sleep_until(&self, deadline: Instant) -> BoxTimer;
-    /// For an id that nothing else has.
+    /// Random bits for a unique id.
     fn random_bits(&self) -> u128;
 }
 
@@ -29,16 +29,17 @@ impl<R: AsyncRuntime> Clock for R {
     }
 }
 
-/// Resolves when it is time, and not before: a timer may go off too early. Then others run before it is set again.
+/// Resolves at `deadline` and never earlier. If the runtime's timer fires early, this yields to other tasks before it
+/// sleeps again.
 pub(crate) async fn reached(clock: &dyn Clock, deadline: Instant) {
     loop {
         clock.sleep_until(deadline).await;
         if deadline <= clock.now() {
             return;
         }
-        let mut have_run = false;
+        let mut has_yielded = false;
         poll_fn(|cx| {
-            if std::mem::replace(&mut have_run, true) {
+            if std::mem::replace(&mut has_yielded, true) {
                 return Poll::Ready(());
             }
             cx.waker().wake_by_ref();
@@ -54,11 +55,11 @@ mod tests {
 
     use super::*;
 
-    /// A timer never waited, and whoever waited for it kept its thread until the time had come. No other task ran meanwhile.
+    /// Without the yield, a timer that is always ready would block the thread until the deadline.
     #[test]
-    fn a_timer_that_goes_off_at_once_lets_others_run() {
-        struct Hasty(Instant);
-        impl Clock for Hasty {
+    fn early_timer_yields() {
+        struct EarlyClock(Instant);
+        impl Clock for EarlyClock {
             fn now(&self) -> Instant {
                 self.0
             }
@@ -71,7 +72,7 @@ mod tests {
         }
         let now = crate::testing::start();
         let later = now + std::time::Duration::from_millis(1);
-        assert_eq!(reached(&Hasty(now), later).now_or_never(), None);
-        assert_eq!(reached(&Hasty(later), later).now_or_never(), Some(()));
+        assert_eq!(reached(&EarlyClock(now), later).now_or_never(), None);
+        assert_eq!(reached(&EarlyClock(later), later).now_or_never(), Some(()));
     }
 }

@@ -1,4 +1,4 @@
-//! Executes what the engine decides. It has queues, timers and tasks, but no Raft rule.
+//! Executes the engine's effects. The driver owns queues, timers and tasks, but implements no Raft rule.
 //!
 //! A node is a passive replica that a worker visits. The worker polls the log storage directly. Snapshots, reads for lagging peers,
 //! and an `apply` that may block run in tasks on demand. A store error or a panic stops only its node.
@@ -18,17 +18,17 @@ mod stores;
 mod worker;
 mod write;
 
-pub(crate) use hosting::host_context::{Common, Place};
+pub(crate) use hosting::host_context::{HostContext, HostState};
 pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use snapshot::outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
-pub(crate) use start::{Workers, start_alone};
-pub(crate) use state::event::{CompareCall, Item, Reader, Recall, Request, SchemaQuery, Schemas};
+pub(crate) use start::{Workers, start_standalone};
+pub(crate) use state::event::{CompareCall, Event, Reader, Recall, Request, SchemaQuery, Schemas};
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::shared::Shared;
 pub(crate) use state::task::panic_text;
-pub(crate) use write::queue::{Asked, Refused, WRITE_OVERHEAD_BYTES, write_bytes};
-pub(crate) use write::responders::{Answer, ManyResponses};
+pub(crate) use write::queue::{EnqueueError, EnqueueMode, WRITE_OVERHEAD_BYTES, write_bytes};
+pub(crate) use write::responders::{BatchResponse, ResponseHandle};
 
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ use futures::{StreamExt, stream};
 
 use crate::config::Config;
 use crate::driver::monitor::Monitor;
-use crate::driver::{Common, Workers};
+use crate::driver::{HostState, Workers};
 use crate::error::{OpenError, StartError};
 use crate::identity::HostIdentity;
 use crate::network::RaftNetwork;
@@ -35,14 +35,14 @@ use crate::type_config::{GroupId, TypeConfig};
 pub use crate::driver::monitor::PeerHost;
 pub use groups::Groups;
 pub use identity::DeploymentMismatch;
-use opener::{Nodes, Opener};
+use opener::{NodeOpener, Opener};
 pub use options::HostOptions;
 pub use placement::GroupChanges;
 
-/// So many groups are opened at a time when a host starts: their stores may wait for a disk.
-const OPENED_AT_ONCE: usize = 64;
+/// How many groups a starting host opens concurrently, to overlap their disk I/O.
+const CONCURRENT_OPENS_MAX: usize = 64;
 
-/// More workers make smaller batches.
+/// More workers would make batches smaller.
 const DEFAULT_WORKERS_MAX: usize = 16;
 
 /// A Multi-Raft host, which runs nodes of up to thousands of groups in one process.
@@ -64,20 +64,20 @@ pub struct Host<C: TypeConfig> {
 
 struct Inner<C: TypeConfig> {
     id: C::NodeId,
-    /// A node is taken out only once its stores are closed, or while its group is in `opening`.
+    /// A node is removed only once its stores are closed, or while its group is in `opening`.
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
     /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
     blocked: Mutex<BTreeMap<GroupId, C::NodeId>>,
-    /// Groups that are being opened or removed, and who waits for them.
+    /// The groups that are being opened or removed, each with the callers that wait for that to finish.
     opening: Mutex<BTreeMap<GroupId, Vec<Waiter<C>>>>,
-    /// The host was shut down: nothing is opened any more.
+    /// The host has been shut down and opens no more groups.
     is_closed: AtomicBool,
-    /// How often it says that it lives.
+    /// The heartbeat interval.
     interval: Duration,
-    /// The longest election timeout.
+    /// The maximum election timeout.
     timeout: Duration,
-    common: Arc<Common<C>>,
+    state: Arc<HostState<C>>,
     workers: Workers<C>,
     opener: Arc<dyn Opener<C>>,
 }
@@ -153,12 +153,16 @@ impl<C: TypeConfig> Host<C> {
             store: options.store,
             incarnation: runtime.seed(),
         };
-        let common = Common::new(Monitor::new(id, identity, timeout, runtime.now()));
+        let state = HostState::new(Monitor::new(id, identity, timeout, runtime.now()));
         let network = Arc::new(network);
         let workers = options.workers.unwrap_or_else(|| (runtime.threads() / 2).min(DEFAULT_WORKERS_MAX));
         let workers = Workers::spawn(id, workers, &config, &runtime, &network);
-        let opener =
-            Nodes { config, runtime: runtime.clone(), network: network.clone(), groups: Arc::new(groups) };
+        let opener = NodeOpener {
+            config,
+            runtime: runtime.clone(),
+            network: network.clone(),
+            groups: Arc::new(groups),
+        };
         let inner = Arc::new(Inner {
             id,
             nodes: RwLock::default(),
@@ -168,14 +172,14 @@ impl<C: TypeConfig> Host<C> {
             is_closed: AtomicBool::new(false),
             interval,
             timeout: longest,
-            common,
+            state,
             workers,
             opener: Arc::new(opener),
         });
-        runtime.spawn(heartbeat::beat(Arc::downgrade(&inner), runtime.clone(), network));
+        runtime.spawn(heartbeat::run(Arc::downgrade(&inner), runtime.clone(), network));
         let host = Self { inner };
         let recover = |(group, stored)| host.clone().recover(group, stored);
-        stream::iter(stored).for_each_concurrent(OPENED_AT_ONCE, recover).await;
+        stream::iter(stored).for_each_concurrent(CONCURRENT_OPENS_MAX, recover).await;
         Ok(host)
     }
 
@@ -183,7 +187,7 @@ impl<C: TypeConfig> Host<C> {
         match stored {
             Stored::Node(id) => {
                 if let Err(error) = self.open(group, id).await {
-                    tracing::error!(name: "raft.group.closed", group, node = %id, %error, "a group cannot be opened");
+                    tracing::error!(name: "raft.group.closed", group, node = %id, %error, "failed to open a group");
                 }
             }
             Stored::PartlyRemoved => {
@@ -221,20 +225,20 @@ impl<C: TypeConfig> Host<C> {
             return Err(OpenError::OtherHost { id, host: self.inner.id });
         }
         let raft = loop {
-            let answer = match self.inner.find(group) {
+            let receiver = match self.inner.find(group) {
                 Found::Running(raft) => break raft,
-                Found::Busy(answer) => answer,
-                Found::Absent(answer) => {
+                Found::Busy(receiver) => receiver,
+                Found::Absent(receiver) => {
                     self.inner.opener.open(self.inner.clone(), group, id);
-                    answer
+                    receiver
                 }
             };
-            match answer.await {
+            match receiver.await {
                 // The error concerns a concurrent attempt to open another node.
                 Ok(Err(OpenError::OtherNode { present, .. })) if present == id => {}
                 Ok(opened) => break opened?,
                 Err(_) if self.inner.is_closed.load(Ordering::Relaxed) => return Err(OpenError::Stopped),
-                // The group was being removed, and now nothing of it is left.
+                // The group was being removed, and the removal has ended. Try again.
                 Err(_) => {}
             }
         };
@@ -275,12 +279,12 @@ impl<C: TypeConfig> WeakHost<C> {
     }
 }
 
-/// What there is of a group when somebody wants to open it.
+/// The state of a group that a caller wants to open.
 enum Found<C: TypeConfig> {
     Running(Raft<C>),
-    /// It is being opened, or removed: then there is no answer.
+    /// Another call is opening or removing it. A removal or shutdown drops the sender without a result.
     Busy(oneshot::Receiver<Result<Raft<C>, OpenError<C>>>),
-    /// Whoever is told this has to open it.
+    /// The caller must open it. The receiver gets the result.
     Absent(oneshot::Receiver<Result<Raft<C>, OpenError<C>>>),
 }
 
@@ -294,33 +298,34 @@ impl<C: TypeConfig> Inner<C> {
     }
 
     fn find(&self, group: GroupId) -> Found<C> {
-        // Held while the nodes are looked at: a node is among them before it is not being opened any more.
+        // Hold this lock while reading `nodes`. An opened node enters `nodes` before it leaves `opening`, so it is
+        // found in at least one.
         let mut opening = lock(&self.opening);
         let running = self.nodes().get(&group).filter(|raft| !raft.has_stopped()).cloned();
         if let Some(raft) = running {
             return Found::Running(raft);
         }
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, receiver) = oneshot::channel();
         if self.is_closed.load(Ordering::Relaxed) {
-            // The waiter is dropped here, and that is the answer.
-            return Found::Busy(answer);
+            // Dropping the waiter tells the caller that the host has stopped.
+            return Found::Busy(receiver);
         }
         let is_busy = opening.contains_key(&group);
         opening.entry(group).or_default().push(waiter);
-        if is_busy { Found::Busy(answer) } else { Found::Absent(answer) }
+        if is_busy { Found::Busy(receiver) } else { Found::Absent(receiver) }
     }
 
-    /// One future for each group that is being opened or removed now, which ends with that.
+    /// Returns a receiver for each open or removal in progress, which resolves when that ends.
     fn all_busy(&self) -> Vec<oneshot::Receiver<Result<Raft<C>, OpenError<C>>>> {
         let wait = |waiters: &mut Vec<Waiter<C>>| {
-            let (waiter, answer) = oneshot::channel();
+            let (waiter, receiver) = oneshot::channel();
             waiters.push(waiter);
-            answer
+            receiver
         };
         lock(&self.opening).values_mut().map(wait).collect()
     }
 
-    /// A node was opened, or could not be.
+    /// Records the result of opening a group, and passes it to the waiters.
     fn opened(&self, group: GroupId, result: &Result<Raft<C>, OpenError<C>>) {
         if let Ok(raft) = result {
             self.nodes_mut().insert(group, raft.clone());
@@ -328,11 +333,11 @@ impl<C: TypeConfig> Inner<C> {
             if self.is_closed.load(Ordering::Relaxed) {
                 raft.stop();
             }
-            self.common.watchers.tell(group);
+            self.state.watchers.notify(group);
         }
         let waiters = lock(&self.opening).remove(&group).unwrap_or_default();
         for waiter in waiters {
-            // Whoever does not wait any more finds the node when it asks again.
+            // A cancelled caller finds the node on its next call.
             let _ = waiter.send(result.clone());
         }
     }

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use crate::config::Config;
-use crate::driver::{self, Item, Shared};
+use crate::driver::{self, Event, Shared};
 use crate::engine::Input;
 use crate::error::{Fatal, StartError};
 use crate::network::RaftNetwork;
@@ -47,7 +47,7 @@ pub struct Raft<C: TypeConfig> {
     node: Arc<NodeHandle<C>>,
 }
 
-/// What all clones of a [`Raft`] have in common. Dropping it stops the node.
+/// Shared by all clones of a [`Raft`]. Dropping it stops the node.
 struct NodeHandle<C: TypeConfig> {
     shared: Arc<Shared<C>>,
 }
@@ -83,17 +83,17 @@ impl<C: TypeConfig> Raft<C> {
         S: RaftStateMachine<C>,
     {
         let config = config.validate()?;
-        driver::start_alone(id, config, runtime, network, (log, state_machine)).await.map(Self::new)
+        driver::start_standalone(id, config, runtime, network, (log, state_machine)).await.map(Self::new)
     }
 
-    /// The first handle of a node that has just started.
+    /// Creates the first handle of a node that has just started.
     pub(crate) fn new(shared: Arc<Shared<C>>) -> Self {
         Self { node: Arc::new(NodeHandle { shared }) }
     }
 
-    /// Tells the engine something. Does nothing on a node that has stopped.
-    pub(crate) fn tell(&self, input: Input<C>) {
-        let _ = self.push(Item::input(input));
+    /// Sends an input to the engine. Does nothing on a stopped node.
+    pub(crate) fn send_input(&self, input: Input<C>) {
+        let _ = self.push(Event::input(input));
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -105,8 +105,8 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().watch.published().leader
     }
 
-    pub(crate) fn is_resting(&self) -> bool {
-        self.shared().is_resting.load(Ordering::Relaxed)
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.shared().is_quiesced.load(Ordering::Relaxed)
     }
 
     #[cfg(feature = "metrics")]
@@ -123,8 +123,8 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().id
     }
 
-    fn push(&self, item: Item<C>) -> Result<(), Fatal> {
-        self.shared().inbox.push(item).map_err(|_refused| self.shared().reason())
+    fn push(&self, event: Event<C>) -> Result<(), Fatal> {
+        self.shared().inbox.push(event).map_err(|_event| self.shared().reason())
     }
 
     /// Watches this node's [metrics](crate::guide::observing). Changes of role, term and leader are published at once,

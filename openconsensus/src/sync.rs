@@ -1,4 +1,4 @@
-//! Synchronization that needs no runtime.
+//! Synchronization primitives that need no runtime.
 
 mod inbox;
 mod signal;
@@ -14,36 +14,37 @@ pub(crate) use inbox::Inbox;
 pub(crate) use signal::{Reasons, RunQueue, Signal};
 pub(crate) use watch::{Latest, Watch};
 
-/// Locks, also after a panic of another holder: nothing that is guarded here is ever left half changed.
+/// Locks `mutex` and ignores poisoning. No critical section in this crate leaves its data inconsistent on a panic.
 pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Held by every task of a node, and dropped last. Nothing is ever sent: the receiver learns when nobody has it any more.
+/// Held by every task of a node, and dropped last. Nothing is ever sent: the receiver completes when the last guard is
+/// dropped.
 pub(crate) type TaskGuard = Arc<oneshot::Sender<()>>;
 
-/// The tasks of a node. A shutdown waits until the last of them has dropped what it owns.
+/// Tracks the tasks of a node, so that a shutdown can wait until all have dropped their resources.
 pub(crate) struct Tasks {
     guard: Weak<oneshot::Sender<()>>,
     ended: Shared<oneshot::Receiver<()>>,
 }
 
 impl Tasks {
-    /// Comes with a guard for as long as no task runs.
+    /// Also returns the first guard, which the caller must hold until another task has one.
     pub(crate) fn new() -> (Self, TaskGuard) {
         let (guard, ended) = oneshot::channel();
         let guard = Arc::new(guard);
         (Self { guard: Arc::downgrade(&guard), ended: ended.shared() }, guard)
     }
 
-    /// The guard of another task, which must begin while one runs.
+    /// Returns a guard for a new task. Panics unless another guard is still alive.
     pub(crate) fn begin(&self) -> TaskGuard {
-        self.guard.upgrade().expect("a task is begun while another one runs")
+        self.guard.upgrade().expect("a task starts only while another guard is alive")
     }
 
-    /// Resolves when no task runs.
+    /// Resolves when all guards are dropped.
     pub(crate) async fn ended(&self) {
-        // An error: the sender was dropped.
+        // The result is always `Canceled`.
         let _ = self.ended.clone().await;
     }
 }
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_is_told_when_the_last_task_ends() {
+    fn ended_resolves_after_last_guard_is_dropped() {
         let (tasks, first) = Tasks::new();
         let second = tasks.begin();
         let mut ended = Box::pin(tasks.ended());

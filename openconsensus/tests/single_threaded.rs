@@ -1,4 +1,4 @@
-//! With the feature `single-threaded` three nodes live on one thread with stores that cannot leave it.
+//! With the `single-threaded` feature, three nodes run on one thread with stores that are not `Send`.
 
 #[path = "support/small_cluster.rs"]
 mod small_cluster;
@@ -7,7 +7,7 @@ use tokio::task::LocalSet;
 
 use small_cluster::Cluster;
 
-/// Has a value only for types that are not `Send`: for others it would be ambiguous which of the two is meant.
+/// `HOLDS` compiles only for types that are not `Send`. For other types both impls apply, and the marker is ambiguous.
 trait NotSend<Marker> {
     const HOLDS: bool = true;
 }
@@ -17,7 +17,7 @@ impl<T> NotSend<Always> for T {}
 impl<T: Send> NotSend<IfSend> for T {}
 
 #[test]
-fn three_nodes_live_on_one_thread_with_stores_that_are_not_send() {
+fn cluster_runs_with_stores_that_are_not_send() {
     const { assert!(<small_cluster::Log as NotSend<_>>::HOLDS) };
     const { assert!(<small_cluster::Adder as NotSend<_>>::HOLDS) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -1,5 +1,5 @@
-//! Three real nodes on one thread: the whole path of a write, a read, a change, a snapshot and a restart. With the
-//! feature `single-threaded` none of their stores can leave the thread.
+//! End-to-end tests of three nodes on one thread: writes, reads, membership changes, snapshots and restarts. With the
+//! `single-threaded` feature, their stores are not `Send`.
 
 #[path = "support/small_cluster.rs"]
 mod small_cluster;
@@ -13,7 +13,7 @@ use openconsensus::{
 };
 use tokio::task::LocalSet;
 
-use small_cluster::{Cluster, PATIENCE, config};
+use small_cluster::{Cluster, TIMEOUT, config};
 
 /// Runs a test on one thread, where tasks need not be `Send`.
 fn run(test: impl Future<Output = ()>) {
@@ -22,7 +22,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn what_is_written_at_the_leader_is_read_at_every_node() {
+fn writes_are_visible_on_every_node() {
     run(async {
         let cluster = Cluster::of_three().await;
         let leader = cluster.leader().await;
@@ -36,7 +36,7 @@ fn what_is_written_at_the_leader_is_read_at_every_node() {
 }
 
 #[test]
-fn many_writers_at_once_are_all_answered() {
+fn concurrent_writes_all_complete() {
     run(async {
         let cluster = Cluster::of_three().await;
         let leader = cluster.leader().await;
@@ -49,7 +49,7 @@ fn many_writers_at_once_are_all_answered() {
 }
 
 #[test]
-fn every_node_takes_writes() {
+fn every_node_accepts_writes() {
     run(async {
         let cluster = Cluster::of_three().await;
         cluster.leader().await;
@@ -59,7 +59,7 @@ fn every_node_takes_writes() {
             sum += 4;
             assert_eq!(cluster.raft(id).write(1).await, Ok(sum - 3));
             assert_eq!(cluster.raft(id).write_many(vec![1, 2]).await, Ok(vec![sum - 2, sum]));
-            assert_eq!(cluster.sum(id), sum, "whoever has written sees it on the same node");
+            assert_eq!(cluster.sum(id), sum, "a write is visible on the node that accepted it");
         }
         let nodes = [1, 2, 3].map(|id| cluster.raft(id));
         let writes = (0..500).map(|at| nodes[at % 3].write(1));
@@ -71,7 +71,7 @@ fn every_node_takes_writes() {
 }
 
 #[test]
-fn a_follower_that_passes_nothing_on_names_the_leader() {
+fn follower_without_forwarding_returns_leader_hint() {
     run(async {
         let mut cluster = Cluster::of_three().await;
         let leader = cluster.leader().await.id();
@@ -80,28 +80,28 @@ fn a_follower_that_passes_nothing_on_names_the_leader() {
         cluster.start(follower, Config { forward_writes: false, ..config() }).await;
         cluster.leader().await;
         let Err(WriteError::NotLeader { leader: Some(hint) }) = cluster.raft(follower).write(1).await else {
-            panic!("a follower has taken a write");
+            panic!("the follower accepted a write");
         };
         assert_eq!(hint.id, leader);
     });
 }
 
 #[test]
-fn a_read_waits_for_what_it_must_see_and_for_no_more() {
+fn reads_wait_only_for_their_freshness() {
     run(async {
         let cluster = Cluster::of_three().await;
         let leader = cluster.leader().await.id();
         let (follower, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
         let raft = cluster.raft(follower);
         cluster.raft(leader).write(1).await.unwrap();
-        let first = raft.read_with(Freshness::Within(PATIENCE)).await.unwrap();
+        let first = raft.read_with(Freshness::Within(TIMEOUT)).await.unwrap();
         let written = cluster.raft(leader).read().await.unwrap();
         assert!(written <= first);
         assert_eq!(raft.read_with(Freshness::Entry(written)).await, Ok(first));
-        // Without the others nothing can be confirmed any more. What was, stays so.
+        // Without a quorum no new read can be confirmed, but earlier confirmations stay valid.
         cluster.stop(leader).await;
         cluster.stop(other).await;
-        for freshness in [Freshness::Within(PATIENCE), Freshness::Entry(written)] {
+        for freshness in [Freshness::Within(TIMEOUT), Freshness::Entry(written)] {
             assert!(written <= raft.read_with(freshness).await.unwrap(), "{freshness:?}");
         }
         assert!(raft.read_with(Freshness::Local).await.is_ok());
@@ -115,7 +115,7 @@ fn a_read_waits_for_what_it_must_see_and_for_no_more() {
 }
 
 #[test]
-fn a_write_with_a_condition_is_done_only_if_that_holds() {
+fn conditional_write_checks_its_precondition() {
     run(async {
         let cluster = Cluster::of_three().await;
         let leader = cluster.leader().await;
@@ -135,7 +135,7 @@ fn a_write_with_a_condition_is_done_only_if_that_holds() {
 }
 
 #[test]
-fn leadership_is_handed_over_while_writers_wait() {
+fn leadership_transfers_during_a_write() {
     run(async {
         let cluster = Cluster::of_three().await;
         let leader = cluster.leader().await;
@@ -143,20 +143,20 @@ fn leadership_is_handed_over_while_writers_wait() {
         let (transferred, written) =
             futures::join!(leader.transfer_leadership(Some(target)), leader.write(1));
         assert_eq!(transferred, Ok(target));
-        // The write came before the transfer, or it was kept back and then refused: never anything between.
-        let is_refused = matches!(&written, Err(WriteError::NotLeader { .. }));
-        assert!(is_refused || written == Ok(1), "{written:?}");
-        cluster.raft(target).wait(PATIENCE).role(RoleName::Leader).await.unwrap();
+        // The write either preceded the transfer, or was held and then rejected. Its outcome is never unknown.
+        let is_rejected = matches!(&written, Err(WriteError::NotLeader { .. }));
+        assert!(is_rejected || written == Ok(1), "{written:?}");
+        cluster.raft(target).wait(TIMEOUT).role(RoleName::Leader).await.unwrap();
     });
 }
 
 #[test]
-fn a_learner_is_added_by_a_snapshot_promoted_and_removed() {
+fn learner_is_added_promoted_and_removed() {
     run(async { replace_a_node(Cluster::of_three().await).await });
 }
 
 #[test]
-fn nodes_can_talk_by_requests() {
+fn cluster_works_over_request_network() {
     run(async { replace_a_node(Cluster::of_three_by_requests().await).await });
 }
 
@@ -167,11 +167,11 @@ async fn replace_a_node(mut cluster: Cluster) {
     assert!(100 < snapshot.last.index);
 
     cluster.start(4, config()).await;
-    leader.add_learner(4, (), Some(PATIENCE)).await.unwrap();
-    // Once more does no harm.
-    leader.add_learner(4, (), Some(PATIENCE)).await.unwrap();
+    leader.add_learner(4, (), Some(TIMEOUT)).await.unwrap();
+    // The call is idempotent.
+    leader.add_learner(4, (), Some(TIMEOUT)).await.unwrap();
     let at = leader.promote([4]).await.unwrap();
-    cluster.raft(4).wait(PATIENCE).membership("node 4 to vote", |all| all.is_voter(4)).await.unwrap();
+    cluster.raft(4).wait(TIMEOUT).membership("node 4 to vote", |all| all.is_voter(4)).await.unwrap();
     cluster.raft(4).read().await.unwrap();
     assert_eq!(cluster.sum(4), 100);
 
@@ -184,7 +184,7 @@ async fn replace_a_node(mut cluster: Cluster) {
 }
 
 #[test]
-fn nodes_that_are_restarted_have_what_was_acknowledged() {
+fn restart_keeps_acknowledged_writes() {
     run(async {
         let mut cluster = Cluster::of_three().await;
         let mut sum = 0;
@@ -204,7 +204,7 @@ fn nodes_that_are_restarted_have_what_was_acknowledged() {
             for id in 1..=3 {
                 cluster.start(id, config()).await;
             }
-            // Nobody waits for an election timeout.
+            // Skip the election timeout.
             (1..=3).for_each(|id| cluster.raft(id).campaign().unwrap());
         }
         cluster.leader().await;

@@ -1,4 +1,4 @@
-//! A runtime, stores and a network for unit tests: in memory, deterministic, and they fail when they are told to.
+//! A deterministic in-memory runtime, stores and network for unit tests, with fault injection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,13 +29,13 @@ use crate::storage::{
 use crate::sync::{TaskGuard, lock};
 use crate::testing::{U64, start};
 
-/// Commands that equal their index.
+/// Entries whose command equals their index.
 pub(crate) fn entries(term: Term, range: Range<Index>) -> Entries<U64> {
     let entry = |index| Entry::new(LogId::new(term, index), Payload::Command(index));
     range.map(entry).collect::<Vec<_>>().into()
 }
 
-/// A clock that a test moves, and tasks that run when it says so.
+/// A manually advanced clock, and an executor that runs only when the test calls it.
 #[derive(Clone)]
 pub(crate) struct FakeRuntime {
     state: Arc<Mutex<RuntimeState>>,
@@ -46,7 +46,7 @@ struct RuntimeState {
     now: Instant,
     timers: Vec<(Instant, Waker)>,
     timers_made: usize,
-    /// The next timer goes off at once.
+    /// The next timer fires immediately.
     is_early: bool,
     tasks: Vec<BoxFuture<'static, ()>>,
 }
@@ -70,12 +70,12 @@ impl FakeRuntime {
         lock(&self.state).timers_made
     }
 
-    /// Lets the next timer that is made go off at once.
+    /// Makes the next timer that is created fire immediately.
     pub(crate) fn hurry_next_timer(&self) {
         lock(&self.state).is_early = true;
     }
 
-    /// How many tasks have not ended.
+    /// The number of live tasks.
     pub(crate) fn tasks(&self) -> usize {
         lock(&self.state).tasks.len()
     }
@@ -93,7 +93,7 @@ impl FakeRuntime {
         due.into_iter().for_each(Waker::wake);
     }
 
-    /// Runs all tasks until none can go on.
+    /// Runs all tasks until none can make progress.
     pub(crate) fn run(&self) {
         let waker = Waker::from(self.woken.clone());
         let mut cx = Context::from_waker(&waker);
@@ -111,7 +111,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Runs all tasks and `future` until it resolves, `None` when none of them can go on.
+    /// Runs all tasks and `future` until it resolves. Returns `None` if nothing can make progress before that.
     pub(crate) fn run_until<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = Box::pin(future);
         let waker = Waker::from(self.woken.clone());
@@ -132,7 +132,7 @@ impl FakeRuntime {
         }
     }
 
-    /// As if the executor were shut down: drops all tasks.
+    /// Drops all tasks, as an executor does when it shuts down.
     pub(crate) fn drop_tasks(&self) {
         let tasks = std::mem::take(&mut lock(&self.state).tasks);
         drop(tasks);
@@ -171,7 +171,7 @@ impl AsyncRuntime for FakeRuntime {
     }
 }
 
-/// What the loops of a node share, and what keeps them from being taken for ended.
+/// A node's shared state, and the guard that lets the test spawn tasks for it.
 pub(crate) fn shared(runtime: &FakeRuntime, config: Config) -> (Arc<Shared<U64>>, TaskGuard) {
     let config = config.validate().unwrap();
     Shared::new(1, &resources(runtime), false, Default::default(), config, metrics())
@@ -221,7 +221,7 @@ fn metrics() -> RaftMetrics<U64> {
     }
 }
 
-/// A log in memory that writes down its calls. All clones are one log.
+/// An in-memory log that records its calls. Clones share the log.
 #[derive(Clone, Default)]
 pub(crate) struct FakeLog(Arc<Mutex<FakeLogState>>);
 
@@ -235,15 +235,15 @@ pub(crate) struct FakeLogState {
     pub(crate) panic_at_append: bool,
     pub(crate) hang_at_append: bool,
     hanging: Option<Waker>,
-    /// What is said to be the last entry, if it is not the truth.
+    /// Overrides the last log id that `load` reports.
     pub(crate) claimed_last: Option<LogId>,
-    /// Reads see nothing at this index.
+    /// Reads stop short at this index.
     pub(crate) hole: Option<Index>,
-    /// Reads fail in this way that would see this index.
+    /// Reads that include this index fail with this error.
     pub(crate) unreadable: Option<(Index, io::ErrorKind)>,
-    /// How often it was read.
+    /// The number of reads so far.
     pub(crate) reads: usize,
-    /// What the reader says of memberships.
+    /// The result of `RaftLogReader::memberships`.
     pub(crate) known_memberships: Option<Vec<MembershipAt<U64>>>,
 }
 
@@ -265,7 +265,7 @@ impl FakeLog {
         self.with(|state| state.calls.clone())
     }
 
-    /// Lets an append that hangs go on.
+    /// Unblocks a hung append.
     pub(crate) fn release(&self) {
         let hanging = self.with(|state| {
             state.hang_at_append = false;
@@ -274,12 +274,12 @@ impl FakeLog {
         hanging.into_iter().for_each(Waker::wake);
     }
 
-    /// How many hold this log, readers included.
+    /// The number of references to this log, including readers.
     pub(crate) fn owners(&self) -> usize {
         Arc::strong_count(&self.0)
     }
 
-    /// The call that is written down like this fails.
+    /// Makes the call fail that is recorded as `call`.
     pub(crate) fn fail_at(&self, call: &str) {
         self.with(|state| state.fail_at = Some(call.to_owned()));
     }
@@ -370,7 +370,7 @@ impl RaftLogReader<U64> for FakeLog {
     }
 }
 
-/// A state machine that sums up its commands. All clones are one state machine.
+/// A state machine that sums its commands. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct FakeStateMachine(Arc<Mutex<FakeState>>);
 
@@ -383,18 +383,14 @@ pub(crate) struct FakeState {
     /// The commands of each call of `apply`.
     pub(crate) batches: Vec<Vec<u64>>,
     pub(crate) snapshot: Option<(SnapshotMeta<U64>, u64)>,
-    /// What `apply` does wrong.
     pub(crate) apply_fault: Option<Fault>,
     hanging: Option<Waker>,
-    /// Lets it fail between its calls.
+    /// Triggers a background failure.
     pub(crate) failing: Option<oneshot::Sender<io::Error>>,
-    /// Whether `install_snapshot` overlooks errors of its stream, or fails without one.
     pub(crate) install_fault: Option<Fault>,
-    /// Whether snapshots can be built.
     pub(crate) build_fault: Option<Fault>,
-    /// The bytes of the snapshot that was installed last.
+    /// The data of the most recently installed snapshot.
     pub(crate) installed: Vec<u8>,
-    /// What is wrong with the current snapshot.
     pub(crate) snapshot_fault: Option<SnapshotFault>,
 }
 
@@ -402,29 +398,29 @@ pub(crate) struct FakeState {
 pub(crate) enum Fault {
     Error,
     Panic,
-    /// One response too few; an error of the stream that is overlooked.
+    /// `apply` returns one response too few, or `install_snapshot` ignores an error of its stream.
     Wrong,
-    /// Does not return before the state machine is released.
+    /// The call blocks until the state machine is released.
     Hangs,
-    /// Says that the snapshot that came is damaged.
-    Damage,
-    /// Says that there is no room for the snapshot that came.
+    /// `install_snapshot` reports corrupt data.
+    Corrupt,
+    /// `install_snapshot` reports a full disk.
     Full,
 }
 
-/// How a snapshot on the disk is damaged.
+/// How the stored snapshot is corrupt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SnapshotFault {
     /// It cannot be opened.
     Open,
-    /// Reading it fails half way.
+    /// Reading it fails halfway.
     Read,
-    /// It is shorter than it should be, and nobody has noticed.
-    Cut,
+    /// It is truncated, and reading it reports no error.
+    Truncated,
 }
 
 impl FakeStateMachine {
-    /// Lets a call that hangs go on.
+    /// Unblocks a hung call.
     pub(crate) fn release(&self) {
         let hanging = self.with(|state| {
             (state.apply_fault, state.install_fault) = (None, None);
@@ -439,7 +435,7 @@ impl FakeStateMachine {
 }
 
 impl RaftStateMachine<U64> for FakeStateMachine {
-    /// It forgets them when it is started again.
+    /// The sessions are not persisted.
     async fn sessions(&mut self) -> io::Result<Option<Sessions<U64>>> {
         Ok(Some(Sessions::default()))
     }
@@ -484,7 +480,7 @@ impl RaftStateMachine<U64> for FakeStateMachine {
                 Some(Fault::Error) => return Err(io::Error::other("disk on fire")),
                 Some(Fault::Panic) => panic!("a bug in apply"),
                 Some(Fault::Wrong) => drop(responses.pop()),
-                Some(Fault::Hangs | Fault::Damage | Fault::Full) | None => {}
+                Some(Fault::Hangs | Fault::Corrupt | Fault::Full) | None => {}
             }
             Ok(responses)
         })
@@ -496,7 +492,7 @@ impl RaftStateMachine<U64> for FakeStateMachine {
         Box::pin(async move {
             match this.with(|state| state.build_fault) {
                 Some(Fault::Hangs) => std::future::pending().await,
-                Some(_) => return Err(io::Error::new(io::ErrorKind::StorageFull, "no room for a snapshot")),
+                Some(_) => return Err(io::Error::new(io::ErrorKind::StorageFull, "no space for a snapshot")),
                 None => {}
             }
             let meta = SnapshotMeta::of(&applied, Some(8));
@@ -509,15 +505,15 @@ impl RaftStateMachine<U64> for FakeStateMachine {
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<U64>>> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the snapshot file is damaged");
+        let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the snapshot file is corrupt");
         let (snapshot, fault) = self.with(|state| (state.snapshot.clone(), state.snapshot_fault));
         let Some((meta, sum)) = snapshot else { return Ok(None) };
         let whole = Bytes::copy_from_slice(&sum.to_be_bytes());
         let chunks = match fault {
             None => vec![Ok(whole)],
-            Some(SnapshotFault::Open) => return Err(damaged()),
-            Some(SnapshotFault::Read) => vec![Ok(whole.slice(..4)), Err(damaged())],
-            Some(SnapshotFault::Cut) => vec![Ok(whole.slice(..4))],
+            Some(SnapshotFault::Open) => return Err(corrupt()),
+            Some(SnapshotFault::Read) => vec![Ok(whole.slice(..4)), Err(corrupt())],
+            Some(SnapshotFault::Truncated) => vec![Ok(whole.slice(..4))],
         };
         Ok(Some(Snapshot { meta, data: snapshot_stream(futures::stream::iter(chunks)) }))
     }
@@ -547,7 +543,9 @@ impl RaftStateMachine<U64> for FakeStateMachine {
         .await;
         match fault {
             Some(Fault::Error) => return Err(io::Error::other("disk on fire")),
-            Some(Fault::Damage) => return Err(io::Error::new(io::ErrorKind::InvalidData, "it is damaged")),
+            Some(Fault::Corrupt) => {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "corrupt snapshot"));
+            }
             Some(Fault::Full) => return Err(io::ErrorKind::StorageFull.into()),
             Some(Fault::Panic | Fault::Wrong | Fault::Hangs) | None => {}
         }
@@ -561,7 +559,7 @@ impl RaftStateMachine<U64> for FakeStateMachine {
     }
 }
 
-/// A network whose peers answer nothing, and take snapshots as they are told.
+/// A network that records messages and delivers none.
 #[derive(Clone, Default)]
 pub(crate) struct FakeNetwork(Arc<Mutex<FakeNetworkState>>);
 
@@ -569,13 +567,13 @@ pub(crate) struct FakeNetwork(Arc<Mutex<FakeNetworkState>>);
 pub(crate) struct FakeNetworkState {
     pub(crate) panics: bool,
     pub(crate) sent: Vec<(u64, Message<U64>)>,
-    /// To whom messages were sent without an address.
+    /// The peer of each batch that was sent without an address.
     pub(crate) without_address: Vec<u64>,
-    /// Why no peer answers.
+    /// The result of `RaftNetwork::failure`.
     pub(crate) failure: Option<NetworkError>,
-    /// What a peer does with a snapshot: takes none of it, takes all and is silent, or takes all and answers.
-    pub(crate) takes_snapshots: bool,
-    pub(crate) answers_snapshots: bool,
+    /// Whether peers read the data of a snapshot, and whether they respond to it.
+    pub(crate) reads_snapshots: bool,
+    pub(crate) responds_to_snapshots: bool,
 }
 
 impl FakeNetwork {
@@ -603,12 +601,12 @@ impl RaftNetwork<U64> for FakeNetwork {
         request: InstallSnapshot<U64>,
         mut data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
-        let (takes, answers) = self.with(|state| (state.takes_snapshots, state.answers_snapshots));
+        let (reads_data, responds) = self.with(|state| (state.reads_snapshots, state.responds_to_snapshots));
         async move {
-            if takes {
+            if reads_data {
                 while data.next().await.is_some() {}
             }
-            if !answers {
+            if !responds {
                 std::future::pending::<()>().await;
             }
             let installed = Some(request.meta.last.index);

@@ -1,4 +1,4 @@
-//! Work on the stores of a node that is not running.
+//! Start-up recovery and disaster recovery, which work on the stores of a node that is not running.
 
 pub(super) mod log_sizes;
 pub(super) mod recover;

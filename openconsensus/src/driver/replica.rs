@@ -1,4 +1,5 @@
-//! One node as its worker sees it: an engine, its stores and its waiting clients. It has no task and runs only during a visit.
+//! A node as its worker sees it: an engine, its stores and its pending requests. It has no task and runs only during a
+//! visit.
 
 mod compare;
 mod effects;
@@ -20,7 +21,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::join;
 
-use crate::driver::hosting::host_context::Place;
+use crate::driver::hosting::host_context::HostContext;
 use crate::driver::hosting::presence::Presence;
 use crate::driver::round::Round;
 use crate::driver::state::shared::Shared;
@@ -40,13 +41,13 @@ use publish::Publisher;
 use requests::Requests;
 use stages::Stages;
 
-/// How often one visit feeds completed store calls back to the engine. Further work waits for the next round.
+/// How many times one visit feeds completed store calls back to the engine. Further work waits for the next round.
 const PASSES_MAX: usize = 4;
 
 pub(crate) struct Replica<C: TypeConfig> {
     engine: Engine<C>,
     shared: Running<C>,
-    hosted: Option<(Place<C>, Presence<C>)>,
+    hosted: Option<(HostContext<C>, Presence<C>)>,
     /// For the futures of the stores.
     waker: Waker,
     log: LogWriter<C>,
@@ -62,22 +63,22 @@ pub(crate) struct Replica<C: TypeConfig> {
     comparisons: Option<Box<Comparisons<C>>>,
     /// The next timeout of the engine or of a client.
     timeout: Option<Instant>,
-    /// The count of clock jumps that the engine has been told of. `None` before the first visit.
+    /// The value of `Round::clock_jumps` at the previous visit. `None` before the first.
     clock_jumps: Option<u64>,
-    /// The previous visit has put its timeout off.
+    /// The previous visit deferred its timeout.
     has_deferred: bool,
-    /// A write before this time follows the previous one closely.
+    /// A write before this time counts as part of a steady stream, for which commit messages are delayed.
     steady_until: Instant,
     /// The write queue may hold commands.
     has_writes: bool,
-    /// Copies of what `shared` holds, which most visits then need not touch.
-    is_resting: bool,
+    /// Cached from `shared`, so that most visits need not touch it.
+    is_quiesced: bool,
     is_traced: bool,
-    /// Last, so that a shutdown returns only after the stores are dropped.
+    /// Must be the last field, so that a shutdown returns only after the stores are dropped.
     _guard: TaskGuard,
 }
 
-/// Fails all clients when dropped, also by an executor that drops the worker.
+/// Fails all queued requests when dropped, even if the executor drops the worker.
 struct Running<C: TypeConfig>(Arc<Shared<C>>);
 
 impl<C: TypeConfig> Deref for Running<C> {
@@ -98,15 +99,15 @@ impl<C: TypeConfig> Replica<C> {
     pub(crate) fn new(
         engine: Engine<C>,
         shared: Arc<Shared<C>>,
-        place: Option<Place<C>>,
+        context: Option<HostContext<C>>,
         log: LogWriter<C>,
         machine: Machine<C>,
         catch_up: Arc<dyn CatchUp<C>>,
     ) -> Self {
         let now = shared.clock.now();
-        let presence = place.as_ref().map(Presence::new);
+        let presence = context.as_ref().map(Presence::new);
         Self {
-            hosted: place.zip(presence),
+            hosted: context.zip(presence),
             waker: shared.signal.clone().into(),
             log,
             machine,
@@ -123,7 +124,7 @@ impl<C: TypeConfig> Replica<C> {
             has_deferred: false,
             steady_until: now,
             has_writes: false,
-            is_resting: false,
+            is_quiesced: false,
             is_traced: !shared.span.is_disabled(),
             _guard: shared.tasks.begin(),
             shared: Running(shared),
@@ -135,9 +136,9 @@ impl<C: TypeConfig> Replica<C> {
         &self.shared
     }
 
-    /// `None` without a host.
+    /// `None` for a standalone node.
     pub(crate) fn group(&self) -> Option<GroupId> {
-        self.hosted.as_ref().map(|(place, _)| place.group)
+        self.hosted.as_ref().map(|(context, _)| context.group)
     }
 
     /// Passes all input to the engine and executes its effects, without waiting for anything. Returns when the next visit is due, or why
@@ -160,7 +161,7 @@ impl<C: TypeConfig> Replica<C> {
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
         self.take_inputs(round, reasons, is_due, messages)?;
         self.start_schema_checks(round);
-        let comparison_deadline = self.tend_comparisons(round.now);
+        let comparison_deadline = self.poll_comparisons(round.now);
         self.execute_effects(round);
         let mut passes = 0;
         while self.log.can_start() || self.machine.can_start() {
@@ -185,9 +186,9 @@ impl<C: TypeConfig> Replica<C> {
         }
         if let Some((_, presence)) = &mut self.hosted {
             presence.after_visit(round.now, &self.engine);
-            if self.is_resting != self.engine.is_resting() {
-                self.is_resting = !self.is_resting;
-                self.shared.is_resting.store(self.is_resting, Ordering::Relaxed);
+            if self.is_quiesced != self.engine.is_resting() {
+                self.is_quiesced = !self.is_quiesced;
+                self.shared.is_quiesced.store(self.is_quiesced, Ordering::Relaxed);
             }
         }
         self.publish_if_due(round);
@@ -197,15 +198,15 @@ impl<C: TypeConfig> Replica<C> {
         Ok(earliest(self.timeout, earliest(self.publisher.next_deadline(), comparison_deadline)))
     }
 
-    /// Late in a slow round, the engine would also fire the timers that queued messages are about to reset. So the timeout waits for
-    /// one more round.
+    /// Whether to defer the timeout by one round. Late in a slow round, the engine would also fire timers that queued
+    /// messages are about to reset.
     fn defers_timeout(&mut self, round: &Round<C>) -> bool {
         let interval = Duration::from_millis(self.engine.config().heartbeat_interval_ms());
         self.has_deferred = !self.has_deferred && round.started + interval < round.now;
         self.has_deferred
     }
 
-    /// For a replica that has had no visit for a while: publishes its metrics and frees its buffers.
+    /// Publishes the metrics and frees the buffers of a replica that has been idle for a while.
     pub(crate) fn settle(&mut self, round: &mut Round<C>) {
         if self.publisher.is_stale && !self.publisher.is_wanted {
             self.publish(round, false);
@@ -221,23 +222,23 @@ impl<C: TypeConfig> Replica<C> {
         self.shared.writes.shrink();
     }
 
-    /// Fails all clients, and closes the stores in a task, since that may take long. After an interrupted visit, the engine may be
-    /// inconsistent and is not used again.
+    /// Fails all pending requests, and closes the stores in a task because that may be slow. `was_interrupted` means
+    /// that a visit panicked, so the engine may be inconsistent and is not used again.
     pub(crate) fn stop(mut self, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
         self.shared.stop(reason);
         if !was_interrupted {
             // The node keeps its first reason.
             drop(guarded(|| {
                 if self.log.has_failed() {
-                    // A leader names its successor.
+                    // A leader asks the most up-to-date voter to take over.
                     self.engine.step(round.now, Input::StorageFailed);
                     self.execute_effects(round);
                 }
                 self.publish(round, true);
             }));
         }
-        // Leftovers must not reach the next replica.
-        (round.effects, round.items) = (Effects::default(), Vec::new());
+        // The buffers are shared, and leftovers must not reach the next replica.
+        (round.effects, round.events) = (Effects::default(), Vec::new());
         self.requests.end();
         let Self { log, machine, catch_up, shared, .. } = self;
         let closing = join(log.close(round.now), machine.close()).map(|_| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::driver::state::event::Item;
+use crate::driver::state::event::Event;
 use crate::driver::state::task::guarded;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
@@ -19,27 +19,27 @@ use clock_watch::ClockWatch;
 use environment::Environment;
 use outbox::Outbox;
 
-/// Publishing copies every histogram, so it happens once in this many metrics intervals.
-const INTERVALS_OF_HISTOGRAMS: u32 = 20;
+/// Publishing copies every histogram, so it happens only once in this many metrics intervals.
+const HISTOGRAM_INTERVALS: u32 = 20;
 
 pub(crate) struct Round<C: TypeConfig> {
     /// The latest reading of the clock.
     pub(crate) now: Instant,
-    /// The reading that followed the arrival of this round's messages. Only earlier deadlines expire, so that a leader whose
-    /// heartbeat is still queued is not taken for dead.
+    /// The clock reading taken just after this round's messages were collected. Only deadlines up to it expire, so that
+    /// a leader whose heartbeat is still queued is not presumed dead.
     pub(crate) started: Instant,
-    /// How often the clock has stopped or jumped.
+    /// How many times the clock has stopped or jumped.
     pub(crate) clock_jumps: u64,
     pub(crate) environment: Box<dyn Environment<C>>,
     pub(crate) outbox: Outbox<C>,
     pub(crate) effects: Effects<C>,
-    pub(crate) items: Vec<Item<C>>,
+    pub(crate) events: Vec<Event<C>>,
     pub(crate) times: Recorder,
     pub(crate) histograms: Arc<Latest<Histograms>>,
     histograms_due: Instant,
     /// Present if leases are on.
     clock_watch: Option<ClockWatch>,
-    /// The host, or the only node.
+    /// The id of the host or standalone node, for logging.
     id: C::NodeId,
 }
 
@@ -53,7 +53,7 @@ impl<C: TypeConfig> Round<C> {
             environment,
             outbox: Outbox::default(),
             effects: Effects::default(),
-            items: Vec::new(),
+            events: Vec::new(),
             times: Recorder::default(),
             histograms: Latest::new(Histograms::default()),
             histograms_due: now,
@@ -62,13 +62,14 @@ impl<C: TypeConfig> Round<C> {
         }
     }
 
-    /// Leases require a reading between taking a read or a message and passing it to the engine.
+    /// Updates `now`. Leases are safe only if this is called between dequeuing a read or message and passing it to the
+    /// engine.
     pub(crate) fn read_clock(&mut self) {
         self.now = self.environment.now();
         if let Some(watch) = &mut self.clock_watch
             && watch.has_jumped(self.now, self.environment.wall_clock())
         {
-            tracing::warn!(name: "raft.clock_jumped", node = %self.id, "the clock has stopped or jumped: no lease is relied on");
+            tracing::warn!(name: "raft.clock_jumped", node = %self.id, "the clock has stopped or jumped: leases are invalidated");
             self.clock_jumps += 1;
         }
     }
@@ -80,15 +81,15 @@ impl<C: TypeConfig> Round<C> {
             if !is_hosted {
                 send();
             } else if let Err(reason) = guarded(send) {
-                tracing::error!(name: "raft.network.panicked", host = %self.id, %peer, %reason, "a batch of messages is lost");
+                tracing::error!(name: "raft.network.panicked", host = %self.id, %peer, %reason, "dropped a batch of messages");
             }
         });
     }
 
-    pub(crate) fn publish_histograms(&mut self, metrics_interval: Duration, at_once: bool) {
-        if at_once || self.histograms_due <= self.now {
+    pub(crate) fn publish_histograms(&mut self, metrics_interval: Duration, force: bool) {
+        if force || self.histograms_due <= self.now {
             self.histograms.publish(self.times.histograms());
-            self.histograms_due = self.now + INTERVALS_OF_HISTOGRAMS * metrics_interval;
+            self.histograms_due = self.now + HISTOGRAM_INTERVALS * metrics_interval;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Sends snapshots to peers, and watches over those that are being built.
+//! The tasks that send snapshots to peers and that await snapshot builds.
 
 pub(super) mod outgoing;
 
@@ -13,9 +13,9 @@ use futures::{FutureExt, select_biased, stream};
 use tracing::Instrument;
 
 use crate::clock::reached;
-use crate::driver::state::event::Item;
+use crate::driver::state::event::Event;
 use crate::driver::state::shared::Shared;
-use crate::driver::state::throttle::Turn;
+use crate::driver::state::throttle::Permit;
 use crate::engine::{Input, SnapshotId};
 use crate::entry::{LogId, Term};
 use crate::error::Fatal;
@@ -28,18 +28,18 @@ use crate::type_config::TypeConfig;
 
 use outgoing::Outgoing;
 
-/// A peer needs a snapshot.
+/// The engine's request to send a snapshot to a peer.
 pub(crate) struct Transfer<C: TypeConfig> {
     pub(super) id: SnapshotId,
     pub(super) peer: C::NodeId,
     pub(super) node: C::Node,
     pub(super) term: Term,
     pub(super) recipient: Recipient,
-    /// Resolves when the transfer is given up.
+    /// Resolves when the transfer is cancelled.
     pub(super) cancel: oneshot::Receiver<()>,
 }
 
-/// Sends the current snapshot when it is its turn, and tells the engine how it ended, whatever happens.
+/// Waits for a permit, sends the current snapshot, and reports the result to the engine on every path.
 pub(super) async fn send<C, N>(
     transfer: Transfer<C>,
     network: Arc<N>,
@@ -52,7 +52,7 @@ where
     let Transfer { id, peer, node, term, recipient, cancel } = transfer;
     let tuning = shared.config().tuning;
     let sending = async {
-        let Some((turn, opened)) = open(C::host(peer), &shared).await else {
+        let Some((permit, opened)) = open(C::host(peer), &shared).await else {
             return Input::SnapshotSent { id, response: None };
         };
         let Snapshot { meta, data } = match opened {
@@ -67,45 +67,46 @@ where
             Sending { peer, node, request, outgoing: outgoing.clone(), network, shared: shared.clone() };
         let span = tracing::info_span!("raft.snapshot.send", node = %shared.id, %peer, %last);
         let progress = || outgoing.progress().last;
-        let response = turn.hold_for(sending.run().instrument(span), &*shared.clock, &tuning, progress).await;
+        let response =
+            permit.hold_for(sending.run().instrument(span), &*shared.clock, &tuning, progress).await;
         match outgoing.progress().failure {
             Some(error) => unreadable(id, Some(last), &error, &shared),
             None => Input::SnapshotSent { id, response },
         }
     };
-    // A receiver calls itself terminated when its sender is dropped, and would never be polled.
+    // A bare receiver counts as terminated once its sender is dropped, so `select_biased!` would never poll it.
     let mut cancel = cancel.fuse();
     let input = select_biased! {
         _ = cancel => Input::SnapshotSent { id, response: None },
         input = pin!(sending.fuse()) => input,
     };
-    // A closed inbox means that the node stops.
-    let _ = shared.inbox.push(Item::input(input));
+    // A closed inbox means that the node is stopping.
+    let _ = shared.inbox.push(Event::input(input));
     Ok(())
 }
 
-/// Waits for a turn to send to `host`, and opens the current snapshot. Returns `None` if the node stops.
+/// Acquires a permit to send to `host`, and opens the current snapshot. Returns `None` if the node stops.
 async fn open<C: TypeConfig>(
     host: C::NodeId,
     shared: &Shared<C>,
-) -> Option<(Turn<C>, io::Result<Snapshot<C>>)> {
+) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
     let config = shared.config().clone();
-    let turn = shared.traffic.sending.wait(host, config.tuning).await;
+    let permit = shared.throttle.sending.acquire(host, config.tuning).await;
     let (reader, opened) = oneshot::channel();
-    shared.inbox.push(Item::OpenSnapshot(reader)).ok()?;
+    shared.inbox.push(Event::OpenSnapshot(reader)).ok()?;
     let mut opened = opened.fuse();
     let deadline = shared.clock.now() + Duration::from_millis(config.election_timeout_ms);
     select_biased! {
-        opened = opened => return Some((turn, opened.ok()?)),
+        opened = opened => return Some((permit, opened.ok()?)),
         () = pin!(reached(&*shared.clock, deadline).fuse()) => {}
     }
-    // The state machine is busy or hung, so other groups go first.
-    drop(turn);
+    // The state machine is busy or hung, so release the permit to other groups until it responds.
+    drop(permit);
     let opened = opened.await.ok()?;
-    Some((shared.traffic.sending.wait(host, config.tuning).await, opened))
+    Some((shared.throttle.sending.acquire(host, config.tuning).await, opened))
 }
 
-/// The current snapshot, which was to be sent, cannot be read.
+/// Logs that the current snapshot is unreadable, and returns the input that makes the engine build another.
 fn unreadable<C: TypeConfig>(
     id: SnapshotId,
     last: Option<LogId>,
@@ -115,12 +116,12 @@ fn unreadable<C: TypeConfig>(
     let at = last.map(|last| last.to_string());
     tracing::error!(
         name: "raft.snapshot.damaged", node = %shared.id, last = at, error,
-        "the current snapshot cannot be read; another one takes its place"
+        "the current snapshot is unreadable; a new one will be built"
     );
     Input::SnapshotUnreadable { id, last }
 }
 
-/// A snapshot on its way to a peer.
+/// A transfer in progress. It consists of one or more parts, each of which is one call of `send_snapshot`.
 struct Sending<C: TypeConfig, N> {
     peer: C::NodeId,
     node: C::Node,
@@ -130,21 +131,21 @@ struct Sending<C: TypeConfig, N> {
     shared: Arc<Shared<C>>,
 }
 
-/// Why a part of a transfer has ended without an answer that counts.
-enum Broken {
-    /// The peer may wait for the rest. It was there at this time.
-    At(Instant, String),
-    ForGood(String),
+/// Why a part ended without a final response.
+enum PartError {
+    /// The peer may still be waiting for the remainder. Holds the time of the last contact.
+    Resumable(Instant, String),
+    Permanent(String),
 }
 
 impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
-    /// Resolves with the answer, or with `None` when the transfer is given up.
+    /// Returns the peer's final response, or `None` if the transfer failed.
     async fn run(mut self) -> Option<InstallSnapshotResponse> {
         let (node, peer, last) = (self.shared.id, self.peer, self.request.meta.last);
         tracing::info!(name: "raft.snapshot.send", %node, %peer, %last, "sending a snapshot");
         match self.send_all().await {
             Ok(response) => {
-                tracing::info!(name: "raft.snapshot.sent", %node, %peer, %last, installed = ?response.installed, "snapshot answered");
+                tracing::info!(name: "raft.snapshot.sent", %node, %peer, %last, installed = ?response.installed, "snapshot sent");
                 Some(response)
             }
             Err(error) => {
@@ -154,22 +155,22 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
         }
     }
 
-    /// Sends one part after the other, each from where the peer is, as long as it gets on.
+    /// Sends parts, each from the peer's current offset, for as long as the peer makes progress.
     async fn send_all(&mut self) -> Result<InstallSnapshotResponse, String> {
         let clock = self.shared.clock.clone();
-        // How much the peer had when it last had more than before, and when that was.
+        // The peer's highest offset so far, and when it was first reported.
         let mut furthest = (0, clock.now());
         loop {
             let (since, reason) = match self.send_part().await {
                 Ok(response) => return Ok(response),
-                Err(Broken::ForGood(reason)) => return Err(reason),
-                Err(Broken::At(since, reason)) => (since, reason),
+                Err(PartError::Permanent(reason)) => return Err(reason),
+                Err(PartError::Resumable(since, reason)) => (since, reason),
             };
             tracing::info!(
                 name: "raft.snapshot.broken", node = %self.shared.id, peer = %self.peer, reason,
-                "the transfer of a snapshot has broken off; the rest is sent if the peer still waits for it"
+                "snapshot transfer interrupted; it will resume if the peer is still waiting"
             );
-            let response = self.ask(since + self.patience()).await.ok_or(reason)?;
+            let response = self.probe_offset(since + self.progress_timeout()).await.ok_or(reason)?;
             let Some(received) = response.received else { return Ok(response) };
             let now = clock.now();
             if received.waits {
@@ -177,92 +178,92 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
             }
             if received.waits || furthest.0 < received.bytes {
                 furthest = (received.bytes, now);
-            } else if furthest.1 + self.patience() <= now && !self.outgoing.progress().all_taken {
-                return Err(format!("the peer has got no further than {} bytes", received.bytes));
+            } else if furthest.1 + self.progress_timeout() <= now && !self.outgoing.progress().reached_end {
+                return Err(format!("the peer made no progress beyond {} bytes", received.bytes));
             }
-            self.outgoing.go_on_behind(&received)?;
+            self.outgoing.resume_at(&received)?;
             self.request.part.start = received.bytes;
         }
     }
 
-    async fn send_part(&self) -> Result<InstallSnapshotResponse, Broken> {
+    async fn send_part(&self) -> Result<InstallSnapshotResponse, PartError> {
         let began = self.shared.clock.now();
         let (host, data) = (C::host(self.peer), self.outgoing.part());
         let sending = self.network.send_snapshot(host, &self.node, self.request.clone(), data);
         let result = select_biased! {
             result = pin!(sending.fuse()) => result,
-            broken = pin!(self.too_late(began).fuse()) => return Err(broken),
+            error = pin!(self.timed_out(began).fuse()) => return Err(error),
         };
         let now = self.shared.clock.now();
         match result {
             Ok(response) if response.received.is_none() => Ok(response),
-            Ok(_) => Err(Broken::At(now, "the peer has taken another part in the place of this one".into())),
-            Err(error @ NetworkError::Refused(_)) => Err(Broken::ForGood(error.to_string())),
+            Ok(_) => Err(PartError::Resumable(now, "the peer replaced this part with another".into())),
+            Err(error @ NetworkError::Refused(_)) => Err(PartError::Permanent(error.to_string())),
             Err(error) if self.outgoing.has_begun() && self.outgoing.progress().failure.is_none() => {
-                Err(Broken::At(now, error.to_string()))
+                Err(PartError::Resumable(now, error.to_string()))
             }
-            Err(error) => Err(Broken::ForGood(error.to_string())),
+            Err(error) => Err(PartError::Permanent(error.to_string())),
         }
     }
 
-    /// Resolves when the network has not taken a byte for so long that the connection may be dead, or the peer has not
-    /// answered for too long after the last one.
-    async fn too_late(&self, began: Instant) -> Broken {
+    /// Resolves when the network has stopped consuming data, so that the connection may be dead, or when the install
+    /// times out after the last byte.
+    async fn timed_out(&self, began: Instant) -> PartError {
         let clock = &*self.shared.clock;
         loop {
             let progress = self.outgoing.progress();
-            let moved = progress.last.max(began);
+            let last_progress = progress.last.max(began);
             let install_ms = self.shared.config().tuning.snapshot_install_timeout_ms;
-            let deadline = if progress.all_taken {
+            let deadline = if progress.reached_end {
                 progress.last + Duration::from_millis(install_ms)
             } else {
-                // The other half is for finding the peer again: it waits no longer.
-                moved + self.patience() / 2
+                // The peer waits one progress timeout in total, so leave half of it for reconnecting.
+                last_progress + self.progress_timeout() / 2
             };
             if clock.now() < deadline {
                 reached(clock, deadline).await;
-            } else if progress.all_taken {
-                return Broken::ForGood("not installed within snapshot_install_timeout_ms".into());
+            } else if progress.reached_end {
+                return PartError::Permanent("not installed within snapshot_install_timeout_ms".into());
             } else {
-                return Broken::At(
-                    moved,
-                    "no byte was taken for half of snapshot_progress_timeout_ms".into(),
+                return PartError::Resumable(
+                    last_progress,
+                    "no data was sent for half of snapshot_progress_timeout_ms".into(),
                 );
             }
         }
     }
 
-    /// Asks the peer what it has, again and again until it answers. `None` when it has not until `deadline`, or refuses to.
-    async fn ask(&self, deadline: Instant) -> Option<InstallSnapshotResponse> {
+    /// Probes the peer's offset until it responds. Returns `None` at `deadline`, or if the peer rejects the probe.
+    async fn probe_offset(&self, deadline: Instant) -> Option<InstallSnapshotResponse> {
         let clock = &*self.shared.clock;
         let mut request = self.request.clone();
         request.part.is_question = true;
         loop {
             let now = clock.now();
-            reached(clock, deadline.min(now + self.patience() / 20)).await;
+            reached(clock, deadline.min(now + self.progress_timeout() / 20)).await;
             if deadline <= clock.now() {
                 return None;
             }
-            let nothing = snapshot_stream(stream::empty());
-            let asking = self.network.send_snapshot(C::host(self.peer), &self.node, request.clone(), nothing);
+            let empty = snapshot_stream(stream::empty());
+            let probing = self.network.send_snapshot(C::host(self.peer), &self.node, request.clone(), empty);
             select_biased! {
-                answer = pin!(asking.fuse()) => match answer {
+                result = pin!(probing.fuse()) => match result {
                     Ok(response) => return Some(response),
                     Err(NetworkError::Refused(_)) => return None,
                     Err(NetworkError::Unreachable(_) | NetworkError::Aborted(_)) => {}
                 },
-                // This connection may be dead, too.
-                () = pin!(reached(clock, deadline.min(now + self.patience() / 4)).fuse()) => {}
+                // This connection may be dead too, so retry.
+                () = pin!(reached(clock, deadline.min(now + self.progress_timeout() / 4)).fuse()) => {}
             }
         }
     }
 
-    fn patience(&self) -> Duration {
+    fn progress_timeout(&self) -> Duration {
         Duration::from_millis(self.shared.config().tuning.snapshot_progress_timeout_ms)
     }
 }
 
-/// Waits until a snapshot is built, or cannot be, and tells the engine. `applied` is the state that it was taken of.
+/// Awaits a snapshot build and reports the result to the engine. `applied` is the state that the snapshot must capture.
 pub(super) async fn build<C: TypeConfig>(
     id: SnapshotId,
     building: BoxFuture<'static, io::Result<SnapshotMeta<C>>>,
@@ -280,10 +281,10 @@ pub(super) async fn build<C: TypeConfig>(
         Err(error) => {
             tracing::error!(
                 name: "raft.snapshot.not_built", node = %shared.id, last = %applied.last_applied, %error,
-                "a snapshot could not be built; the one before it stays"
+                "failed to build a snapshot; keeping the previous one"
             );
             let error = AnyError::new(&error);
-            let _ = shared.inbox.push(Item::input(Input::SnapshotBuildFailed { id, error }));
+            let _ = shared.inbox.push(Event::input(Input::SnapshotBuildFailed { id, error }));
             return Ok(());
         }
     };
@@ -295,6 +296,6 @@ pub(super) async fn build<C: TypeConfig>(
         ))));
     }
     tracing::info!(name: "raft.snapshot.built", node = %shared.id, last = %meta.last, "built a snapshot");
-    let _ = shared.inbox.push(Item::input(Input::SnapshotBuilt { id, meta }));
+    let _ = shared.inbox.push(Event::input(Input::SnapshotBuilt { id, meta }));
     Ok(())
 }

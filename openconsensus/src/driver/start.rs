@@ -1,4 +1,4 @@
-//! Starts nodes on workers: one of its own for a plain node, and a fixed set for a host.
+//! Starts nodes on workers. A standalone node has its own worker, and a host has a fixed set.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use crate::session::Sessions;
 use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::hosting::host_context::Place;
+use super::hosting::host_context::HostContext;
 use super::recovery::log_sizes;
-use super::recovery::recover::{damaged, load, recover, state_machine_error};
+use super::recovery::recover::{corruption, load, recover, state_machine_error};
 use super::replica::Replica;
 use super::state::shared::{Budgets, Shared};
 use super::stores::applier::Applier;
 use super::stores::catch_up::catch_up;
 use super::stores::log::LogWriter;
 use super::stores::machine::Machine;
-use super::worker::{Event, Worker, WorkerHandle};
+use super::worker::{Worker, WorkerEvent, WorkerHandle};
 use super::write::admission::Admission;
 
-/// Starts a node without a host.
-pub(crate) async fn start_alone<C: TypeConfig>(
+/// Starts a standalone node.
+pub(crate) async fn start_standalone<C: TypeConfig>(
     id: C::NodeId,
     config: ValidConfig,
     runtime: impl AsyncRuntime,
@@ -76,16 +76,16 @@ impl<C: TypeConfig> Workers<C> {
 
     pub(crate) async fn start(
         &self,
-        place: Place<C>,
+        context: HostContext<C>,
         config: ValidConfig,
         runtime: impl AsyncRuntime,
         network: &impl RaftNetwork<C>,
         stores: (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
     ) -> Result<Arc<Shared<C>>, StartError> {
         start(
-            &self.handles[self.index_of(place.group)],
-            place.id,
-            Some(place),
+            &self.handles[self.index_of(context.group)],
+            context.id,
+            Some(context),
             config,
             runtime,
             network,
@@ -105,13 +105,13 @@ impl<C: TypeConfig> Workers<C> {
             }
             self.handles.iter().zip(batches).for_each(|(worker, batch)| self.deliver(worker, batch));
         }
-        poll_fn(|cx| self.budgets.received.poll_room(cx)).await;
+        poll_fn(|cx| self.budgets.received.poll_capacity(cx)).await;
     }
 
     fn deliver(&self, worker: &WorkerHandle<C>, messages: Vec<Message<C>>) {
         if !messages.is_empty() {
             let counted = self.budgets.received.count(messages.iter().map(Message::size_bytes).sum());
-            worker.push(Event::Messages(messages, counted));
+            worker.push(WorkerEvent::Messages(messages, counted));
         }
     }
 }
@@ -120,7 +120,7 @@ impl<C: TypeConfig> Workers<C> {
 async fn start<C: TypeConfig>(
     worker: &WorkerHandle<C>,
     id: C::NodeId,
-    place: Option<Place<C>>,
+    context: Option<HostContext<C>>,
     config: ValidConfig,
     runtime: impl AsyncRuntime,
     network: &impl RaftNetwork<C>,
@@ -128,28 +128,28 @@ async fn start<C: TypeConfig>(
 ) -> Result<Arc<Shared<C>>, StartError> {
     let state = load(&mut log).await?;
     let read_bytes_max = config.tuning.append_bytes_max;
-    let (recovered, mut beginning) =
+    let (recovered, mut cached) =
         recover(id, &runtime, read_bytes_max, state, &mut log, &mut state_machine).await?;
     let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
     owner::check_store(id, recovered.hard_state.store, membership)?;
     owner::check_network(id, network.owner().as_ref(), membership)?;
     // A host warns once for all its nodes.
-    if place.is_none() {
+    if context.is_none() {
         let parts =
             [("log", log.owner()), ("state machine", state_machine.owner()), ("network", network.owner())];
         owner::warn_of_mismatches(id, &parts);
     }
-    let sizes = log_sizes::sample(&mut beginning, recovered.purged.index + 1..recovered.last.index + 1).await;
-    let reader = beginning.log;
-    let recovered = Recovered { is_watched: place.is_some(), ..recovered };
+    let sizes = log_sizes::sample(&mut cached, recovered.purged.index + 1..recovered.last.index + 1).await;
+    let reader = cached.log;
+    let recovered = Recovered { is_watched: context.is_some(), ..recovered };
     let applied = recovered.applied.clone();
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
     tracing::info!(
         name: "raft.started", node = %id, term = recovered.hard_state.term, purged = %recovered.purged,
-        last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node starts"
+        last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node started"
     );
     let now = runtime.now();
-    let mut engine = Engine::new(config.clone(), recovered, now).map_err(damaged)?;
+    let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
     engine.enforce_schemas();
     engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
@@ -161,7 +161,7 @@ async fn start<C: TypeConfig>(
     let catch_up = catch_up(reader.clone());
     let machine =
         Machine::new(Applier { state_machine, reader, applied, sessions, runtime, shared: shared.clone() });
-    let replica = Replica::new(engine, shared.clone(), place, LogWriter::new(log), machine, catch_up);
-    worker.push(Event::Start(Box::new(replica)));
+    let replica = Replica::new(engine, shared.clone(), context, LogWriter::new(log), machine, catch_up);
+    worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
 }

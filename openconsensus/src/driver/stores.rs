@@ -1,4 +1,4 @@
-//! The calls of a running node's stores. Each store moves into the future of its call, so calls cannot overlap.
+//! Calls the stores of a running node. Each store moves into the future of its call, so calls cannot overlap.
 
 pub(super) mod applier;
 pub(super) mod catch_up;

@@ -1,4 +1,4 @@
-//! Tests of one whole node on a runtime that a test moves: what is answered when something goes wrong.
+//! Tests of a whole node in virtual time, mainly of how requests complete when something fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -35,8 +35,8 @@ struct Node {
     raft: Raft<U64>,
 }
 
-/// How peers name the store of a node.
-fn meant(raft: &Raft<U64>) -> Recipient {
+/// The recipient that peers put in their messages to this node.
+fn recipient_of(raft: &Raft<U64>) -> Recipient {
     let metrics = raft.metrics().latest();
     let cluster = metrics.membership.membership.cluster();
     Recipient { cluster, store: metrics.store, ..Recipient::default() }
@@ -51,18 +51,18 @@ impl Node {
         Self { runtime, log: log.clone(), state_machine: state_machine.clone(), network, raft }
     }
 
-    /// A node alone, as a leader.
+    /// The leader of a single-node cluster.
     fn leader(config: Config) -> Self {
-        let held_back = Duration::from_millis(config.tuning.metrics_interval_ms);
+        let metrics_interval = Duration::from_millis(config.tuning.metrics_interval_ms);
         let node = Self::start_with(config, &FakeLog::default(), &FakeStateMachine::default());
         node.runtime.run_until(node.raft.initialize(BTreeMap::from([(1, ())]))).unwrap().unwrap();
         node.elect();
-        node.runtime.advance(held_back);
+        node.runtime.advance(metrics_interval);
         node.runtime.run();
         node
     }
 
-    /// A node of a cluster of three, as a leader that will never hear from the others again.
+    /// The only voter and leader, with one learner that never responds again.
     fn leader_without_peers() -> Self {
         let config = Config {
             tuning: Tuning { check_quorum: false, pre_vote: false, ..Tuning::default() },
@@ -72,20 +72,23 @@ impl Node {
         let learners = BTreeMap::from([(2, ())]);
         let mut adding =
             Box::pin(node.raft.change_membership(crate::MembershipChange::AddLearners(learners), None));
-        assert!(node.runtime.run_until(adding.as_mut()).is_none(), "node 2 is asked who it is");
+        assert!(
+            node.runtime.run_until(adding.as_mut()).is_none(),
+            "the change waits for the identity of node 2"
+        );
         let question = node.network.with(|state| {
             state.sent.iter().find_map(|(_, message)| match message.body {
                 Body::IdentityRequest { question } => Some(question),
                 _ => None,
             })
         });
-        let (question, who) = (question.expect("it is asked"), Introduction::default());
-        node.hear(2, 0, Body::IdentityResponse { question, who });
+        let (question, who) = (question.expect("an identity request was sent"), Introduction::default());
+        node.deliver(2, 0, Body::IdentityResponse { question, who });
         node.runtime.run_until(adding).unwrap().unwrap();
         node
     }
 
-    /// The leader of three voters, of which the test plays the other two.
+    /// The leader of three voters. The test plays the other two.
     fn leader_of_three(config: Config) -> Self {
         let config =
             Config { tuning: Tuning { check_quorum: false, pre_vote: false, ..config.tuning }, ..config };
@@ -107,31 +110,31 @@ impl Node {
                     _ => None,
                 })
             })
-            .expect("a campaign asks for votes");
-        node.hear(2, node.metrics().term, Body::VoteResponse { kind, campaign, granted: true });
-        node.hear_matched(node.metrics().last.index);
+            .expect("a vote request was sent");
+        node.deliver(2, node.metrics().term, Body::VoteResponse { kind, campaign, granted: true });
+        node.ack(node.metrics().last.index);
         assert_eq!(node.metrics().role, RoleName::Leader);
         node
     }
 
-    /// A message for this node, as its peers send it.
+    /// A message addressed to this node.
     fn message(&self, term: u64, body: Body<U64>) -> Message<U64> {
-        Message { recipient: meant(&self.raft), ..Message::new(term, body) }
+        Message { recipient: recipient_of(&self.raft), ..Message::new(term, body) }
     }
 
-    fn hear(&self, from: u64, term: u64, body: Body<U64>) {
+    fn deliver(&self, from: u64, term: u64, body: Body<U64>) {
         let received = self.raft.receive(from, vec![self.message(term, body)]);
         self.runtime.run_until(received).unwrap().unwrap();
         self.runtime.run();
     }
 
-    /// Node 2 has the log up to here.
-    fn hear_matched(&self, matched: u64) {
+    /// Node 2 acknowledges the log up to `matched`.
+    fn ack(&self, matched: u64) {
         let result = AppendResult::Matched { matched };
-        self.hear(2, self.metrics().term, Body::AppendResponse { result });
+        self.deliver(2, self.metrics().term, Body::AppendResponse { result });
     }
 
-    /// Writes that are appended and not committed.
+    /// Starts `count` writes, none of which completes yet.
     fn pending_writes(&self, count: u64) -> Vec<PendingWrite<'_>> {
         let write = |command| -> PendingWrite<'_> { Box::pin(self.raft.write(command)) };
         let mut writes: Vec<_> = (0..count).map(write).collect();
@@ -152,7 +155,7 @@ impl Node {
         panic!("no leader: {:?}", self.raft.metrics().latest());
     }
 
-    /// The metrics as they are now: those that were held back are published first.
+    /// The current metrics. Advances the clock, so that rate-limited changes are published first.
     fn metrics(&self) -> Arc<RaftMetrics<U64>> {
         self.runtime.advance(Duration::from_millis(5));
         self.runtime.run();
@@ -160,12 +163,12 @@ impl Node {
     }
 
     fn write(&self, command: u64) -> Result<u64, WriteError<U64>> {
-        self.runtime.run_until(self.raft.write(command)).expect("an answer")
+        self.runtime.run_until(self.raft.write(command)).expect("the call completes")
     }
 
-    /// Every call returns the same reason.
+    /// Asserts that every call fails with `reason`.
     fn check_stopped(&self, reason: &Fatal) {
-        let run = |what| self.runtime.run_until(what).expect("an answer");
+        let run = |what| self.runtime.run_until(what).expect("the call completes");
         assert_eq!(self.write(1), Err(WriteError::Fatal(reason.clone())));
         let many = self.runtime.run_until(self.raft.write_many(vec![1, 2])).unwrap();
         assert_eq!(many, Err(WriteError::Fatal(reason.clone())));
@@ -187,7 +190,7 @@ impl Node {
 }
 
 #[test]
-fn a_node_alone_writes_reads_and_builds_a_snapshot() {
+fn single_node_writes_reads_and_snapshots() {
     let node = Node::leader(Config::default());
     assert_eq!(node.write(5), Ok(5));
     let many = node.runtime.run_until(node.raft.write_many(vec![1, 2, 3])).unwrap();
@@ -201,7 +204,7 @@ fn a_node_alone_writes_reads_and_builds_a_snapshot() {
 }
 
 #[test]
-fn writes_that_gather_while_the_node_is_busy_are_one_append() {
+fn concurrent_writes_share_one_append() {
     let node = Node::leader(Config::default());
     let before = node.log.calls().len();
     let writes = (0..100).map(|command| node.raft.write(command));
@@ -212,7 +215,7 @@ fn writes_that_gather_while_the_node_is_busy_are_one_append() {
 }
 
 #[test]
-fn many_commands_that_are_more_than_the_limit_are_written_in_parts() {
+fn oversized_batch_is_written_in_parts() {
     let limit = 1 << 10;
     let config = Config { uncommitted_bytes_max: limit, command_bytes_max: limit, ..Config::default() };
     let node = Node::leader(config);
@@ -225,22 +228,22 @@ fn many_commands_that_are_more_than_the_limit_are_written_in_parts() {
 }
 
 #[test]
-fn a_command_over_the_limit_is_refused() {
+fn oversized_command_is_rejected() {
     let node = Node::leader(Config { command_bytes_max: 7, ..Config::default() });
-    let refused = Err(WriteError::TooLarge { bytes: 8, limit: 7 });
-    assert_eq!(node.write(1), refused);
+    let rejected = Err(WriteError::TooLarge { bytes: 8, limit: 7 });
+    assert_eq!(node.write(1), rejected);
     let many = node.runtime.run_until(node.raft.write_many(vec![1])).unwrap();
-    assert_eq!(many.map(|_| 0), refused);
+    assert_eq!(many.map(|_| 0), rejected);
 }
 
 #[test]
-fn a_follower_refuses_and_names_no_leader_when_it_knows_none() {
+fn leaderless_follower_rejects_writes() {
     let node = Node::start_with(Config::default(), &FakeLog::default(), &FakeStateMachine::default());
     assert_eq!(node.write(1), Err(WriteError::NotLeader { leader: None }));
 }
 
 #[test]
-fn a_failed_write_to_the_log_stops_the_node_and_its_writers_do_not_know() {
+fn log_error_stops_node_with_unknown_outcome() {
     let node = Node::leader(Config::default());
     let last = node.metrics().last;
     node.log.fail_at(&format!("append {}..{} commit {}", last.index + 1, last.index + 2, last.index));
@@ -252,7 +255,7 @@ fn a_failed_write_to_the_log_stops_the_node_and_its_writers_do_not_know() {
 }
 
 #[test]
-fn a_panic_of_the_state_machine_stops_the_node_and_its_writers_do_not_know() {
+fn apply_panic_stops_node_with_unknown_outcome() {
     let node = Node::leader(Config::default());
     node.state_machine.with(|state| state.apply_fault = Some(Fault::Panic));
     assert!(matches!(node.write(1), Err(WriteError::Unknown { log_id }) if log_id != LogId::ZERO));
@@ -260,7 +263,7 @@ fn a_panic_of_the_state_machine_stops_the_node_and_its_writers_do_not_know() {
 }
 
 #[test]
-fn a_panic_of_the_log_storage_stops_the_node_and_its_writers_do_not_know() {
+fn log_panic_stops_node_with_unknown_outcome() {
     let node = Node::leader(Config::default());
     node.log.with(|state| state.panic_at_append = true);
     assert!(matches!(node.write(1), Err(WriteError::Unknown { .. })));
@@ -268,7 +271,7 @@ fn a_panic_of_the_log_storage_stops_the_node_and_its_writers_do_not_know() {
 }
 
 #[test]
-fn a_panic_in_the_middle_of_a_turn_stops_the_node_and_answers_everybody() {
+fn network_panic_stops_node_and_fails_all_requests() {
     let node = Node::leader_without_peers();
     let mut read = Box::pin(node.raft.read());
     assert!(node.runtime.run_until(read.as_mut()).is_some(), "a learner need not confirm");
@@ -276,7 +279,7 @@ fn a_panic_in_the_middle_of_a_turn_stops_the_node_and_answers_everybody() {
     let mut write = Box::pin(node.raft.write(1));
     let mut snapshot = Box::pin(node.raft.snapshot());
     drop((write.as_mut().now_or_never(), snapshot.as_mut().now_or_never()));
-    // The heartbeat panics, if the write has not done so.
+    // The heartbeat triggers the panic, unless the write already has.
     node.runtime.advance(Duration::from_millis(100));
     assert!(matches!(node.runtime.run_until(write).unwrap(), Err(WriteError::Unknown { .. })));
     let reason = Fatal::Panicked("a bug in send".to_owned());
@@ -285,14 +288,14 @@ fn a_panic_in_the_middle_of_a_turn_stops_the_node_and_answers_everybody() {
 }
 
 #[test]
-fn a_shutdown_answers_everybody_who_waits() {
+fn shutdown_completes_pending_requests() {
     let node = Node::leader(Config::default());
     node.state_machine.with(|state| state.apply_fault = Some(Fault::Hangs));
     let mut write = Box::pin(node.raft.write(1));
     assert!(node.runtime.run_until(write.as_mut()).is_none());
     let mut read = Box::pin(node.raft.read());
     assert!(node.runtime.run_until(read.as_mut()).is_none());
-    // The call of the state machine that is under way is waited for.
+    // The shutdown waits for the state machine call in flight.
     let mut shutdown = Box::pin(node.raft.shutdown());
     assert!(node.runtime.run_until(shutdown.as_mut()).is_none());
     assert_eq!(node.runtime.run_until(read).unwrap(), Err(ReadError::Fatal(Fatal::Stopped)));
@@ -304,7 +307,7 @@ fn a_shutdown_answers_everybody_who_waits() {
 }
 
 #[test]
-fn writers_that_wait_to_be_admitted_are_answered_when_the_node_stops() {
+fn shutdown_completes_queued_writes() {
     let limit = 1 << 10;
     let config = Config { uncommitted_bytes_max: limit, command_bytes_max: limit, ..Config::default() };
     let node = Node::leader(config);
@@ -318,14 +321,14 @@ fn writers_that_wait_to_be_admitted_are_answered_when_the_node_stops() {
     let _ = node.raft.shutdown().now_or_never();
     node.state_machine.release();
     for write in writes {
-        let outcome = node.runtime.run_until(write).expect("an answer");
+        let outcome = node.runtime.run_until(write).expect("the call completes");
         let fatal = Err(WriteError::Fatal(Fatal::Stopped));
         assert!(outcome.is_ok() || outcome == fatal || matches!(outcome, Err(WriteError::Unknown { .. })));
     }
 }
 
 #[test]
-fn a_node_stops_when_its_last_handle_is_dropped() {
+fn dropping_last_handle_stops_node() {
     let node = Node::leader(Config::default());
     let (second, mut watch) = (node.raft.clone(), node.raft.metrics());
     let weak = node.raft.downgrade();
@@ -339,12 +342,12 @@ fn a_node_stops_when_its_last_handle_is_dropped() {
     assert_eq!(watch.latest().fatal, Some(Fatal::Stopped));
     assert!(weak.upgrade().is_none());
     assert_eq!(watch.changed().now_or_never().unwrap().fatal, Some(Fatal::Stopped));
-    // The loops have given back the log.
+    // The stopped node has dropped the log.
     assert_eq!(log.owners(), 1);
 }
 
 #[test]
-fn an_executor_that_drops_the_tasks_leaves_nobody_waiting() {
+fn executor_shutdown_fails_pending_requests() {
     let node = Node::leader(Config::default());
     node.state_machine.with(|state| state.apply_fault = Some(Fault::Hangs));
     let mut write = Box::pin(node.raft.write(1));
@@ -355,11 +358,11 @@ fn an_executor_that_drops_the_tasks_leaves_nobody_waiting() {
 }
 
 #[test]
-fn a_restarted_node_goes_on_with_what_it_has_acknowledged() {
+fn restart_keeps_acknowledged_writes() {
     let node = Node::leader(Config::default());
     assert_eq!(node.write(5), Ok(5));
     node.runtime.run_until(node.raft.shutdown()).unwrap();
-    // A volatile state machine begins anew.
+    // Restart with an empty, volatile state machine.
     let node = Node::start_with(Config::default(), &node.log, &FakeStateMachine::default());
     node.elect();
     assert_eq!(node.write(6), Ok(11));
@@ -368,7 +371,7 @@ fn a_restarted_node_goes_on_with_what_it_has_acknowledged() {
 }
 
 #[test]
-fn metrics_are_published_at_most_once_in_an_interval_and_never_forgotten() {
+fn metrics_are_rate_limited_but_eventually_published() {
     let node = Node::leader(Config {
         tuning: Tuning { metrics_interval_ms: 100, ..Tuning::default() },
         ..Config::default()
@@ -389,7 +392,7 @@ fn metrics_are_published_at_most_once_in_an_interval_and_never_forgotten() {
 }
 
 #[test]
-fn waiting_ends_at_its_deadline_and_says_what_it_saw() {
+fn wait_timeout_reports_last_metrics() {
     let node = Node::leader(Config::default());
     let wait = node.raft.wait(Duration::from_millis(30));
     let mut waiting = Box::pin(wait.applied(1000));
@@ -400,9 +403,9 @@ fn waiting_ends_at_its_deadline_and_says_what_it_saw() {
     assert!(error.contains("node 1 is leader in term 2, leader 1"), "{error}");
 }
 
-/// `initialize` said after a tenth of a second that some nodes did not vote after ten: the timer had gone off too early.
+/// A timer that fires early must not make a wait, such as that of `initialize`, time out.
 #[test]
-fn waiting_does_not_end_when_a_timer_goes_off_too_early() {
+fn wait_ignores_early_timer() {
     let node = Node::leader(Config::default());
     node.runtime.hurry_next_timer();
     let wait = node.raft.wait(Duration::from_millis(30));
@@ -413,7 +416,7 @@ fn waiting_does_not_end_when_a_timer_goes_off_too_early() {
 }
 
 #[test]
-fn a_learner_that_never_answers_is_reported_as_still_catching_up() {
+fn unresponsive_learner_is_still_catching_up() {
     let node = Node::leader_without_peers();
     let mut adding = Box::pin(node.raft.add_learner(2, (), Some(Duration::from_millis(200))));
     assert!(node.runtime.run_until(adding.as_mut()).is_none());
@@ -421,47 +424,48 @@ fn a_learner_that_never_answers_is_reported_as_still_catching_up() {
     let error = node.runtime.run_until(adding).unwrap().unwrap_err();
     let last = node.metrics().last.index;
     assert_eq!(error, ChangeMembershipError::StillCatchingUp { id: 2, matched: 0, last });
-    // Without waiting there is nothing to do.
+    // Without `wait`, the repeated call succeeds at once.
     let again = node.runtime.run_until(node.raft.add_learner(2, (), None)).unwrap();
     assert_eq!(again, Ok(node.metrics().membership.log_id));
 }
 
-/// An operator was told to start a node that ran and had another cluster name.
+/// The node may be running and reject the connection, for example because of another cluster name. The operator needs
+/// that reason.
 #[test]
-fn whoever_adds_a_node_that_does_not_answer_is_told_what_the_network_knows() {
+fn join_error_includes_network_failure() {
     let node = Node::leader(Config::default());
-    let why = || AnyError::error("because");
+    let cause = || AnyError::error("because");
     let silent = |reason: Option<&str>| {
         let reason = reason.map(str::to_owned);
         JoinError::Silent { nodes: BTreeSet::from([2]), reason }
     };
-    for (number, (failure, told)) in (1..).zip([
+    for (number, (failure, expected)) in (1..).zip([
         (None, silent(None)),
-        (Some(NetworkError::Unreachable(why())), silent(Some("peer cannot be reached: because"))),
-        (Some(NetworkError::Refused(why())), JoinError::Refused { id: 2, reason: "because".into() }),
+        (Some(NetworkError::Unreachable(cause())), silent(Some("peer cannot be reached: because"))),
+        (Some(NetworkError::Refused(cause())), JoinError::Refused { id: 2, reason: "because".into() }),
     ]) {
         node.network.with(|state| state.failure = failure);
         let mut adding = Box::pin(node.raft.add_learner(2, (), None));
         assert!(node.runtime.run_until(adding.as_mut()).is_none());
         node.runtime.advance(Duration::from_secs(10));
-        let told = ChangeMembershipError::Join(told);
-        assert_eq!(node.runtime.run_until(adding), Some(Err(told.clone())));
-        // So is a peer that was asked in its place.
+        let expected = ChangeMembershipError::Join(expected);
+        assert_eq!(node.runtime.run_until(adding), Some(Err(expected.clone())));
+        // A follower that forwards the request gets the same error.
         let change = Box::new(crate::MembershipChange::AddLearners([(2, ())].into()));
         let request = Body::ChangeRequest { process: 1, number, change, expected: None };
-        node.hear(3, node.metrics().term, request);
+        node.deliver(3, node.metrics().term, request);
         node.runtime.advance(Duration::from_secs(10));
         node.runtime.run();
         let answer = node.network.with(|state| match state.sent.pop() {
             Some((3, Message { body: Body::ChangeResponse { answer, .. }, .. })) => answer,
-            other => panic!("node 3 has no answer: {other:?}"),
+            other => panic!("node 3 got no response: {other:?}"),
         });
-        assert_eq!(answer, Err(Box::new(told)));
+        assert_eq!(answer, Err(Box::new(expected)));
     }
 }
 
 #[test]
-fn a_node_that_is_removed_is_still_reached_to_be_told() {
+fn removed_node_keeps_its_address() {
     let node = Node::leader_without_peers();
     let removing = node.raft.change_membership(crate::MembershipChange::Remove(BTreeSet::from([2])), None);
     node.runtime.run_until(removing).unwrap().unwrap();
@@ -471,9 +475,9 @@ fn a_node_that_is_removed_is_still_reached_to_be_told() {
     assert_eq!(node.network.with(|state| state.without_address.clone()), [0_u64; 0]);
 }
 
-/// A voter had moved. It asked for votes and got none, because they went to its old address.
+/// A voter that has moved must get the responses to its vote requests, although its recorded address is outdated.
 #[test]
-fn a_peer_that_cannot_be_reached_hears_this_node_where_it_has_called() {
+fn unreachable_peer_gets_copies_on_inbound_route() {
     let node = Node::leader_of_three(Config::default());
     let without_address = || node.network.with(|state| std::mem::take(&mut state.without_address));
     without_address();
@@ -481,7 +485,7 @@ fn a_peer_that_cannot_be_reached_hears_this_node_where_it_has_called() {
     node.runtime.advance(Duration::from_millis(100));
     node.runtime.run();
     assert_eq!(BTreeSet::from_iter(without_address()), BTreeSet::from([2]));
-    // Nobody has reported it again.
+    // The report expires unless the network repeats it.
     node.runtime.advance(Duration::from_secs(2));
     node.runtime.run();
     without_address();
@@ -490,9 +494,9 @@ fn a_peer_that_cannot_be_reached_hears_this_node_where_it_has_called() {
     assert_eq!(without_address(), [0_u64; 0]);
 }
 
-/// A node joined a cluster whose log began with the old address of the leader. It answered there, and got nothing more.
+/// A joining node may have only a prefix of the log, with an outdated address of the leader.
 #[test]
-fn a_node_that_its_log_does_not_name_answers_where_it_was_asked() {
+fn non_member_responds_on_inbound_route() {
     let log = FakeLog::default();
     let (cluster, stores) = (ClusterId::new(7), BTreeMap::from([(2, StoreId::new(2))]));
     let founded = Membership::founded(cluster, 2, BTreeMap::from([(2, ())]), stores);
@@ -501,19 +505,23 @@ fn a_node_that_its_log_does_not_name_answers_where_it_was_asked() {
         state.entries.insert(1, Entry::new(LogId::new(1, 1), Payload::Membership(founded)));
     });
     let node = Node::start_with(Config::default(), &log, &FakeStateMachine::default());
-    node.hear(2, 2, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    node.deliver(2, 2, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
     assert_eq!(node.network.with(|state| (state.sent.len(), state.without_address.clone())), (1, vec![2]));
 }
 
 #[test]
-fn writes_of_a_lost_leadership_are_unknown_after_the_timeout_and_not_before() {
+fn orphaned_write_is_unknown_only_after_timeout() {
     let node = Node::leader_of_three(Config {
         tuning: Tuning { write_outcome_timeout_ms: 1000, ..Tuning::default() },
         ..Config::default()
     });
     let metrics = node.metrics();
     let mut writes = node.pending_writes(1);
-    node.hear(2, metrics.term + 1, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    node.deliver(
+        2,
+        metrics.term + 1,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO },
+    );
     assert_eq!(node.raft.metrics().latest().role, RoleName::Follower);
     node.runtime.advance(Duration::from_millis(999));
     assert_eq!(node.runtime.run_until(writes[0].as_mut()), None);
@@ -523,24 +531,24 @@ fn writes_of_a_lost_leadership_are_unknown_after_the_timeout_and_not_before() {
 }
 
 #[test]
-fn writes_are_dropped_when_another_entry_is_applied_in_place_of_the_first_of_them() {
+fn superseded_entry_drops_later_writes() {
     let node = Node::leader_of_three(Config::default());
     let (term, prev) = (node.metrics().term, node.metrics().last);
     let mut writes = node.pending_writes(3);
     let entries = super::fakes::entries(term + 1, prev.index + 1..prev.index + 2);
-    node.hear(2, term + 1, Body::Append { prev, entries: entries.clone(), commit: prev.index });
-    // They are cut from the log, but that decides nothing: another leader may still have them.
+    node.deliver(2, term + 1, Body::Append { prev, entries: entries.clone(), commit: prev.index });
+    // The truncation decides nothing: another leader may still have the entries.
     for write in &mut writes {
         assert_eq!(node.runtime.run_until(write.as_mut()), None);
     }
-    node.hear(2, term + 1, Body::Append { prev, entries, commit: prev.index + 1 });
+    node.deliver(2, term + 1, Body::Append { prev, entries, commit: prev.index + 1 });
     for write in writes {
         assert_eq!(node.runtime.run_until(write), Some(Err(WriteError::Dropped)));
     }
 }
 
 #[test]
-fn writes_that_a_snapshot_covers_are_unknown_at_once() {
+fn writes_covered_by_snapshot_are_unknown() {
     let node = Node::leader_of_three(Config::default());
     let metrics = node.metrics();
     let writes = node.pending_writes(2);
@@ -552,7 +560,7 @@ fn writes_that_a_snapshot_covers_are_unknown_at_once() {
         size_bytes: Some(8),
     };
     let request = InstallSnapshot {
-        recipient: meant(&node.raft),
+        recipient: recipient_of(&node.raft),
         term: metrics.term + 1,
         leader: 2,
         meta,
@@ -571,7 +579,7 @@ fn writes_that_a_snapshot_covers_are_unknown_at_once() {
 }
 
 #[test]
-fn writes_wait_while_leadership_is_being_transferred_and_go_on_when_it_was_not() {
+fn writes_resume_after_failed_transfer() {
     let node = Node::leader_of_three(Config {
         tuning: Tuning { transfer_timeout_ms: 100, ..Tuning::default() },
         ..Config::default()
@@ -580,17 +588,17 @@ fn writes_wait_while_leadership_is_being_transferred_and_go_on_when_it_was_not()
     let mut transfer = Box::pin(node.raft.transfer_leadership(Some(2)));
     assert_eq!(node.runtime.run_until(transfer.as_mut()), None);
     let mut writes = node.pending_writes(1);
-    assert_eq!(node.metrics().last.index, last, "the write is kept back");
+    assert_eq!(node.metrics().last.index, last, "the write is held");
     node.runtime.advance(Duration::from_millis(100));
     let timed_out = Err(TransferError::TimedOut { target: 2 });
     assert_eq!(node.runtime.run_until(transfer), Some(timed_out));
     assert_eq!(node.metrics().last.index, last + 1);
-    node.hear_matched(last + 1);
+    node.ack(last + 1);
     assert_eq!(node.runtime.run_until(writes.remove(0)), Some(Ok(0)));
 }
 
 #[test]
-fn a_shutdown_waits_for_the_append_that_is_under_way() {
+fn shutdown_waits_for_append_in_flight() {
     let node = Node::leader(Config::default());
     let before = node.metrics().last.index;
     node.log.with(|state| state.hang_at_append = true);
@@ -599,7 +607,7 @@ fn a_shutdown_waits_for_the_append_that_is_under_way() {
     assert!(node.runtime.run_until(shutdown.as_mut()).is_none());
     node.log.release();
     node.runtime.run_until(shutdown).expect("all tasks have ended");
-    assert!(node.log.with(|state| state.entries.contains_key(&(before + 1))), "the append was cut off");
+    assert!(node.log.with(|state| state.entries.contains_key(&(before + 1))), "the append was cancelled");
     assert!(matches!(node.runtime.run_until(writes.remove(0)), Some(Err(WriteError::Unknown { .. }))));
     node.check_stopped(&Fatal::Stopped);
 }

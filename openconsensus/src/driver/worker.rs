@@ -1,4 +1,5 @@
-//! The one loop of the driver. Each round takes all input, visits every replica that has some, and sends one batch to each peer host.
+//! The driver's event loop. Each round takes all input, visits every replica that has some, and sends one batch to each
+//! peer host.
 
 mod group_map;
 mod pacing;
@@ -23,12 +24,12 @@ use crate::type_config::TypeConfig;
 
 use pacing::Pacing;
 use slots::Slots;
-use timer::Alarm;
+use timer::Timer;
 
 /// A longer round pauses after this many visits, to send its messages and let other tasks run.
 const VISITS_PER_POLL_MAX: usize = 256;
 
-pub(crate) enum Event<C: TypeConfig> {
+pub(crate) enum WorkerEvent<C: TypeConfig> {
     Start(Box<Replica<C>>),
     /// Messages for any groups of this worker.
     Messages(Vec<Message<C>>, Counted),
@@ -36,15 +37,15 @@ pub(crate) enum Event<C: TypeConfig> {
     Close,
 }
 
-/// Once it is dropped, the worker ends with its last replica.
+/// Sends events to a worker. Once the handle is dropped, the worker exits when its last replica has stopped.
 pub(crate) struct WorkerHandle<C: TypeConfig> {
     pub(crate) resources: Resources<C>,
-    events: Weak<Mutex<Vec<Event<C>>>>,
+    events: Weak<Mutex<Vec<WorkerEvent<C>>>>,
 }
 
 impl<C: TypeConfig> WorkerHandle<C> {
     /// Drops the event if the executor has dropped the worker.
-    pub(crate) fn push(&self, event: Event<C>) {
+    pub(crate) fn push(&self, event: WorkerEvent<C>) {
         if let Some(events) = self.events.upgrade() {
             lock(&events).push(event);
             self.resources.run_queue.notify();
@@ -54,7 +55,7 @@ impl<C: TypeConfig> WorkerHandle<C> {
 
 impl<C: TypeConfig> Drop for WorkerHandle<C> {
     fn drop(&mut self) {
-        self.push(Event::Close);
+        self.push(WorkerEvent::Close);
     }
 }
 
@@ -62,20 +63,20 @@ pub(crate) struct Worker<C: TypeConfig> {
     slots: Slots<C>,
     round: Round<C>,
     /// `None` once the handle is dropped.
-    events: Option<Arc<Mutex<Vec<Event<C>>>>>,
+    events: Option<Arc<Mutex<Vec<WorkerEvent<C>>>>>,
     run_queue: Arc<RunQueue>,
-    /// Spare buffers for those two queues.
-    taken: Vec<Event<C>>,
+    /// Buffers that are swapped with `events` and `run_queue`, to reuse their allocations.
+    taken: Vec<WorkerEvent<C>>,
     signalled: Vec<usize>,
     /// This round's messages count against the backlog until it ends.
     counted: Vec<Counted>,
-    alarm: Alarm,
+    timer: Timer,
     pacing: Pacing,
     is_hosted: bool,
 }
 
 impl<C: TypeConfig> Worker<C> {
-    /// A worker of host `id` with its `budgets`, or that of the plain node `id`.
+    /// Creates a worker for host `id` if there are `budgets`, and otherwise for the standalone node `id`.
     pub(crate) fn new(
         id: C::NodeId,
         config: &ValidConfig,
@@ -94,7 +95,7 @@ impl<C: TypeConfig> Worker<C> {
             taken: Vec::new(),
             signalled: Vec::new(),
             counted: Vec::new(),
-            alarm: Alarm::new(resources.clock.clone()),
+            timer: Timer::new(resources.clock.clone()),
             pacing: Pacing::new(round.now, resources.host.is_none()),
             is_hosted: resources.host.is_some(),
             round,
@@ -105,7 +106,7 @@ impl<C: TypeConfig> Worker<C> {
     pub(crate) fn run(mut self: Box<Self>) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             guarded(|| self.poll(cx)).unwrap_or_else(|panic| {
-                // Visits have guards of their own, so this is the runtime or a plain node's network.
+                // Visits catch their own panics, so this one came from the runtime or a standalone node's network.
                 self.slots.remove_all(&mut self.round, &panic);
                 self.counted.clear();
                 cx.waker().wake_by_ref();
@@ -125,7 +126,7 @@ impl<C: TypeConfig> Worker<C> {
         let has_worked = if 0 < self.slots.due() {
             self.round.read_clock();
             true
-        } else if self.run_queue.is_notified() || self.alarm.poll(self.slots.next_deadline(), cx).is_ready() {
+        } else if self.run_queue.is_notified() || self.timer.poll(self.slots.next_deadline(), cx).is_ready() {
             self.start_round();
             true
         } else {
@@ -138,19 +139,19 @@ impl<C: TypeConfig> Worker<C> {
             }
             self.round.flush(self.is_hosted);
         }
-        if !self.sleeps(has_worked, cx) {
+        if !self.try_park(has_worked, cx) {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
     /// Parks the worker unless it has more to do.
-    fn sleeps(&mut self, has_worked: bool, cx: &mut Context<'_>) -> bool {
+    fn try_park(&mut self, has_worked: bool, cx: &mut Context<'_>) -> bool {
         let has_ended = self.events.is_none() && self.slots.is_empty();
         if has_ended || 0 < self.slots.due() || self.run_queue.is_notified() || self.pacing.spins() {
             return false;
         }
-        if has_worked && self.alarm.poll(self.slots.next_deadline(), cx).is_ready() {
+        if has_worked && self.timer.poll(self.slots.next_deadline(), cx).is_ready() {
             self.run_queue.notify();
         }
         self.run_queue.park(cx.waker())
@@ -165,12 +166,12 @@ impl<C: TypeConfig> Worker<C> {
         self.round.started = self.round.now;
         for event in self.taken.drain(..) {
             match event {
-                Event::Start(replica) => self.slots.insert(replica),
-                Event::Messages(messages, counted) => {
+                WorkerEvent::Start(replica) => self.slots.insert(replica),
+                WorkerEvent::Messages(messages, counted) => {
                     messages.into_iter().for_each(|message| self.slots.route(message));
                     self.counted.push(counted);
                 }
-                Event::Close => self.events = None,
+                WorkerEvent::Close => self.events = None,
             }
         }
         self.signalled.drain(..).for_each(|slot| self.slots.signal(slot));

@@ -17,11 +17,11 @@ use crate::type_config::{GroupId, TypeConfig};
 
 use super::{Inner, stall};
 
-/// So many groups elect a leader at a time when a host has died, or its disk hangs.
-pub(super) const ELECTED_AT_ONCE: usize = 256;
+/// The most concurrent elections or leadership transfers after a host dies or its disk stalls.
+pub(super) const CONCURRENT_ELECTIONS_MAX: usize = 256;
 
 /// Runs until the host is shut down or dropped.
-pub(super) async fn beat<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>)
+pub(super) async fn run<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>)
 where
     C: TypeConfig,
     R: AsyncRuntime,
@@ -38,15 +38,15 @@ where
         let Some(host) = host.upgrade().filter(|host| !host.is_closed.load(Ordering::Relaxed)) else {
             return;
         };
-        let Actions { send, silent, wake, down, up } = lock(&host.common.monitor).tick(now);
+        let Actions { send, silent, wake, down, up } = lock(&host.state.monitor).tick(now);
         for Outgoing { host, address, messages } in send {
             network.send(host, address.as_ref(), messages);
         }
-        host.miss(silent);
-        wake.into_iter().for_each(|group| host.tell(group, Input::Wake));
-        down.into_iter().for_each(|(group, peer)| host.tell(group, Input::HostDown { host: peer }));
-        up.into_iter().for_each(|(group, peer)| host.tell(group, Input::HostUp { host: peer }));
-        if Arc::strong_count(&watching) == 1 && !lock(&host.common.stalled).is_empty() {
+        host.on_silent_hosts(silent);
+        wake.into_iter().for_each(|group| host.send_input(group, Input::Wake));
+        down.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostDown { host: peer }));
+        up.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostUp { host: peer }));
+        if Arc::strong_count(&watching) == 1 && !lock(&host.state.stalled).is_empty() {
             let (watch, watching) = (stall::watch(Arc::downgrade(&host), clock.clone()), watching.clone());
             clock.spawn(async move {
                 watch.await;
@@ -57,30 +57,30 @@ where
 }
 
 impl<C: TypeConfig> Inner<C> {
-    fn tell(&self, group: GroupId, input: Input<C>) {
+    fn send_input(&self, group: GroupId, input: Input<C>) {
         if let Some(raft) = self.nodes().get(&group) {
-            raft.tell(input);
+            raft.send_input(input);
         }
     }
 
-    /// Other hosts are silent on which nodes rely.
-    pub(super) fn miss(self: &Arc<Self>, silent: Vec<Silent<C>>) {
+    /// Notifies the replicas that rely on a silent host. Those that it led start a paced failover.
+    pub(super) fn on_silent_hosts(self: &Arc<Self>, silent: Vec<Silent<C>>) {
         let mut orphans = Vec::new();
         for Silent { group, host, heard_at } in silent {
             let Some(raft) = self.nodes().get(&group).cloned() else { continue };
             if raft.leader().is_some_and(|leader| C::host(leader) == host) {
                 orphans.push(Orphan { group, raft, host, heard_at });
             } else {
-                raft.tell(Input::HostSilent { host, heard_at });
+                raft.send_input(Input::HostSilent { host, heard_at });
             }
         }
         if !orphans.is_empty() {
-            self.opener.spawn(Box::pin(find_leaders(self.clone(), orphans)));
+            self.opener.spawn(Box::pin(fail_over(self.clone(), orphans)));
         }
     }
 }
 
-/// A node whose leader was on a host that is silent.
+/// A follower whose leader's host has gone silent.
 struct Orphan<C: TypeConfig> {
     group: GroupId,
     raft: Raft<C>,
@@ -89,9 +89,9 @@ struct Orphan<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Orphan<C> {
-    /// Whether this node is the one that should campaign first. The survivors of a group agree on it without a word, or else they would
-    /// take votes from each other.
-    fn is_first(&self) -> bool {
+    /// Whether this node should campaign first. All survivors of a group compute the same candidate without
+    /// communicating, which avoids split votes.
+    fn is_first_candidate(&self) -> bool {
         let metrics = self.raft.metrics().latest();
         let voters = metrics.membership.membership.voters();
         let survivors: Vec<_> = voters.iter().filter(|id| C::host(**id) != self.host).collect();
@@ -99,36 +99,37 @@ impl<C: TypeConfig> Orphan<C> {
         first.is_some_and(|id| **id == metrics.id)
     }
 
-    async fn find_leader(self, campaigns: bool, timeout: Duration) {
+    async fn await_new_leader(self, campaigns: bool, timeout: Duration) {
         let Self { raft, host, heard_at, .. } = self;
-        let has_other = |leader: Option<C::NodeId>| leader.is_some_and(|leader| C::host(leader) != host);
-        if has_other(raft.leader()) {
+        let has_new_leader = |leader: Option<C::NodeId>| leader.is_some_and(|leader| C::host(leader) != host);
+        if has_new_leader(raft.leader()) {
             return;
         }
-        raft.tell(Input::HostSilent { host, heard_at });
+        raft.send_input(Input::HostSilent { host, heard_at });
         if campaigns {
-            raft.tell(Input::Campaign);
+            raft.send_input(Input::Campaign);
         }
-        // If it takes longer, the timers of the group go on by themselves.
-        let _ = raft.wait(timeout).until("another leader", |metrics| has_other(metrics.leader)).await;
+        // After the timeout, the group's own election timers take over.
+        let _ = raft.wait(timeout).until("another leader", |metrics| has_new_leader(metrics.leader)).await;
     }
 }
 
-/// Elects leaders in place of those of a host that has died, a few at a time. If all groups did so at once, a host with thousands would be so
-/// busy that their timeouts passed, and they would begin anew.
-async fn find_leaders<C: TypeConfig>(host: Arc<Inner<C>>, orphans: Vec<Orphan<C>>) {
-    // The others have heard the dead host a moment later, and would refuse their votes now.
+/// Elects new leaders for the groups that a dead host led, with limited concurrency. Thousands of simultaneous
+/// elections would overload the host, time out and start over.
+async fn fail_over<C: TypeConfig>(host: Arc<Inner<C>>, orphans: Vec<Orphan<C>>) {
+    // Other hosts may have heard from the dead host slightly later, and would still reject vote requests.
     host.opener.sleep(host.interval).await;
-    let (first, mut others): (Vec<_>, Vec<_>) = orphans.into_iter().partition(Orphan::is_first);
-    let elect = |orphan: Orphan<C>| orphan.find_leader(true, host.timeout);
-    stream::iter(first).for_each_concurrent(ELECTED_AT_ONCE, elect).await;
-    // The election timers of the rest have expired, so waking them would split the votes of a slower survivor. Wait while it progresses.
+    let (first, mut others): (Vec<_>, Vec<_>) = orphans.into_iter().partition(Orphan::is_first_candidate);
+    let elect = |orphan: Orphan<C>| orphan.await_new_leader(true, host.timeout);
+    stream::iter(first).for_each_concurrent(CONCURRENT_ELECTIONS_MAX, elect).await;
+    // The election timers of the other followers have expired, so waking them would split the vote with a slower
+    // survivor's candidates. Wait while that survivor makes progress.
     let mut before = usize::MAX;
     while others.len() < before && !others.is_empty() {
         before = others.len();
         host.opener.sleep(host.interval).await;
         others.retain(|orphan| orphan.raft.leader().is_none_or(|leader| C::host(leader) == orphan.host));
     }
-    let wake = |orphan: Orphan<C>| orphan.find_leader(false, host.timeout);
-    stream::iter(others).for_each_concurrent(ELECTED_AT_ONCE, wake).await;
+    let wake = |orphan: Orphan<C>| orphan.await_new_leader(false, host.timeout);
+    stream::iter(others).for_each_concurrent(CONCURRENT_ELECTIONS_MAX, wake).await;
 }

@@ -25,7 +25,7 @@ pub struct DeploymentMismatch {
 impl<C: TypeConfig> Host<C> {
     /// The identity that this host sends in its heartbeats.
     pub fn identity(&self) -> HostIdentity {
-        lock(&self.inner.common.monitor).identity
+        lock(&self.inner.state.monitor).identity
     }
 
     /// Sets the deployment id of a host that started without one. Store it first, and pass it at later starts.
@@ -34,7 +34,7 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// The host has another deployment id, which it keeps.
     pub fn set_deployment(&self, deployment: DeploymentId) -> Result<(), DeploymentMismatch> {
-        let local = &mut lock(&self.inner.common.monitor).identity.deployment;
+        let local = &mut lock(&self.inner.state.monitor).identity.deployment;
         if !local.is_none() && *local != deployment {
             return Err(DeploymentMismatch { local: *local, other: deployment });
         }
@@ -45,19 +45,19 @@ impl<C: TypeConfig> Host<C> {
     /// The hosts that have shared a group with this one or sent it a heartbeat since it started.
     pub fn peers(&self) -> BTreeMap<C::NodeId, PeerHost> {
         let now = self.inner.opener.now();
-        lock(&self.inner.common.monitor).peers(now)
+        lock(&self.inner.state.monitor).peers(now)
     }
 
     /// Sets the store id that `peer` should have, by default the first that it sends. Call it at start to detect a wipe that happened
     /// while this host was down, and after a repair to accept the new store.
     pub fn expect_store(&self, peer: C::NodeId, store: StoreId) {
-        lock(&self.inner.common.monitor).expect_store(peer, store);
+        lock(&self.inner.state.monitor).expect_store(peer, store);
     }
 
-    /// Handles the host heartbeats among `messages`, and leaves only the group traffic of this deployment.
-    pub(super) fn screen(&self, from: C::NodeId, messages: &mut Vec<Message<C>>) {
+    /// Handles the host heartbeats among `messages`, and retains only the group traffic of this deployment.
+    pub(super) fn filter_incoming(&self, from: C::NodeId, messages: &mut Vec<Message<C>>) {
         let needs_check = messages.iter().any(|message| message.between.is_none() || message.is_handshake());
-        let mut monitor = lock(&self.inner.common.monitor);
+        let mut monitor = lock(&self.inner.state.monitor);
         let mut silent = Vec::new();
         if needs_check {
             let now = self.inner.opener.now();
@@ -79,6 +79,6 @@ impl<C: TypeConfig> Host<C> {
             // A host whose deployment id was corrected may send no heartbeat until it has joined a group.
             messages.retain(|message| message.has_deployment_tag(local));
         }
-        self.inner.miss(silent);
+        self.inner.on_silent_hosts(silent);
     }
 }

@@ -1,4 +1,5 @@
-//! Starts and removes the nodes of a host. Its handle has no type parameters for what they are made of.
+//! Opens and removes the nodes of a host. `Opener` erases the runtime, network and storage types, so that `Host` needs
+//! no type parameters for them.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -9,7 +10,7 @@ use anyerror::AnyError;
 use futures::FutureExt;
 
 use crate::config::ValidConfig;
-use crate::driver::{Place, panic_text};
+use crate::driver::{HostContext, panic_text};
 use crate::error::OpenError;
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
@@ -20,12 +21,12 @@ use crate::type_config::{GroupId, TypeConfig};
 use super::{Groups, Inner, Stored};
 
 pub(super) trait Opener<C: TypeConfig>: MaybeSend + MaybeSync {
-    /// Opens a node beside the caller, and tells the host.
+    /// Opens a node in a new task, and reports the result to [`Inner::opened`].
     fn open(&self, host: Arc<Inner<C>>, group: GroupId, id: C::NodeId);
 
     fn remove(&self, group: GroupId) -> BoxFuture<'static, io::Result<()>>;
 
-    fn is_welcome(&self, group: GroupId, id: C::NodeId) -> bool;
+    fn accepts_invitation(&self, group: GroupId, id: C::NodeId) -> bool;
 
     fn now(&self) -> Instant;
 
@@ -47,15 +48,15 @@ impl<C: TypeConfig> Drop for Opening<C> {
     }
 }
 
-/// What nodes are made of.
-pub(super) struct Nodes<R, N, G> {
+/// The components that all nodes of a host are built from.
+pub(super) struct NodeOpener<R, N, G> {
     pub(super) config: ValidConfig,
     pub(super) runtime: R,
     pub(super) network: Arc<N>,
     pub(super) groups: Arc<G>,
 }
 
-impl<C, R, N, G> Opener<C> for Nodes<R, N, G>
+impl<C, R, N, G> Opener<C> for NodeOpener<R, N, G>
 where
     C: TypeConfig,
     R: AsyncRuntime,
@@ -87,8 +88,8 @@ where
             }
             let stores = groups.open(group, id).await.map_err(failed)?;
             lock(&host.stored).insert(group, Stored::Node(id));
-            let place = Place { id, group, common: host.common.clone() };
-            let shared = host.workers.start(place, config, start, &*network, stores).await;
+            let context = HostContext { id, group, host_state: host.state.clone() };
+            let shared = host.workers.start(context, config, start, &*network, stores).await;
             shared.map(Raft::new).map_err(OpenError::Start)
         };
         runtime.spawn(AssertUnwindSafe(started).catch_unwind().map(move |result| {
@@ -104,7 +105,7 @@ where
         Box::pin(async move { groups.remove(group).await })
     }
 
-    fn is_welcome(&self, group: GroupId, id: C::NodeId) -> bool {
+    fn accepts_invitation(&self, group: GroupId, id: C::NodeId) -> bool {
         self.groups.invited(group, id)
     }
 

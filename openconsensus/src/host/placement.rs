@@ -24,7 +24,7 @@ use super::Host;
 /// Reports which groups of a host have changed. Created by [`Host::changes`].
 #[derive(Debug)]
 pub struct GroupChanges {
-    seen: Arc<Unread>,
+    unread: Arc<Unread>,
 }
 
 impl GroupChanges {
@@ -35,8 +35,8 @@ impl GroupChanges {
     /// new state with [`Host::get`] and [`Raft::metrics`].
     pub async fn next(&mut self) -> BTreeSet<GroupId> {
         poll_fn(|cx| {
-            self.seen.waker.register(cx.waker());
-            let groups = std::mem::take(&mut *lock(&self.seen.groups));
+            self.unread.waker.register(cx.waker());
+            let groups = std::mem::take(&mut *lock(&self.unread.groups));
             if groups.is_empty() { Poll::Pending } else { Poll::Ready(groups) }
         })
         .await
@@ -46,10 +46,10 @@ impl GroupChanges {
 impl<C: TypeConfig> Host<C> {
     /// Watches all groups of this host. Memory use grows with the number of changed groups, not of changes.
     pub fn changes(&self) -> GroupChanges {
-        let seen = self.inner.common.watchers.subscribe();
-        // Behind that: a group that comes meanwhile is told twice, and none is forgotten.
-        lock(&seen.groups).extend(self.inner.nodes().keys());
-        GroupChanges { seen }
+        let unread = self.inner.state.watchers.subscribe();
+        // List the groups after subscribing. One that opens in between may be reported twice, but none is missed.
+        lock(&unread.groups).extend(self.inner.nodes().keys());
+        GroupChanges { unread }
     }
 
     /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a restart. The
@@ -59,14 +59,14 @@ impl<C: TypeConfig> Host<C> {
     #[doc(alias = "transfer_leadership")]
     pub async fn hand_over(&self, at_once: usize) -> BTreeMap<GroupId, TransferError<C>> {
         let led = self.nodes().into_iter().filter(|(_, raft)| raft.leader() == Some(raft.id()));
-        let hand_over = |(group, raft): (GroupId, Raft<C>)| async move {
+        let transfer = |(group, raft): (GroupId, Raft<C>)| async move {
             match raft.transfer_leadership(None).await {
                 Ok(_) | Err(TransferError::NoTarget) => None,
                 Err(error) => Some((group, error)),
             }
         };
         stream::iter(led)
-            .map(hand_over)
+            .map(transfer)
             .buffer_unordered(at_once.max(1))
             .filter_map(async |error| error)
             .collect()
@@ -87,13 +87,13 @@ impl<C: TypeConfig> Host<C> {
         timeout: Duration,
         successor: impl Fn(GroupId, &Membership<C>) -> Option<(C::NodeId, C::Node)>,
     ) -> BTreeMap<GroupId, AnyError> {
-        // A group that is still led from here is moved all the same.
+        // Ignore failed transfers: a group that this host still leads is moved anyway.
         self.hand_over(at_once).await;
         let successor = &successor;
-        let empty = |group: GroupId| async move {
+        let move_group = |group: GroupId| async move {
             self.move_away(group, timeout, successor).await.err().map(|error| (group, error))
         };
-        let moves = stream::iter(self.stored_groups()).map(empty).buffer_unordered(at_once.max(1));
+        let moves = stream::iter(self.stored_groups()).map(move_group).buffer_unordered(at_once.max(1));
         let mut errors: BTreeMap<_, _> = moves.filter_map(async |error| error).collect().await;
         // Other calls and invitations may have deleted or created stores meanwhile.
         let arrived = || AnyError::error("the node was created during the drain; drain again");
@@ -127,7 +127,7 @@ impl<C: TypeConfig> Host<C> {
             )));
         }
         if !metrics.is_removed(id) {
-            // A node that has missed its removal is told after an election timeout.
+            // A node that has missed its removal is notified after an election timeout.
             let grace = 2 * self.inner.timeout;
             let membership = &metrics.membership.membership;
             let request = async {

@@ -15,7 +15,7 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// Applies backpressure like [`Raft::receive`](crate::Raft::receive). A group with a stalled store does not delay the others.
     pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
-        self.screen(from, &mut messages);
+        self.filter_incoming(from, &mut messages);
         messages.retain(|message| {
             let Some(nodes) = message.between else { return false };
             if C::host(nodes.from) != from {
@@ -26,25 +26,25 @@ impl<C: TypeConfig> Host<C> {
                 return false;
             }
             if let Body::IdentityRequest { .. } = message.body {
-                self.look_at_invitation(message.recipient.group, nodes);
+                self.on_invitation(message.recipient.group, nodes);
             }
             true
         });
         self.inner.workers.receive(messages).await;
     }
 
-    /// A node is asked who it is before it becomes a member, and asked again until it answers. Anything else that is for a node that is not
-    /// here is of no use: it was removed, or it is just being opened.
-    fn look_at_invitation(&self, group: GroupId, nodes: Between<C>) {
+    /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and repeats it until
+    /// the node responds. No other message opens a node: its recipient has been removed or is still opening.
+    fn on_invitation(&self, group: GroupId, nodes: Between<C>) {
         let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
-        let is_for_here = C::host(nodes.to) == self.id();
-        if !is_for_here || is_open || !self.inner.opener.is_welcome(group, nodes.to) {
+        let is_local = C::host(nodes.to) == self.id();
+        if !is_local || is_open || !self.inner.opener.accepts_invitation(group, nodes.to) {
             return;
         }
         match self.get(group) {
             Some(present) if is_unused(&present) => {
                 let (host, id) = (self.clone(), present.id());
-                self.inner.opener.spawn(Box::pin(async move { host.make_room(group, id).await }));
+                self.inner.opener.spawn(Box::pin(async move { host.evict_unused(group, id).await }));
             }
             Some(present) => {
                 if lock(&self.inner.blocked).insert(group, nodes.to) != Some(nodes.to) {
@@ -55,7 +55,7 @@ impl<C: TypeConfig> Host<C> {
                 }
             }
             None => {
-                if let Found::Absent(_answer) = self.inner.find(group) {
+                if let Found::Absent(_receiver) = self.inner.find(group) {
                     self.inner.opener.open(self.inner.clone(), group, nodes.to);
                 }
             }
@@ -72,7 +72,7 @@ impl<C: TypeConfig> Host<C> {
         request: InstallSnapshot<C>,
         data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, Fatal> {
-        if !lock(&self.inner.common.monitor).admits(C::host(request.leader)) {
+        if !lock(&self.inner.state.monitor).admits(C::host(request.leader)) {
             return Ok(InstallSnapshotResponse { term: request.term, installed: None, received: None });
         }
         let raft = self.get(request.recipient.group).ok_or(Fatal::Stopped)?;
@@ -82,8 +82,8 @@ impl<C: TypeConfig> Host<C> {
     /// Calls [`Raft::report_unreachable`](crate::Raft::report_unreachable) for `host` on all nodes that are not quiesced. For a few seconds, heartbeats also
     /// take that host's inbound route, in case it has moved.
     pub fn report_unreachable(&self, host: C::NodeId) {
-        lock(&self.inner.common.monitor).report_unreachable(host);
+        lock(&self.inner.state.monitor).report_unreachable(host);
         let nodes = self.inner.nodes();
-        nodes.values().filter(|raft| !raft.is_resting()).for_each(|raft| raft.report_unreachable(host));
+        nodes.values().filter(|raft| !raft.is_quiesced()).for_each(|raft| raft.report_unreachable(host));
     }
 }

@@ -31,26 +31,28 @@ impl<C: TypeConfig> Host<C> {
         self.remove_stored(group, Some(id)).await
     }
 
-    /// Without an `id`, it only waits for other calls, and finishes a deletion that has begun.
+    /// Without an `id`, it only waits for concurrent calls, and finishes an interrupted removal.
     pub(super) async fn remove_stored(&self, group: GroupId, id: Option<C::NodeId>) -> io::Result<()> {
         let follows_shutdown = id.is_some() && self.has_stopped() && self.get(group).is_none();
         let held = self.inner.hold(group).await;
-        let is_meant = match lock(&self.inner.stored).get(&group) {
+        let should_delete = match lock(&self.inner.stored).get(&group) {
             Some(Stored::Node(present)) => id == Some(*present),
             Some(Stored::PartlyRemoved) => true,
             None => id.is_some(),
         };
-        if !is_meant {
+        if !should_delete {
             return Ok(());
         }
         let stopped = || io::Error::other(format!("cannot remove group {group}: the host has stopped"));
-        // Checked under the hold, which any later shutdown waits for. After an earlier one, the next host may have the stores.
+        // Checked while holding the group, so any later shutdown waits for this removal. After an earlier shutdown, a
+        // new host may already be using the stores.
         if self.has_stopped() && !follows_shutdown {
             return Err(stopped());
         }
         let (reply, deleted) = oneshot::channel();
         let raft = held.unlist();
-        // In a task, because the group must stay held until the store has returned.
+        // Run in a task, because the group must stay held until the store call returns, even if the caller is
+        // cancelled.
         self.inner.opener.spawn(Box::pin(async move {
             if let Some(raft) = &raft {
                 raft.shutdown().await;
@@ -64,19 +66,20 @@ impl<C: TypeConfig> Host<C> {
         deleted.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Deletes node `id` if it is still [unused](is_unused), to make room for another one. The inviting leader retries.
-    pub(super) async fn make_room(self, group: GroupId, id: C::NodeId) {
+    /// Deletes node `id` if it is still [unused](is_unused), so that an invited node can replace it. The inviting
+    /// leader retries.
+    pub(super) async fn evict_unused(self, group: GroupId, id: C::NodeId) {
         let held = self.inner.hold(group).await;
-        let is_obstacle = |raft: &Raft<C>| raft.id() == id && is_unused(raft) && !self.has_stopped();
-        let Some(raft) = self.get(group).filter(is_obstacle).and_then(|_| held.unlist()) else { return };
+        let is_evictable = |raft: &Raft<C>| raft.id() == id && is_unused(raft) && !self.has_stopped();
+        let Some(raft) = self.get(group).filter(is_evictable).and_then(|_| held.unlist()) else { return };
         raft.shutdown().await;
-        // Only the final metrics prove that it has acknowledged nothing.
+        // Check again: only the final metrics prove that it has acknowledged nothing.
         if !is_unused(&raft) {
             held.reopen(id);
         } else if let Err(error) = held.delete().await {
             tracing::warn!(
                 name: "raft.host.no_room", host = %self.id(), group, node = %id, %error,
-                "a node that never became a member cannot be removed"
+                "failed to remove a node that never became a member"
             );
         }
     }
@@ -88,7 +91,7 @@ pub(super) fn is_unused<C: TypeConfig>(node: &Raft<C>) -> bool {
     metrics.term == 0 && metrics.membership.membership.is_empty()
 }
 
-/// Keeps other callers from opening or removing a group, and a shutdown from returning.
+/// An exclusive hold on a group. It blocks other opens and removals of the group, and delays a shutdown.
 struct Held<C: TypeConfig> {
     host: Arc<Inner<C>>,
     group: GroupId,
@@ -110,14 +113,15 @@ impl<C: TypeConfig> Inner<C> {
                     released
                 }
             };
-            // The result belongs to another caller.
+            // The result is that of another caller's open.
             let _ = released.await;
         }
     }
 }
 
 impl<C: TypeConfig> Held<C> {
-    /// Hides the node before it stops, or an application that reopens stopped nodes would create it again.
+    /// Unlists the node before it is stopped. Otherwise an application that reopens stopped nodes would create it
+    /// again.
     fn unlist(&self) -> Option<Raft<C>> {
         self.host.nodes_mut().remove(&self.group)
     }
@@ -126,7 +130,7 @@ impl<C: TypeConfig> Held<C> {
     async fn delete(self) -> io::Result<()> {
         let (host, group) = (&self.host, self.group);
         lock(&host.stored).insert(group, Stored::PartlyRemoved);
-        host.common.watchers.tell(group);
+        host.state.watchers.notify(group);
         let deleted = AssertUnwindSafe(host.opener.remove(group)).catch_unwind().await;
         deleted.map_err(|panic| io::Error::other(format!("panicked: {}", panic_text(&*panic))))??;
         lock(&host.stored).remove(&group);

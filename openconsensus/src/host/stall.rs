@@ -11,7 +11,7 @@ use crate::runtime::AsyncRuntime;
 use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::heartbeat::ELECTED_AT_ONCE;
+use super::heartbeat::CONCURRENT_ELECTIONS_MAX;
 use super::{Host, Inner};
 
 /// Runs until no log is stalled, or the host stops.
@@ -20,7 +20,7 @@ pub(super) async fn watch<C: TypeConfig>(host: Weak<Inner<C>>, clock: impl Async
     // Logs that stalled while the disk worked.
     let mut explained = BTreeSet::new();
     while let Some(host) = host.upgrade().map(|inner| Host { inner }) {
-        let stalled = lock(&host.inner.common.stalled).clone();
+        let stalled = lock(&host.inner.state.stalled).clone();
         if stalled.is_empty() || host.has_stopped() {
             return;
         }
@@ -55,7 +55,7 @@ impl<C: TypeConfig> Host<C> {
             raft.transfer_leadership(None).await.ok().map(|_| group)
         };
         let results: Vec<_> =
-            stream::iter(led).map(transfer).buffer_unordered(ELECTED_AT_ONCE).collect().await;
+            stream::iter(led).map(transfer).buffer_unordered(CONCURRENT_ELECTIONS_MAX).collect().await;
         moved.extend(results.into_iter().flatten());
         true
     }

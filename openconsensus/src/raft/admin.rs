@@ -7,7 +7,7 @@ use anyerror::AnyError;
 use futures::channel::oneshot;
 
 use crate::config::Config;
-use crate::driver::{Item, Request};
+use crate::driver::{Event, Request};
 use crate::engine::{Input, Reply, RequestId};
 use crate::entry::{Index, LogId};
 use crate::error::{
@@ -23,7 +23,7 @@ use crate::type_config::TypeConfig;
 
 use super::Raft;
 
-/// The nodes of a new cluster have answered already, so they are there.
+/// How long `initialize` waits for all nodes to become voters. They have already responded once by then.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<C: TypeConfig> Raft<C> {
@@ -43,7 +43,7 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
         let voters: BTreeSet<_> = nodes.keys().copied().collect();
         let cluster = ClusterId::new(self.shared().clock.random_bits());
-        match self.ask(Input::Initialize { request: UNNAMED, cluster, nodes }).await? {
+        match self.call_engine(Input::Initialize { request: UNASSIGNED_ID, cluster, nodes }).await? {
             Reply::Initialized => {}
             Reply::InitializeFailed(error) => return Err(error),
             reply => unexpected(&reply),
@@ -83,7 +83,7 @@ impl<C: TypeConfig> Raft<C> {
         &self,
         target: Option<C::NodeId>,
     ) -> Result<C::NodeId, TransferError<C>> {
-        match self.ask(Input::TransferLeadership { request: UNNAMED, target }).await? {
+        match self.call_engine(Input::TransferLeadership { request: UNASSIGNED_ID, target }).await? {
             Reply::Transferred { leader } => Ok(leader),
             Reply::TransferFailed(error) => Err(error),
             reply => unexpected(&reply),
@@ -100,7 +100,7 @@ impl<C: TypeConfig> Raft<C> {
     /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`.
     #[doc(alias = "graceful_shutdown")]
     pub async fn leave(&self) -> Result<Option<C::NodeId>, TransferError<C>> {
-        let successor = match self.ask(Input::HandOver { request: UNNAMED }).await {
+        let successor = match self.call_engine(Input::HandOver { request: UNASSIGNED_ID }).await {
             Ok(Reply::Transferred { leader }) => Ok(Some(leader)),
             Ok(Reply::TransferFailed(TransferError::NotLeader { .. } | TransferError::NoTarget)) => Ok(None),
             Ok(Reply::TransferFailed(error)) => Err(error),
@@ -123,7 +123,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// See [`SnapshotError`]. The previous snapshot remains.
     pub async fn snapshot(&self) -> Result<SnapshotMeta<C>, SnapshotError> {
-        match self.ask(Input::BuildSnapshot { request: UNNAMED }).await? {
+        match self.call_engine(Input::BuildSnapshot { request: UNASSIGNED_ID }).await? {
             Reply::SnapshotBuilt(meta) => Ok(meta),
             Reply::SnapshotFailed(error) => Err(error),
             reply => unexpected(&reply),
@@ -143,7 +143,7 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn open_snapshot(&self, upto: Index) -> Result<Snapshot<C>, SnapshotError> {
         let mut last = self.snapshot().await?.last;
         if last.index < upto {
-            // It had been begun before. The next one has all that is applied by now.
+            // The call joined a build that was already running. The next build covers everything applied so far.
             last = self.snapshot().await?.last;
         }
         if last.index < upto {
@@ -152,7 +152,7 @@ impl<C: TypeConfig> Raft<C> {
             return Err(SnapshotError::Failed(error));
         }
         let (reader, opened) = oneshot::channel();
-        self.push(Item::OpenSnapshot(reader))?;
+        self.push(Event::OpenSnapshot(reader))?;
         let opened = opened.await.map_err(|_stopped| self.shared().reason())?;
         opened.map_err(|error| SnapshotError::Failed(AnyError::new(&error)))
     }
@@ -170,7 +170,7 @@ impl<C: TypeConfig> Raft<C> {
     /// Nothing was purged. [`PurgeError`] gives the highest index allowed.
     #[doc(alias = "compact", alias = "log_compaction")]
     pub async fn purge_log(&self, upto: Index) -> Result<LogId, PurgeError> {
-        match self.ask(Input::PurgeLog { request: UNNAMED, upto }).await? {
+        match self.call_engine(Input::PurgeLog { request: UNASSIGNED_ID, upto }).await? {
             Reply::LogPurged { upto } => Ok(upto),
             Reply::PurgeFailed(error) => Err(error),
             reply => unexpected(&reply),
@@ -184,7 +184,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// The node has stopped.
     pub fn campaign(&self) -> Result<(), Fatal> {
-        self.push(Item::input(Input::Campaign))
+        self.push(Event::input(Input::Campaign))
     }
 
     /// Starts an election even if that deposes a healthy leader. For emergencies and tests; prefer
@@ -197,7 +197,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// The node has stopped.
     pub fn force_campaign(&self) -> Result<(), Fatal> {
-        self.push(Item::input(Input::ForceCampaign))
+        self.push(Event::input(Input::ForceCampaign))
     }
 
     /// Pauses or resumes this node's automatic campaigns, for example during maintenance. Not persisted; shown as
@@ -211,7 +211,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// The node has stopped.
     pub fn pause_elections(&self, paused: bool) -> Result<(), Fatal> {
-        self.push(Item::input(Input::PauseElections { paused }))
+        self.push(Event::input(Input::PauseElections { paused }))
     }
 
     /// Pauses or resumes this node's periodic heartbeats, for tests or to end its leadership without a transfer. Not
@@ -224,7 +224,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// The node has stopped.
     pub fn pause_heartbeats(&self, paused: bool) -> Result<(), Fatal> {
-        self.push(Item::input(Input::PauseHeartbeats { paused }))
+        self.push(Event::input(Input::PauseHeartbeats { paused }))
     }
 
     /// Replaces this node's whole configuration at run time. Not persisted, so also update what you pass to
@@ -256,32 +256,32 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// [`ForgetLeaderError::Leading`] on the leader, and [`ForgetLeaderError::Leases`] if leases are enabled.
     pub async fn forget_leader(&self) -> Result<(), ForgetLeaderError> {
-        match self.ask(Input::ForgetLeader { request: UNNAMED }).await? {
+        match self.call_engine(Input::ForgetLeader { request: UNASSIGNED_ID }).await? {
             Reply::LeaderForgotten => Ok(()),
             Reply::ForgetLeaderFailed(error) => Err(error),
             reply => unexpected(&reply),
         }
     }
 
-    /// Asks the engine for something and waits for its reply.
-    pub(super) async fn ask(&self, input: Input<C>) -> Result<Reply<C>, Fatal> {
-        self.ask_with(input, None).await
+    /// Sends a request to the engine and awaits its reply.
+    pub(super) async fn call_engine(&self, input: Input<C>) -> Result<Reply<C>, Fatal> {
+        self.call_engine_with(input, None).await
     }
 
-    pub(super) async fn ask_with(
+    pub(super) async fn call_engine_with(
         &self,
         input: Input<C>,
         data: Option<SnapshotStream>,
     ) -> Result<Reply<C>, Fatal> {
-        let (reply, answer) = oneshot::channel();
-        self.push(Item::Request(Box::new(Request { input, data, reply })))?;
-        answer.await.map_err(|_| self.shared().reason())
+        let (reply, receiver) = oneshot::channel();
+        self.push(Event::Request(Box::new(Request { input, data, reply })))?;
+        receiver.await.map_err(|_| self.shared().reason())
     }
 }
 
-/// A request that the worker gives a name.
-pub(super) const UNNAMED: RequestId = RequestId(0);
+/// A placeholder, which the worker replaces with the real request id.
+pub(super) const UNASSIGNED_ID: RequestId = RequestId(0);
 
 pub(super) fn unexpected<C: TypeConfig>(reply: &Reply<C>) -> ! {
-    panic!("the engine has given an answer of another kind: {reply:?}")
+    panic!("the engine's reply has the wrong type: {reply:?}")
 }

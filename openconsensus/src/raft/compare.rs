@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use crate::compare::Comparison;
-use crate::driver::{CompareCall, Item};
+use crate::driver::{CompareCall, Event};
 use crate::error::CompareError;
 use crate::type_config::TypeConfig;
 
@@ -23,12 +23,12 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// See [`CompareError`]. Replicas that differ are no error: check [`Comparison::diverged`].
+    /// See [`CompareError`]. Divergence is not an error: check [`Comparison::diverged`].
     #[doc(alias("consistency_check", "hashkv", "checksum"))]
     pub async fn compare_replicas(&self, timeout: Duration) -> Result<Comparison<C>, CompareError<C>> {
         let (reply, comparison) = oneshot::channel();
         let deadline = self.shared().clock.now().checked_add(timeout);
-        self.push(Item::Compare(Box::new(CompareCall { deadline, reply })))?;
+        self.push(Event::Compare(Box::new(CompareCall { deadline, reply })))?;
         comparison.await.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }
 }

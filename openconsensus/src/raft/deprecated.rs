@@ -1,4 +1,4 @@
-//! Methods of earlier releases.
+//! Deprecated methods, kept for compatibility.
 
 use crate::entry::Index;
 use crate::error::ReadError;

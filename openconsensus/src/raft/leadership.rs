@@ -1,4 +1,4 @@
-//! A watch over the leadership of one node: how it begins, becomes ready and ends.
+//! The stream of a node's leadership events.
 
 use std::fmt;
 use std::pin::Pin;
@@ -24,8 +24,8 @@ use crate::sync::{Latest, Watch};
 /// let mut leadership = raft.leadership();
 /// while let Some(event) = leadership.next().await {
 ///     match event {
-///         LeadershipEvent::Ready { term } => println!("term {term}: the jobs of the leader begin here"),
-///         LeadershipEvent::Stopped { term } => println!("term {term}: they end here"),
+///         LeadershipEvent::Ready { term } => println!("term {term}: start the leader's background jobs"),
+///         LeadershipEvent::Stopped { term } => println!("term {term}: stop them"),
 ///         _ => {}
 ///     }
 /// }
@@ -33,17 +33,17 @@ use crate::sync::{Latest, Watch};
 /// ```
 pub struct LeadershipWatch {
     watch: Watch<Leadership>,
-    /// The leadership that has been told of and whose end has not, as it was told.
-    told: Option<Current>,
-    /// How many leaderships have been told of, or had ended before this watch was made.
+    /// The leadership whose `Started` was reported but whose `Stopped` was not, as last reported.
+    reported: Option<Current>,
+    /// The number of leaderships that were reported, or had ended before this watch was created.
     starts: u64,
 }
 
 impl LeadershipWatch {
-    /// Begins with the leadership that goes on, if one does.
+    /// The first event is the `Started` of the current leadership, if there is one.
     pub(crate) fn new(source: Arc<Latest<Leadership>>) -> Self {
         let Leadership { starts, current, .. } = *source.latest();
-        Self { watch: Watch::new(source), told: None, starts: starts - u64::from(current.is_some()) }
+        Self { watch: Watch::new(source), reported: None, starts: starts - u64::from(current.is_some()) }
     }
 
     /// Returns the next event, or `None` once the node has stopped and its last event was delivered. A new watch first
@@ -55,8 +55,9 @@ impl LeadershipWatch {
     /// The number of leaderships that this watch skipped.
     pub fn missed(&self) -> u64 {
         let now = self.watch.source.latest();
-        let is_next =
-            now.current.is_some_and(|current| self.told.is_none_or(|told| told.term != current.term));
+        let is_next = now
+            .current
+            .is_some_and(|current| self.reported.is_none_or(|reported| reported.term != current.term));
         now.starts - self.starts - u64::from(is_next)
     }
 
@@ -66,29 +67,29 @@ impl LeadershipWatch {
             if let Some(event) = self.next_event(now.current) {
                 return Poll::Ready(Some(event));
             }
-            if now.is_over {
+            if now.has_stopped {
                 return Poll::Ready(None);
             }
             ready!(self.watch.poll_changed(cx));
         }
     }
 
-    /// What comes next on the way from what was told to what is `now`.
+    /// The next event that leads from the reported state to `now`.
     fn next_event(&mut self, now: Option<Current>) -> Option<LeadershipEvent> {
-        match (self.told, now) {
+        match (self.reported, now) {
             (None, None) => None,
             (None, Some(current)) => {
                 let Current { term, ready_at, .. } = current;
                 self.starts += 1;
-                self.told = Some(Current { is_ready: false, ..current });
+                self.reported = Some(Current { is_ready: false, ..current });
                 Some(LeadershipEvent::Started { term, ready_at })
             }
-            (Some(told), Some(current)) if told.term == current.term => {
-                self.told = now;
-                (told != current).then_some(LeadershipEvent::Ready { term: told.term })
+            (Some(reported), Some(current)) if reported.term == current.term => {
+                self.reported = now;
+                (reported != current).then_some(LeadershipEvent::Ready { term: reported.term })
             }
             (Some(Current { term, .. }), _) => {
-                self.told = None;
+                self.reported = None;
                 Some(LeadershipEvent::Stopped { term })
             }
         }
@@ -105,7 +106,10 @@ impl Stream for LeadershipWatch {
 
 impl fmt::Debug for LeadershipWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeadershipWatch").field("told", &self.told).field("missed", &self.missed()).finish()
+        f.debug_struct("LeadershipWatch")
+            .field("told", &self.reported)
+            .field("missed", &self.missed())
+            .finish()
     }
 }
 
@@ -132,89 +136,89 @@ mod tests {
         Latest::new(Leadership::default())
     }
 
-    /// Everything that is there to be told; whether the watch has ended.
-    fn all(watch: &mut LeadershipWatch) -> (Vec<LeadershipEvent>, bool) {
-        let mut told = Vec::new();
+    /// Returns all available events, and whether the watch has ended.
+    fn drain(watch: &mut LeadershipWatch) -> (Vec<LeadershipEvent>, bool) {
+        let mut reported = Vec::new();
         loop {
             match watch.next().now_or_never() {
-                Some(Some(event)) => told.push(event),
-                Some(None) => return (told, true),
-                None => return (told, false),
+                Some(Some(event)) => reported.push(event),
+                Some(None) => return (reported, true),
+                None => return (reported, false),
             }
         }
     }
 
     #[test]
-    fn everybody_sees_the_leadership_that_goes_on_from_its_beginning_and_each_step_once() {
+    fn every_watch_reports_each_event_of_current_leadership_once() {
         let source = source();
         let mut early = LeadershipWatch::new(source.clone());
-        assert_eq!(all(&mut early), (vec![], false));
-        source.tell(vec![started(4)]);
+        assert_eq!(drain(&mut early), (vec![], false));
+        source.publish_events(vec![started(4)]);
         let mut late = LeadershipWatch::new(source.clone());
-        assert_eq!(all(&mut late), (vec![started(4)], false));
-        source.tell(vec![ready(4)]);
-        assert_eq!(all(&mut LeadershipWatch::new(source.clone())), (vec![started(4), ready(4)], false));
-        assert_eq!(all(&mut late), (vec![ready(4)], false));
-        assert_eq!(all(&mut early), (vec![started(4), ready(4)], false));
-        source.tell(vec![stopped(4)]);
-        assert_eq!(all(&mut early), (vec![stopped(4)], false));
+        assert_eq!(drain(&mut late), (vec![started(4)], false));
+        source.publish_events(vec![ready(4)]);
+        assert_eq!(drain(&mut LeadershipWatch::new(source.clone())), (vec![started(4), ready(4)], false));
+        assert_eq!(drain(&mut late), (vec![ready(4)], false));
+        assert_eq!(drain(&mut early), (vec![started(4), ready(4)], false));
+        source.publish_events(vec![stopped(4)]);
+        assert_eq!(drain(&mut early), (vec![stopped(4)], false));
         assert_eq!(early.missed() + late.missed(), 0);
     }
 
     #[test]
-    fn a_node_that_stops_leads_no_more_and_says_nothing_after_that() {
+    fn stopping_ends_the_leadership_and_the_watch() {
         let source = source();
         let mut watch = LeadershipWatch::new(source.clone());
-        source.tell(vec![started(3)]);
-        assert_eq!(all(&mut watch), (vec![started(3)], false));
+        source.publish_events(vec![started(3)]);
+        assert_eq!(drain(&mut watch), (vec![started(3)], false));
         source.close();
         source.close();
-        assert_eq!(all(&mut watch), (vec![stopped(3)], true));
-        assert_eq!(all(&mut LeadershipWatch::new(source)), (vec![], true));
+        assert_eq!(drain(&mut watch), (vec![stopped(3)], true));
+        assert_eq!(drain(&mut LeadershipWatch::new(source)), (vec![], true));
     }
 
     #[test]
-    fn who_waits_is_woken() {
+    fn event_wakes_pending_watch() {
         let source = source();
         let mut watch = LeadershipWatch::new(source.clone());
         let mut cx = Context::from_waker(futures::task::noop_waker_ref());
         assert!(watch.poll_event(&mut cx).is_pending());
         let waiting = std::thread::spawn(move || futures::executor::block_on(watch.next()));
-        source.tell(vec![started(2)]);
+        source.publish_events(vec![started(2)]);
         assert_eq!(waiting.join().unwrap(), Some(started(2)));
     }
 
-    /// Whatever is left out: a start is followed by its own end, terms rise, the latest is told, and what is missing is
-    /// counted.
+    /// However many events are skipped: each start is followed by its own stop, terms increase, the latest leadership
+    /// is reported, and the skipped ones are counted.
     #[test]
-    fn a_slow_listener_misses_whole_leaderships_only_and_knows_how_many() {
-        // The bits say after which steps somebody looks, once.
-        for looks in 0..1_u32 << 10 {
+    fn slow_watch_skips_and_counts_whole_leaderships() {
+        // Each bit says whether the watch is polled once after that step.
+        for polls in 0..1_u32 << 10 {
             let source = source();
             let mut watch = LeadershipWatch::new(source.clone());
-            let mut told = Vec::new();
+            let mut reported = Vec::new();
             let steps = (1..=3).flat_map(|term| [started(term), ready(term), stopped(term)]);
             for (step, event) in steps.chain([started(4)]).enumerate() {
-                source.tell(vec![event]);
-                if looks >> step & 1 == 1 {
-                    told.extend(watch.next().now_or_never().flatten());
+                source.publish_events(vec![event]);
+                if polls >> step & 1 == 1 {
+                    reported.extend(watch.next().now_or_never().flatten());
                 }
             }
-            told.extend(all(&mut watch).0);
+            reported.extend(drain(&mut watch).0);
             let (mut open, mut latest, mut starts) = (None, 0, 0);
-            for event in &told {
+            for event in &reported {
                 match event {
                     LeadershipEvent::Started { term, .. } => {
-                        assert_eq!(open.replace(*term), None, "{told:?}");
-                        assert!(latest < *term, "{told:?}");
+                        assert_eq!(open.replace(*term), None, "{reported:?}");
+                        assert!(latest < *term, "{reported:?}");
                         (latest, starts) = (*term, starts + 1);
                     }
-                    LeadershipEvent::Ready { term } => assert_eq!(open, Some(*term), "{told:?}"),
-                    LeadershipEvent::Stopped { term } => assert_eq!(open.take(), Some(*term), "{told:?}"),
+                    LeadershipEvent::Ready { term } => assert_eq!(open, Some(*term), "{reported:?}"),
+                    LeadershipEvent::Stopped { term } => assert_eq!(open.take(), Some(*term), "{reported:?}"),
                 }
             }
-            assert_eq!((open, latest), (Some(4), 4), "{told:?}");
-            assert_eq!(starts + watch.missed(), 4, "{told:?}");
+            assert_eq!((open, latest), (Some(4), 4), "{reported:?}");
+            assert_eq!(starts + watch.missed(), 4, "{reported:?}");
         }
     }
 }

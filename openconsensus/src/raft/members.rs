@@ -1,4 +1,4 @@
-//! The members of a cluster: adding, promoting, replacing and removing them.
+//! Membership changes: adding, promoting, replacing and removing nodes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::runtime::MaybeSend;
 use crate::type_config::TypeConfig;
 
 use super::Raft;
-use super::admin::{UNNAMED, unexpected};
+use super::admin::{UNASSIGNED_ID, unexpected};
 
 impl<C: TypeConfig> Raft<C> {
     /// Changes the membership and returns the log id of the result. Followers forward the request unless
@@ -34,7 +34,7 @@ impl<C: TypeConfig> Raft<C> {
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
         self.admit_change(&change).await?;
-        match self.ask(Input::ChangeMembership { request: UNNAMED, change, expected }).await? {
+        match self.call_engine(Input::ChangeMembership { request: UNASSIGNED_ID, change, expected }).await? {
             Reply::MembershipChanged { log_id } => Ok(log_id),
             Reply::ChangeMembershipFailed(error) => Err(error),
             reply => unexpected(&reply),
@@ -65,7 +65,7 @@ impl<C: TypeConfig> Raft<C> {
         let log_id = match self.change_membership(change, None).await {
             Ok(log_id) => log_id,
             Err(error @ ChangeMembershipError::AlreadyMember { .. }) => {
-                let metrics = self.with_all_changes().await?;
+                let metrics = self.metrics_after_read().await?;
                 let membership = &metrics.membership.membership;
                 if membership.is_voter(id) || membership.node(id) != Some(&node) {
                     return Err(error);
@@ -76,7 +76,7 @@ impl<C: TypeConfig> Raft<C> {
         };
         if let Some(timeout) = wait {
             self.wait_for_learner(id, timeout).await.map_err(|error| match error {
-                // It was added all the same.
+                // The learner has been added, so `NotLeader` would be misleading.
                 ChangeMembershipError::NotLeader { .. } => {
                     let last = self.metrics().latest().last.index;
                     ChangeMembershipError::StillCatchingUp { id, matched: 0, last }
@@ -116,13 +116,13 @@ impl<C: TypeConfig> Raft<C> {
         progress: impl FnMut(&PeerMetrics) + MaybeSend,
     ) -> Result<(), ChangeMembershipError<C>> {
         let lag_max = self.shared().config().tuning.promotion_lag_entries_max;
-        // Nothing known to match means that it has not answered yet, however short the log is.
+        // A match index of 0 means that the learner has not responded yet, however short the log is.
         let has_caught_up = move |metrics: &RaftMetrics<C>| {
             metrics.peers.get(&id).is_some_and(|peer| 0 < peer.matched && peer.lag_entries <= lag_max)
         };
         check_leads(&self.metrics().latest())?;
         let seen = RefCell::new((progress, None));
-        let is_over = move |metrics: &RaftMetrics<C>| {
+        let is_finished = move |metrics: &RaftMetrics<C>| {
             let is_member = metrics.membership.membership.is_member(id);
             let Some(peer) = metrics.peers.get(&id).filter(|_| is_member) else { return true };
             let (progress, last) = &mut *seen.borrow_mut();
@@ -132,7 +132,7 @@ impl<C: TypeConfig> Raft<C> {
             }
             has_caught_up(metrics)
         };
-        let waited = self.wait(timeout).until(&format!("learner {id} to catch up"), is_over).await;
+        let waited = self.wait(timeout).until(&format!("learner {id} to catch up"), is_finished).await;
         let metrics = match waited {
             Ok(metrics) if has_caught_up(&metrics) => return Ok(()),
             Ok(metrics) => metrics,
@@ -175,16 +175,16 @@ impl<C: TypeConfig> Raft<C> {
         node: C::Node,
         timeout: Duration,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        let begun = self.begin_to_replace(old, new, node).await?;
-        let is_over = |metrics: &RaftMetrics<C>| {
+        let started = self.start_replacement(old, new, node).await?;
+        let is_finished = |metrics: &RaftMetrics<C>| {
             let MembershipAt { log_id, membership } = &metrics.membership;
-            let is_under_way = membership.is_member(old) && membership.is_member(new);
-            // Until it is committed, another leader may need `old` once more.
-            begun <= *log_id && log_id.index <= metrics.committed && !is_under_way
+            let is_in_progress = membership.is_member(old) && membership.is_member(new);
+            // Until the change is committed, it may be truncated, and a new leader may need `old` again.
+            started <= *log_id && log_id.index <= metrics.committed && !is_in_progress
         };
-        match self.wait(timeout).until(&format!("node {new} to replace node {old}"), is_over).await {
+        match self.wait(timeout).until(&format!("node {new} to replace node {old}"), is_finished).await {
             Ok(metrics) => {
-                // Somebody may have put another one in its place.
+                // A concurrent call may have replaced `new` in turn.
                 check_member(&metrics.membership.membership, new)?;
                 Ok(metrics.membership.log_id)
             }
@@ -197,14 +197,15 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Lets `new` take the place of `old` as soon as it can, unless that has been begun. Returns the entry of the membership that says so.
-    async fn begin_to_replace(
+    /// Starts replacing `old` with `new`, unless that is already in progress or done. Returns the log id of the
+    /// membership that records it.
+    async fn start_replacement(
         &self,
         old: C::NodeId,
         new: C::NodeId,
         node: C::Node,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        let metrics = self.with_all_changes().await?;
+        let metrics = self.metrics_after_read().await?;
         let (at, membership) = (&metrics.membership, &metrics.membership.membership);
         let stays = |id| membership.is_member(id) && !membership.retiring().contains(&id);
         let was_member = membership.store(old).is_some();
@@ -218,9 +219,9 @@ impl<C: TypeConfig> Raft<C> {
         check_member(membership, old)?;
         let leaving = if stays(old) { old } else { successor(at, old)? };
         let votes = voters.remove(&leaving);
-        // Nobody takes two places: the cluster would shrink.
-        let has_place = if votes { voters.contains(&new) } else { nodes.contains_key(&new) };
-        if has_place || new == leaving {
+        // A node cannot replace another whose role it already has: the cluster would shrink.
+        let has_role = if votes { voters.contains(&new) } else { nodes.contains_key(&new) };
+        if has_role || new == leaving {
             return Err(ChangeMembershipError::AlreadyMember { id: new });
         }
         nodes.remove(&leaving);
@@ -231,10 +232,11 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(MembershipChange::Set { voters, nodes }, Some(at.log_id)).await
     }
 
-    /// The metrics of this node when it knows all changes that are committed by now, and none that was undone.
-    async fn with_all_changes(&self) -> Result<Arc<RaftMetrics<C>>, ChangeMembershipError<C>> {
+    /// Returns the metrics after a linearizable read, so that they include every committed membership change and none
+    /// that was truncated.
+    async fn metrics_after_read(&self) -> Result<Arc<RaftMetrics<C>>, ChangeMembershipError<C>> {
         match self.read().await {
-            // Another membership is published at once, before it is applied.
+            // A new membership is published at once, before it is applied, so these metrics have it.
             Ok(_) => Ok(self.metrics().latest()),
             Err(ReadError::Fatal(fatal)) => Err(fatal.into()),
             Err(ReadError::NotConfirmed { .. } | ReadError::Behind { .. }) => {
@@ -244,7 +246,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 }
 
-/// Refuses on a node that does not lead: it does not know how far others have come.
+/// Fails unless this node leads. Only the leader knows the progress of other nodes.
 fn check_leads<C: TypeConfig>(metrics: &RaftMetrics<C>) -> Result<(), ChangeMembershipError<C>> {
     if metrics.role == RoleName::Leader { Ok(()) } else { Err(not_leader(metrics)) }
 }
@@ -255,7 +257,7 @@ fn not_leader<C: TypeConfig>(metrics: &RaftMetrics<C>) -> ChangeMembershipError<
     ChangeMembershipError::NotLeader { leader }
 }
 
-/// The node that was to take the place of `old`. It may have died before it had the log: then another one takes its place.
+/// Returns the node that is already replacing `old`. If it fails before it has caught up, it is replaced in turn.
 fn successor<C: TypeConfig>(
     at: &MembershipAt<C>,
     old: C::NodeId,
@@ -267,7 +269,7 @@ fn successor<C: TypeConfig>(
     let mut successors = membership.goal().difference(membership.voters());
     match (successors.next(), successors.next()) {
         (Some(successor), None) if membership.is_voter(old) => Ok(*successor),
-        // Nobody remembers whose place each of them is to take.
+        // With several replacements in progress, the membership does not record which node replaces which.
         _ => Err(ChangeMembershipError::BeingReplaced { id: old }),
     }
 }

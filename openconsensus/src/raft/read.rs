@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::driver::{Item, Reader};
+use crate::driver::{Event, Reader};
 use crate::entry::Index;
 use crate::error::ReadError;
 use crate::sync::lock;
@@ -61,7 +61,7 @@ impl<C: TypeConfig> Raft<C> {
         match freshness {
             Freshness::Latest => self.read_latest(false).await,
             Freshness::LatestByLease => self.read_latest(true).await,
-            Freshness::Entry(index) => self.ask_to_read(|reader| Item::ReadEntry { reader, index }).await,
+            Freshness::Entry(index) => self.submit_read(|reader| Event::ReadEntry { reader, index }).await,
             Freshness::Within(age) => self.read_within(age).await,
             Freshness::Local => self.applied(),
         }
@@ -69,16 +69,17 @@ impl<C: TypeConfig> Raft<C> {
 
     async fn read_latest(&self, by_lease: bool) -> Result<Index, ReadError<C>> {
         let since = self.shared().clock.now();
-        self.ask_to_read(|reader| Item::Read { reader, by_lease, since }).await
+        self.submit_read(|reader| Event::Read { reader, by_lease, since }).await
     }
 
-    async fn ask_to_read(&self, item: impl FnOnce(Reader<C>) -> Item<C>) -> Result<Index, ReadError<C>> {
+    async fn submit_read(&self, event: impl FnOnce(Reader<C>) -> Event<C>) -> Result<Index, ReadError<C>> {
         let (reader, index) = oneshot::channel();
-        self.push(item(reader))?;
+        self.push(event(reader))?;
         index.await.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }
 
-    /// What was confirmed once stays true: the state has everything that was acknowledged before that read, and only gets more.
+    /// Reuses a confirmed read that started within `age`. The state already contains every write acknowledged before
+    /// that read started, and never moves back.
     async fn read_within(&self, age: Duration) -> Result<Index, ReadError<C>> {
         let now = self.shared().clock.now();
         let confirmed = *lock(&self.shared().confirmed);

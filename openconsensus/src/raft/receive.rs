@@ -1,8 +1,8 @@
-//! The entry points for a network: what has arrived from peers.
+//! The entry points through which a network delivers messages and snapshots.
 
 use std::future::poll_fn;
 
-use crate::driver::Item;
+use crate::driver::Event;
 use crate::engine::{Input, Reply};
 use crate::error::Fatal;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
@@ -11,7 +11,7 @@ use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::Raft;
-use super::admin::{UNNAMED, unexpected};
+use super::admin::{UNASSIGNED_ID, unexpected};
 
 impl<C: TypeConfig> Raft<C> {
     /// Delivers a peer's messages, in order. The network must have checked the sender's cluster and the target node.
@@ -28,8 +28,8 @@ impl<C: TypeConfig> Raft<C> {
             return Ok(());
         }
         let counted = self.shared().received.count(messages.iter().map(Message::size_bytes).sum());
-        self.push(Item::Receive { from, messages, counted })?;
-        poll_fn(|cx| self.shared().received.poll_room(cx)).await;
+        self.push(Event::Receive { from, messages, counted })?;
+        poll_fn(|cx| self.shared().received.poll_capacity(cx)).await;
         Ok(())
     }
 
@@ -49,18 +49,18 @@ impl<C: TypeConfig> Raft<C> {
         mut data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, Fatal> {
         let shared = self.shared();
-        let incoming = lock(&shared.incoming).clone().filter(|incoming| incoming.is_meant(&request));
+        let incoming = lock(&shared.incoming).clone().filter(|incoming| incoming.matches(&request));
         if let Some(incoming) = incoming {
             let received = incoming.receive(shared.clock.now(), request.part, data).await;
             if received.is_some() {
                 return Ok(InstallSnapshotResponse { term: request.term, installed: None, received });
             }
-            // The engine knows what came of it.
+            // The install has ended, so ask the engine for its result.
             request.part.is_question = true;
             data = snapshot_stream(futures::stream::empty());
         }
-        let install = Input::InstallSnapshot { request: UNNAMED, snapshot: request };
-        match self.ask_with(install, Some(data)).await? {
+        let install = Input::InstallSnapshot { request: UNASSIGNED_ID, snapshot: request };
+        match self.call_engine_with(install, Some(data)).await? {
             Reply::InstallFinished(response) => Ok(response),
             reply => unexpected(&reply),
         }
@@ -69,6 +69,6 @@ impl<C: TypeConfig> Raft<C> {
     /// Reports that `peer` is unreachable, so that the leader only probes it until it responds. Does nothing on a
     /// stopped node.
     pub fn report_unreachable(&self, peer: C::NodeId) {
-        let _ = self.push(Item::input(Input::Unreachable { peer }));
+        let _ = self.push(Event::input(Input::Unreachable { peer }));
     }
 }

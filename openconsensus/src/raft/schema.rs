@@ -1,7 +1,7 @@
 //! Rolling upgrades: which schema version the members support, and the early checks of a request.
 //!
-//! The leader has the last word. An early check keeps a request that will fail from delaying others, and is the only check under a leader
-//! of a release that trusts its followers.
+//! The leader makes the final check. The early check keeps a request that will fail from delaying others, and is the
+//! only one if the leader runs an older release that trusts its followers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use crate::clock::reached;
-use crate::driver::{Item, SchemaQuery, Schemas};
+use crate::driver::{Event, SchemaQuery, Schemas};
 use crate::error::{ChangeMembershipError, Fatal, WriteError};
 use crate::membership::MembershipChange;
 use crate::network::NetworkError;
@@ -60,11 +60,11 @@ impl<C: TypeConfig> Raft<C> {
         candidates: Option<BTreeMap<C::NodeId, C::Node>>,
     ) -> oneshot::Receiver<Schemas<C>> {
         let (reply, schemas) = oneshot::channel();
-        let _ = self.push(Item::Schemas(Box::new(SchemaQuery { candidates, reply })));
+        let _ = self.push(Event::Schemas(Box::new(SchemaQuery { candidates, reply })));
         schemas
     }
 
-    /// Whether this handle asks the members before a command of this version is written.
+    /// Whether the handle must check the members' schemas before it writes a command of this version.
     pub(super) fn is_gated(&self, version: u32) -> bool {
         1 < version && self.shared().admission.version_floor() < version
     }

@@ -73,8 +73,8 @@ impl<C: TypeConfig> Raft<C> {
         self.check_sessions(true)?;
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut answer = self.enqueue(command, Some(write), bytes)?;
-        poll_fn(|cx| answer.poll(cx)).await
+        let mut handle = self.enqueue(command, Some(write), bytes)?;
+        poll_fn(|cx| handle.poll(cx)).await
     }
 }
 
@@ -96,7 +96,7 @@ impl<C: TypeConfig> Session<C> {
     {
         let numbers = self.current();
         match self.write_as(&numbers.begin(), command).await {
-            // It was not used for long. Nothing was carried out.
+            // The session has expired and the command was not applied, so retry in a new session.
             Err(WriteError::SessionOver) => self.write_as(&self.renew(&numbers).begin(), command).await,
             outcome => outcome,
         }
@@ -122,9 +122,9 @@ impl<C: TypeConfig> Session<C> {
                     | WriteError::Busy { .. }
                     | WriteError::Transferring,
                 ) => {}
-                // The leader is handing over.
+                // Leadership is being transferred.
                 Err(WriteError::NotLeader { .. }) if forwards => {}
-                // It says nothing of an attempt before it.
+                // This error does not rule out that an earlier attempt was applied.
                 Err(error) => return Err(unknown.unwrap_or(error)),
             }
             let shared = self.raft.shared();
@@ -133,13 +133,13 @@ impl<C: TypeConfig> Session<C> {
         }
     }
 
-    /// The numbers to go on with.
+    /// The current session, or a new one if the current one has too many open writes.
     fn current(&self) -> Arc<SessionNumbers> {
         let numbers = lock(&self.numbers).clone();
         if numbers.has_room() { numbers } else { self.renew(&numbers) }
     }
 
-    /// Begins another session in the place of `old`, unless somebody else has.
+    /// Replaces the session `old` with a new one, unless a concurrent write has already done so.
     fn renew(&self, old: &Arc<SessionNumbers>) -> Arc<SessionNumbers> {
         let mut numbers = lock(&self.numbers);
         if Arc::ptr_eq(&numbers, old) {

@@ -1,4 +1,4 @@
-//! Waiting for conditions of the metrics, with a deadline.
+//! Waits for conditions on the metrics, with a timeout.
 
 use std::fmt;
 use std::pin::pin;
@@ -41,9 +41,9 @@ impl<C: TypeConfig> Wait<C> {
     ) -> Result<Arc<RaftMetrics<C>>, WaitError> {
         let mut watch = self.watch.clone();
         let mut last = watch.latest();
-        let mut too_late = pin!(reached(&*self.clock, self.clock.now() + self.timeout));
+        let mut timeout = pin!(reached(&*self.clock, self.clock.now() + self.timeout));
         loop {
-            // What a node has seen before it stopped is of no use to anybody who waits.
+            // The last metrics of a stopped node are stale, so they satisfy no condition.
             if let Some(fatal) = &last.fatal {
                 return Err(fatal.clone().into());
             }
@@ -51,7 +51,7 @@ impl<C: TypeConfig> Wait<C> {
                 return Ok(last);
             }
             let changed = Box::pin(watch.changed());
-            last = match select(changed, &mut too_late).await {
+            last = match select(changed, &mut timeout).await {
                 Either::Left((metrics, _)) => metrics,
                 Either::Right(((), _)) => return Err(self.timed_out(condition, &last)),
             };

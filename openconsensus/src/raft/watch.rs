@@ -17,7 +17,7 @@ pub struct MetricsWatch<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> MetricsWatch<C> {
-    /// A watch that has seen nothing yet.
+    /// The first call of `changed` on the new watch returns at once.
     pub(crate) fn new(shared: &Shared<C>) -> Self {
         Self {
             watch: Watch::new(shared.watch.clone()),

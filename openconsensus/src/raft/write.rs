@@ -5,7 +5,7 @@ use std::iter::Peekable;
 
 use futures::channel::oneshot;
 
-use crate::driver::{Answer, Asked, Item, ManyResponses, Recall, Refused, write_bytes};
+use crate::driver::{BatchResponse, EnqueueError, EnqueueMode, Event, Recall, ResponseHandle, write_bytes};
 use crate::entry::{Index, LogId};
 use crate::error::WriteError;
 use crate::message::Condition;
@@ -31,8 +31,8 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut answer = self.enqueue(command, None, bytes)?;
-        poll_fn(|cx| answer.poll(cx)).await
+        let mut handle = self.enqueue(command, None, bytes)?;
+        poll_fn(|cx| handle.poll(cx)).await
     }
 
     /// Like [`write`](Self::write), but fails instead of waiting in the queue.
@@ -44,8 +44,8 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut answer = self.enqueue_many(vec![command].into(), bytes, Asked::AtOnce)?;
-        poll_fn(|cx| answer.poll(cx)).await
+        let mut handle = self.enqueue_many(vec![command].into(), bytes, EnqueueMode::TryBatch)?;
+        poll_fn(|cx| handle.poll(cx)).await
     }
 
     /// Like [`write`](Self::write), but only if the precondition holds when the leader appends the command.
@@ -59,7 +59,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// loop {
     ///     let index = raft.read().await?;
-    ///     let command = "what follows from the state".to_owned();
+    ///     let command = "computed from the state".to_owned();
     ///     match raft.write_if(Condition::NothingAfter(index), command).await {
     ///         Err(WriteError::Outdated { .. }) => continue,
     ///         outcome => break drop(outcome?),
@@ -104,20 +104,20 @@ impl<C: TypeConfig> Raft<C> {
             return Ok(Vec::new());
         }
         if bytes <= self.part_bytes_max() || commands.condition().is_some() {
-            return Ok(self.write_part(commands, bytes, Asked::Together).await?.responses);
+            return Ok(self.write_part(commands, bytes, EnqueueMode::Batch).await?.responses);
         }
         let mut responses = Vec::with_capacity(commands.len());
         let mut first = None;
         let mut commands = commands.into_iter().peekable();
         while commands.peek().is_some() {
             let (part, bytes) = self.next_part(&mut commands);
-            match self.write_part(part, bytes, Asked::Together).await {
-                Ok(answered) => {
-                    first.get_or_insert(answered.first);
-                    responses.extend(answered.responses);
+            match self.write_part(part, bytes, EnqueueMode::Batch).await {
+                Ok(batch) => {
+                    first.get_or_insert(batch.first);
+                    responses.extend(batch.responses);
                 }
                 Err(unknown @ WriteError::Unknown { .. }) => return Err(unknown),
-                // The parts before this one were carried out: a retry of the whole would carry them out twice.
+                // Earlier parts may have been applied, and retrying the whole call would apply them twice.
                 Err(error) => return Err(first.map_or(error, |log_id| WriteError::Unknown { log_id })),
             }
         }
@@ -141,28 +141,28 @@ impl<C: TypeConfig> Raft<C> {
             return Ok(Vec::new());
         }
         let limit = self.shared().config().uncommitted_bytes_max;
-        // One command is let through alone, however large; many can be sent in parts.
+        // A single oversized command is admitted when nothing else is in flight. The caller can split a larger batch.
         if limit < bytes && 1 < commands.len() {
             return Err(WriteError::Busy { bytes, limit });
         }
-        Ok(self.write_part(commands, bytes, Asked::AtOnce).await?.responses)
+        Ok(self.write_part(commands, bytes, EnqueueMode::TryBatch).await?.responses)
     }
 
     async fn write_part(
         &self,
         commands: Commands<C>,
         bytes: u64,
-        asked: Asked,
-    ) -> Result<ManyResponses<C>, WriteError<C>> {
+        mode: EnqueueMode,
+    ) -> Result<BatchResponse<C>, WriteError<C>> {
         self.check_sessions(commands.has_sessions())?;
         let may_repeat = commands.has_sessions() && commands.condition().is_some();
         let writes = may_repeat.then(|| commands.session_writes().collect());
-        let mut answer = self.enqueue_many(commands, bytes, asked)?;
-        match (poll_fn(|cx| answer.poll_all(cx)).await, writes) {
+        let mut handle = self.enqueue_many(commands, bytes, mode)?;
+        match (poll_fn(|cx| handle.poll_all(cx)).await, writes) {
             (Err(WriteError::Outdated { term, last }), Some(writes)) => {
                 let responses =
                     Box::pin(self.recall(last, writes)).await?.ok_or(WriteError::Outdated { term, last })?;
-                Ok(ManyResponses { first: LogId::ZERO, responses })
+                Ok(BatchResponse { first: LogId::ZERO, responses })
             }
             (outcome, _) => outcome,
         }
@@ -175,28 +175,28 @@ impl<C: TypeConfig> Raft<C> {
         command: C::Command,
         write: Option<SessionWrite>,
         bytes: u64,
-    ) -> Result<Answer<C>, WriteError<C>> {
+    ) -> Result<ResponseHandle<C>, WriteError<C>> {
         let version = C::command_version(&command);
         if 1 < version && self.schema_version_in_use() < version {
             let mut commands = Commands::default();
             commands.push(command, write);
-            return self.enqueue_many(commands, bytes, Asked::Together);
+            return self.enqueue_many(commands, bytes, EnqueueMode::Batch);
         }
-        self.shared().writes.push(command, write, bytes).map_err(|why| self.refusal(&why))
+        self.shared().writes.push(command, write, bytes).map_err(|error| self.enqueue_error(&error))
     }
 
     fn enqueue_many(
         &self,
         mut commands: Commands<C>,
         bytes: u64,
-        asked: Asked,
-    ) -> Result<Answer<C>, WriteError<C>> {
+        mode: EnqueueMode,
+    ) -> Result<ResponseHandle<C>, WriteError<C>> {
         commands.compare_version(self.schema_version_in_use());
-        self.shared().writes.push_many(commands, bytes, asked).map_err(|why| self.refusal(&why))
+        self.shared().writes.push_many(commands, bytes, mode).map_err(|error| self.enqueue_error(&error))
     }
 
-    /// A retry may fail its condition because of its own first attempt. Returns that attempt's responses, or `None` if the log up to
-    /// `last` has none of the writes.
+    /// A retry may fail its precondition because of its own first attempt. Returns that attempt's responses, or `None`
+    /// if the log up to `last` has none of the writes.
     async fn recall(
         &self,
         last: Index,
@@ -205,7 +205,7 @@ impl<C: TypeConfig> Raft<C> {
         let unknown = || WriteError::Unknown { log_id: LogId::ZERO };
         self.read_with(Freshness::Entry(last)).await.map_err(|_| unknown())?;
         let (reply, recalled) = oneshot::channel();
-        self.push(Item::Recall(Recall { writes, reply })).map_err(|_| unknown())?;
+        self.push(Event::Recall(Recall { writes, reply })).map_err(|_| unknown())?;
         let mut recalled = recalled.await.map_err(|_| unknown())?.into_iter();
         if recalled.as_slice().iter().any(|outcome| matches!(outcome, Ok(Some(_)))) {
             recalled
@@ -217,7 +217,7 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// As many commands as one part may have, at least one, and what they count with.
+    /// Takes as many commands as fit into one part, but at least one. Also returns the sum of their [`write_bytes`].
     fn next_part(&self, commands: &mut Peekable<IntoIter<C>>) -> (Commands<C>, u64) {
         let bytes_max = self.part_bytes_max();
         let mut part = Commands::default();
@@ -237,15 +237,15 @@ impl<C: TypeConfig> Raft<C> {
         config.tuning.append_bytes_max.min(config.uncommitted_bytes_max)
     }
 
-    /// Checks the size and encoding of a command, and returns the bytes that it counts for in the queue.
+    /// Checks the size and encoding of a command, and returns its [`write_bytes`].
     pub(super) fn admit(&self, command: &mut C::Command) -> Result<u64, WriteError<C>> {
         self.shared().admission.admit(command, self.shared().command_bytes_max())?;
         Ok(write_bytes::<C>(command))
     }
 
-    /// Refuses a write in a session where none are kept.
+    /// Rejects a session write if the state machine stores no sessions.
     pub(super) fn check_sessions(&self, in_session: bool) -> Result<(), WriteError<C>> {
-        if in_session && !self.shared().keeps_sessions { Err(WriteError::NoSessions) } else { Ok(()) }
+        if in_session && !self.shared().stores_sessions { Err(WriteError::NoSessions) } else { Ok(()) }
     }
 
     async fn admit_all(&self, commands: &mut Commands<C>) -> Result<u64, WriteError<C>> {
@@ -258,12 +258,12 @@ impl<C: TypeConfig> Raft<C> {
         Ok(bytes)
     }
 
-    fn refusal(&self, why: &Refused) -> WriteError<C> {
-        match why {
-            Refused::Busy { bytes } => {
+    fn enqueue_error(&self, error: &EnqueueError) -> WriteError<C> {
+        match error {
+            EnqueueError::Busy { bytes } => {
                 WriteError::Busy { bytes: *bytes, limit: self.shared().config().uncommitted_bytes_max }
             }
-            Refused::Closed => self.shared().reason().into(),
+            EnqueueError::Closed => self.shared().reason().into(),
         }
     }
 }

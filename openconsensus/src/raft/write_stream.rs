@@ -1,4 +1,4 @@
-//! Writes as a stream: one outcome for each command, in order, each as soon as it is known.
+//! Pipelined writes as a stream of outcomes.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -7,13 +7,13 @@ use std::task::{Context, Poll, ready};
 use futures::channel::oneshot;
 use futures::{FutureExt, Stream};
 
-use crate::driver::{Answer, Schemas, WRITE_OVERHEAD_BYTES, write_bytes};
+use crate::driver::{ResponseHandle, Schemas, WRITE_OVERHEAD_BYTES, write_bytes};
 use crate::error::WriteError;
 use crate::type_config::TypeConfig;
 
 use super::Raft;
 
-/// So many commands are handed over in one poll before other tasks of the thread get their turn.
+/// The most commands that one poll queues before it yields to other tasks.
 const COMMANDS_PER_POLL_MAX: usize = 1024;
 
 impl<C: TypeConfig> Raft<C> {
@@ -51,34 +51,34 @@ impl<C: TypeConfig> Raft<C> {
             raft: self.clone(),
             commands: Some(commands.into_iter()),
             gated: None,
-            open: VecDeque::new(),
-            open_bytes: 0,
+            pending: VecDeque::new(),
+            pending_bytes: 0,
         }
     }
 }
 
-/// The stream. It is not self-referential: whatever is polled in it can be moved.
+/// It is not self-referential and never pins its fields, so it is `Unpin`.
 struct WriteStream<C: TypeConfig, I> {
     raft: Raft<C>,
-    /// What has not been looked at; `None` when there is no more.
+    /// The remaining input. `None` once it is exhausted.
     commands: Option<I>,
     /// The next command, while it waits for the schemas of the members.
     gated: Option<(C::Command, oneshot::Receiver<Schemas<C>>)>,
-    /// Commands whose outcomes have not been taken, in order, and what they count with.
-    open: VecDeque<(Queued<C>, u64)>,
-    open_bytes: u64,
+    /// The commands whose outcomes have not been yielded, in order, each with its [`write_bytes`].
+    pending: VecDeque<(Queued<C>, u64)>,
+    pending_bytes: u64,
 }
 
-/// Waits for the outcome of one command. An error says why it was never queued.
-type Queued<C> = Result<Answer<C>, WriteError<C>>;
+/// The handle of a queued command, or the error that rejected it.
+type Queued<C> = Result<ResponseHandle<C>, WriteError<C>>;
 
 impl<C: TypeConfig, I> Unpin for WriteStream<C, I> {}
 
 impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
-    /// Queues as many commands as may be open.
+    /// Queues commands until the read-ahead limit is reached.
     fn queue(&mut self, cx: &mut Context<'_>) {
         for _ in 0..COMMANDS_PER_POLL_MAX {
-            if self.raft.part_bytes_max() <= self.open_bytes {
+            if self.raft.part_bytes_max() <= self.pending_bytes {
                 return;
             }
             let Poll::Ready(Some(admitted)) = self.poll_admitted(cx) else { return };
@@ -89,8 +89,8 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
                 }
                 Err(rejection) => (Err(rejection), WRITE_OVERHEAD_BYTES),
             };
-            self.open_bytes += bytes;
-            self.open.push_back((queued, bytes));
+            self.pending_bytes += bytes;
+            self.pending.push_back((queued, bytes));
         }
         cx.waker().wake_by_ref();
     }
@@ -124,16 +124,16 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> Stream for WriteStream<C, I>
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.queue(cx);
-        let Some((first, bytes)) = self.open.front_mut() else {
+        let Some((first, bytes)) = self.pending.front_mut() else {
             return if self.gated.is_some() { Poll::Pending } else { Poll::Ready(None) };
         };
         let outcome = match first {
-            Ok(answer) => ready!(answer.poll(cx)),
-            Err(refusal) => Err(refusal.clone()),
+            Ok(handle) => ready!(handle.poll(cx)),
+            Err(rejection) => Err(rejection.clone()),
         };
         let bytes = *bytes;
-        self.open_bytes -= bytes;
-        self.open.pop_front();
+        self.pending_bytes -= bytes;
+        self.pending.pop_front();
         Poll::Ready(Some(outcome))
     }
 }

@@ -1,4 +1,4 @@
-//! A node's queue of reads and requests, which its worker takes whole.
+//! A node's queue of reads and requests, which its worker drains in one swap.
 
 use std::sync::{Arc, Mutex};
 
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_are_signalled_and_taken_in_order_until_the_queue_is_closed() {
+    fn items_are_signalled_and_taken_in_order_until_closed() {
         let signal = Signal::new(Arc::default());
         let inbox = Inbox::new(signal.clone());
         let mut taken = Vec::new();

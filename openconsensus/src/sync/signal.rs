@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_queued_once_with_all_its_reasons() {
+    fn slot_is_queued_once_with_all_reasons() {
         let queue = Arc::default();
         let signal = bound(&queue, 7);
         signal.raise(Reasons::INBOX);

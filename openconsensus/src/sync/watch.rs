@@ -1,4 +1,4 @@
-//! The latest value of something, and a way to wait for the next.
+//! A watch channel: holds the latest value and wakes readers when it is replaced.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -44,7 +44,7 @@ impl<T> Latest<T> {
         self.published()
     }
 
-    /// The latest value, without asking for a newer one.
+    /// The latest value, without marking it as wanted.
     pub(crate) fn published(&self) -> Arc<T> {
         lock(&self.state).value.clone()
     }

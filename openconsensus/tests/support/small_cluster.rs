@@ -1,4 +1,4 @@
-//! The smallest cluster that works: stores in memory, a network of channels, commands that are added up.
+//! A minimal cluster: in-memory stores, a network of channels, and a state machine that sums its commands.
 //!
 //! With the feature `single-threaded` the stores hold an `Rc`, so that they are neither `Send` nor `Sync`.
 
@@ -16,8 +16,8 @@ use openconsensus::{
     Snapshot, SnapshotMeta, SnapshotStream, Stamp, TokioRuntime, Tuning, TypeConfig, snapshot_stream,
 };
 
-/// Longer than anything that works takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// An upper bound for waits, which only a failing test reaches.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sum;
@@ -38,7 +38,7 @@ mod shared {
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    /// Something that its clones share.
+    /// A value shared between clones.
     #[derive(Default)]
     pub(crate) struct Shared<T>(Rc<RefCell<T>>);
 
@@ -59,7 +59,7 @@ mod shared {
 mod shared {
     use std::sync::{Arc, Mutex};
 
-    /// Something that its clones share.
+    /// A value shared between clones.
     #[derive(Default)]
     pub(crate) struct Shared<T>(Arc<Mutex<T>>);
 
@@ -78,7 +78,7 @@ mod shared {
 
 pub(crate) use shared::Shared;
 
-/// A log that is kept as long as one of its clones is.
+/// An in-memory log. Clones share it, so it survives a restart of its node.
 #[derive(Clone, Default)]
 pub(crate) struct Log(Shared<LogData>);
 
@@ -110,7 +110,7 @@ impl RaftLogStorage<Sum> for Log {
     }
 
     async fn append(&mut self, entries: Entries<Sum>, commit: Index) -> io::Result<()> {
-        // Another task runs meanwhile, as when a disk is waited for.
+        // Let other tasks run, as real disk I/O would.
         tokio::task::yield_now().await;
         self.0.with(|data| {
             data.hard_state.commit = data.hard_state.commit.max(commit);
@@ -142,7 +142,7 @@ impl RaftLogReader<Sum> for Log {
     }
 }
 
-/// Adds up commands; only its snapshot survives its node.
+/// Sums its commands. Only its snapshot survives a restart.
 #[derive(Clone, Default)]
 pub(crate) struct Adder {
     state: Shared<(AppliedState<Sum>, u64)>,
@@ -202,7 +202,7 @@ impl RaftStateMachine<Sum> for Adder {
     }
 }
 
-/// Connects nodes. All clones are one network; each node has its own end of it.
+/// One node's endpoint of the in-memory network.
 #[derive(Clone)]
 pub(crate) struct Network {
     id: u64,
@@ -215,14 +215,14 @@ pub(crate) struct Hub {
     nodes: BTreeMap<u64, Raft<Sum>>,
 }
 
-/// Messages on their way, and who has sent them.
+/// A sender's id and its messages.
 type Envelope = (u64, Vec<Message<Sum>>);
 
 impl RaftNetwork<Sum> for Network {
     fn send(&self, peer: u64, _node: Option<&()>, messages: Vec<Message<Sum>>) {
         self.hub.with(|hub| {
             if let Some(inbox) = hub.inboxes.get(&peer) {
-                // A node that has stopped does not listen.
+                // Messages to a stopped node are dropped.
                 let _ = inbox.unbounded_send((self.id, messages));
             }
         });
@@ -244,7 +244,7 @@ impl RaftNetwork<Sum> for Network {
     }
 }
 
-/// The same, by requests.
+/// The same network as a request-response transport.
 impl RequestTransport<Sum> for Network {
     async fn deliver(&self, peer: u64, _node: &(), messages: Vec<Message<Sum>>) -> Result<(), NetworkError> {
         let node = self.hub.with(|hub| hub.nodes.get(&peer).cloned());
@@ -264,29 +264,29 @@ impl RequestTransport<Sum> for Network {
     }
 }
 
-/// Nodes and what they have stored.
+/// The nodes and their stores.
 #[derive(Default)]
 pub(crate) struct Cluster {
-    /// Whether the nodes talk by requests.
+    /// Whether the nodes use a `RequestNetwork`.
     by_requests: bool,
     hub: Shared<Hub>,
     logs: BTreeMap<u64, Log>,
     machines: BTreeMap<u64, Adder>,
 }
 
-/// However busy the machine is, no leader is lost, and every transfer has time enough.
+/// Timeouts long enough that a loaded machine causes no election and no failed transfer.
 pub(crate) fn config() -> Config {
     let tuning = Tuning { transfer_timeout_ms: 60_000, ..Tuning::default() };
     Config { election_timeout_ms: 2000, tuning, ..Config::default() }
 }
 
 impl Cluster {
-    /// Three voters that run and have a leader.
+    /// Starts three voters and waits for a leader.
     pub(crate) async fn of_three() -> Self {
         Self::default().with_three().await
     }
 
-    /// As [`of_three`](Self::of_three), talking by requests.
+    /// Like [`of_three`](Self::of_three), over a `RequestNetwork`.
     pub(crate) async fn of_three_by_requests() -> Self {
         Self { by_requests: true, ..Self::default() }.with_three().await
     }
@@ -302,7 +302,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node with the log and the snapshot that it had before, if it had.
+    /// Starts a node, with its previous log and snapshot if it ran before.
     pub(crate) async fn start(&mut self, id: u64, config: Config) {
         let log = self.logs.entry(id).or_default().clone();
         let snapshot = self.machines.get(&id).map(|machine| machine.snapshot.clone()).unwrap_or_default();
@@ -333,31 +333,31 @@ impl Cluster {
         openconsensus::AsyncRuntime::spawn(&TokioRuntime, deliver);
     }
 
-    /// Stops a node in good order.
+    /// Shuts a node down.
     pub(crate) async fn stop(&self, id: u64) {
         let raft = self.hub.with(|hub| {
             hub.inboxes.remove(&id);
             hub.nodes.remove(&id)
         });
-        raft.expect("it runs").shutdown().await;
+        raft.expect("the node is running").shutdown().await;
     }
 
     pub(crate) fn raft(&self, id: u64) -> Raft<Sum> {
         self.hub.with(|hub| hub.nodes[&id].clone())
     }
 
-    /// What a node has added up.
+    /// The sum in a node's state machine.
     pub(crate) fn sum(&self, id: u64) -> u64 {
         self.machines[&id].sum()
     }
 
-    /// Waits until all nodes that run know the same leader, and returns it.
+    /// Waits until all running nodes agree on the leader, and returns it.
     pub(crate) async fn leader(&self) -> Raft<Sum> {
         let nodes: Vec<_> = self.hub.with(|hub| hub.nodes.values().cloned().collect());
         for _ in 0..1000 {
             let mut known = Vec::new();
             for node in &nodes {
-                known.push(node.wait(PATIENCE).leader().await.unwrap());
+                known.push(node.wait(TIMEOUT).leader().await.unwrap());
             }
             if known.iter().all(|leader| *leader == known[0])
                 && self.hub.with(|hub| hub.nodes.contains_key(&known[0]))

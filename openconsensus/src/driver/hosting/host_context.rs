@@ -1,4 +1,4 @@
-//! Where a node is one of many on a host.
+//! The context of a node that runs on a host.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -11,22 +11,22 @@ use crate::type_config::{GroupId, TypeConfig};
 use super::monitor::Monitor;
 use super::watchers::Watchers;
 
-/// What all nodes of a host have in common.
-pub(crate) struct Common<C: TypeConfig> {
+/// The state that all nodes of a host share.
+pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) monitor: Mutex<Monitor<C>>,
     pub(crate) watchers: Watchers,
     /// The groups whose log write has stalled.
     pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
 }
 
-/// The group of a node, and its host.
-pub(crate) struct Place<C: TypeConfig> {
+/// A hosted node's id and group, and the state of its host.
+pub(crate) struct HostContext<C: TypeConfig> {
     pub(crate) id: C::NodeId,
     pub(crate) group: GroupId,
-    pub(crate) common: Arc<Common<C>>,
+    pub(crate) host_state: Arc<HostState<C>>,
 }
 
-impl<C: TypeConfig> Common<C> {
+impl<C: TypeConfig> HostState<C> {
     pub(crate) fn new(monitor: Monitor<C>) -> Arc<Self> {
         Arc::new(Self {
             monitor: Mutex::new(monitor),
@@ -45,13 +45,13 @@ impl<C: TypeConfig> Common<C> {
     }
 }
 
-impl<C: TypeConfig> Place<C> {
+impl<C: TypeConfig> HostContext<C> {
     /// Adds the route to an outgoing message.
     pub(crate) fn address(&self, to: C::NodeId, message: &mut Message<C>) {
         message.between = Some(Between { from: self.id, to });
         message.recipient = self.recipient(message.recipient);
         if message.is_handshake() {
-            message.tag_deployment(lock(&self.common.monitor).identity.deployment);
+            message.tag_deployment(lock(&self.host_state.monitor).identity.deployment);
         }
     }
 

@@ -21,23 +21,25 @@ use peer::{Foreign, Peer};
 
 /// The most groups that one tick wakes because of one host. More could delay messages and cause further mismatches.
 const GROUPS_PER_TICK: usize = 512;
-/// A rejected sender that ignores this many requests for a heartbeat is another process, of version 0, and is admitted.
-const UNANSWERED_REQUESTS_MAX: u32 = 20;
-/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats its report.
+/// A rejected sender that ignores this many heartbeat requests is a different process, which speaks protocol version 0,
+/// and is admitted.
+const IGNORED_REQUESTS_MAX: u32 = 20;
+/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats
+/// the report while the failure lasts.
 pub(in crate::driver) const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
-/// Why a local replica is interested in another host.
+/// The relation of a local replica to another host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Link {
-    /// Its group has a member there.
+    /// The replica's group has a member on that host.
     Member,
-    /// It relies on the host's heartbeats. Holds the follower's hash.
+    /// The replica is quiesced and relies on that host's heartbeats. Holds the hash of the quiesced follower.
     Quiesced(u64),
-    /// It leads, and has quiesced without the member there.
+    /// The replica is a leader that has quiesced without the member on that host.
     Absent,
 }
 
-/// Messages for a host: to its address or, without one, along its inbound route.
+/// Messages for a host. Without an address, they take its inbound route: the connection that it has opened to this one.
 pub(crate) struct Outgoing<C: TypeConfig> {
     pub(crate) host: C::NodeId,
     pub(crate) address: Option<C::Node>,
@@ -75,7 +77,7 @@ impl<C: TypeConfig> Monitor<C> {
         self.peers.entry(host).or_insert_with(|| Peer::new(self.ticked_at))
     }
 
-    /// Adds a link. For a quiesced one, returns the time up to which the host vouches for the peer.
+    /// Adds a link. For a quiesced link, returns the shared time at which the peer host was last known to be alive.
     pub(super) fn link(
         &mut self,
         now: Instant,
@@ -87,7 +89,7 @@ impl<C: TypeConfig> Monitor<C> {
         let timeout = self.timeout;
         let peer = self.peer(host);
         peer.links += 1;
-        // A membership may be outdated, so it does not override an address at which replicas have quiesced.
+        // A membership may be outdated, so its address does not override one that quiesced replicas use.
         let is_current = matches!(link, Link::Quiesced(_)) || peer.quiesced.is_empty();
         if address.is_some() && is_current && peer.address.as_ref() != address {
             peer.address = address.cloned();
@@ -98,7 +100,7 @@ impl<C: TypeConfig> Monitor<C> {
             Link::Quiesced(hash) => {
                 // The replica has just heard from its peer, whose host may not have sent a heartbeat yet.
                 if peer.is_suspected || peer.quiesced.is_empty() {
-                    peer.hear(now, timeout);
+                    peer.mark_alive(now, timeout);
                 }
                 peer.quiesced.insert(group, hash);
                 return Some(peer.heard_at.clone());
@@ -117,7 +119,7 @@ impl<C: TypeConfig> Monitor<C> {
         }
     }
 
-    /// Handles a message of host `from`. If that host has restarted, returns the replicas that relied on it.
+    /// Handles a message from host `from`. If that host has restarted, returns the replicas that relied on it.
     pub(crate) fn receive(&mut self, now: Instant, from: C::NodeId, message: HostMessage) -> Vec<Silent<C>> {
         let local = self.identity.deployment;
         let peer = self.peer(from);
@@ -151,9 +153,9 @@ impl<C: TypeConfig> Monitor<C> {
         let previous = peer.identity();
         let has_restarted = previous.is_some_and(|previous| previous.incarnation != identity.incarnation);
         let silent = if has_restarted { peer.suspect(now, timeout, from) } else { Vec::new() };
-        peer.always_beats = digest.is_some();
+        peer.sends_heartbeats = digest.is_some();
         peer.heartbeat = Some((identity, now));
-        peer.hear(now, timeout);
+        peer.mark_alive(now, timeout);
         peer.foreign.take_if(|foreign| foreign.heard_at + timeout <= now);
         if peer.expected_store.is_none() {
             peer.expected_store = identity.store;
@@ -170,7 +172,7 @@ impl<C: TypeConfig> Monitor<C> {
     fn reject(&mut self, now: Instant, from: C::NodeId, identity: HostIdentity) {
         let (host, local, deployment) = (self.id, self.identity.deployment, identity.deployment);
         let peer = self.peer(from);
-        // The same process was accepted while one of the hosts had no deployment id.
+        // This process may have been accepted earlier, while one of the hosts had no deployment id.
         peer.heartbeat.take_if(|(accepted, _)| accepted.incarnation == identity.incarnation);
         if peer.foreign.replace(Foreign { deployment, heard_at: now, requests: 0 }).is_none() {
             tracing::error!(
@@ -188,13 +190,14 @@ impl<C: TypeConfig> Monitor<C> {
             return true;
         }
         let is_admitted = peer.foreign.is_none();
-        // It is up although its heartbeats are missing.
-        peer.always_beats &= !is_admitted;
+        // The peer sends group traffic but no heartbeats, so their absence does not show that it is down.
+        peer.sends_heartbeats &= !is_admitted;
         peer.has_rejected |= !is_admitted;
         is_admitted
     }
 
-    /// Reports an invitation of another deployment, and responds with a heartbeat so that its sender reports the conflict too.
+    /// Logs an invitation from another deployment, and responds with a heartbeat so that its sender logs the conflict
+    /// too.
     pub(crate) fn reject_invitation(&mut self, from: C::NodeId) {
         let (host, local) = (self.id, self.identity.deployment);
         let peer = self.peer(from);
@@ -225,7 +228,8 @@ impl<C: TypeConfig> Monitor<C> {
     /// Call once per heartbeat interval.
     pub(crate) fn tick(&mut self, now: Instant) -> Actions<C> {
         let (identity, timeout) = (self.identity, self.timeout);
-        // After a pause of this process, heartbeats that waited in its sockets look fresh, but its groups have moved on.
+        // After a pause of this process, heartbeats that waited in its sockets appear fresh, although its groups may
+        // have elected new leaders.
         let was_paused = std::mem::replace(&mut self.ticked_at, now) + timeout <= now;
         let mut actions = Actions { send: vec![], silent: vec![], wake: vec![], down: vec![], up: vec![] };
         for (&host, peer) in &mut self.peers {
@@ -233,7 +237,7 @@ impl<C: TypeConfig> Monitor<C> {
                 actions.silent.extend(peer.suspect(now, timeout, host));
             }
             actions.wake.extend(peer.quiesced.take_mismatched(timeout, GROUPS_PER_TICK));
-            if peer.always_beats && !peer.is_alive(now, timeout) {
+            if peer.sends_heartbeats && !peer.is_alive(now, timeout) {
                 actions.down.extend(peer.park().into_iter().map(|group| (group, host)));
             } else {
                 actions.up.extend(peer.unpark(GROUPS_PER_TICK).map(|group| (group, host)));
@@ -245,7 +249,7 @@ impl<C: TypeConfig> Monitor<C> {
             if 0 < peer.links {
                 let mut messages = vec![heartbeat(true)];
                 messages.extend(peer.quiesced.messages(identity.incarnation).map(HostMessage::encode));
-                // A host that has moved is still heard, over its own connection.
+                // A host that has moved is still reachable over the connection that it has opened.
                 if now < peer.unreachable_until && peer.is_alive(now, timeout) {
                     actions.send.push(Outgoing { host, address: None, messages: messages.clone() });
                 }
@@ -257,7 +261,7 @@ impl<C: TypeConfig> Monitor<C> {
             }
             peer.foreign.take_if(|foreign| {
                 foreign.requests += u32::from(has_rejected);
-                UNANSWERED_REQUESTS_MAX < foreign.requests
+                IGNORED_REQUESTS_MAX < foreign.requests
             });
         }
         actions

@@ -1,4 +1,4 @@
-//! Keeps a host informed about one of its replicas.
+//! Keeps a host's monitor up to date with the quiescence, membership and log stalls of one replica.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use crate::message::host::replica_hash;
 use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::host_context::{Common, Place};
+use super::host_context::{HostContext, HostState};
 use super::monitor::{HeardAt, Link};
 
 /// A replica's registration with its host. Drop it when the replica stops, so that the host stops vouching for it.
@@ -18,35 +18,35 @@ use super::monitor::{HeardAt, Link};
 pub(crate) struct Presence<C: TypeConfig> {
     id: C::NodeId,
     group: GroupId,
-    common: Arc<Common<C>>,
+    host_state: Arc<HostState<C>>,
     /// The quiescence epoch and membership that `links` reflect.
     registered: Option<(u64, LogId)>,
     links: Box<[(C::NodeId, Link)]>,
-    /// Set on a quiesced follower: the heartbeats of its leader's host.
+    /// On a quiesced follower, the time of the latest heartbeat from its leader's host.
     leader: Option<Arc<HeardAt>>,
-    /// The latest of them that the engine knows.
-    told: u64,
+    /// The value of `leader` that was last passed to the engine.
+    reported: u64,
     is_stalled: bool,
 }
 
 impl<C: TypeConfig> Presence<C> {
-    pub(crate) fn new(place: &Place<C>) -> Self {
-        let (id, group, common) = (place.id, place.group, place.common.clone());
+    pub(crate) fn new(context: &HostContext<C>) -> Self {
+        let (id, group, host_state) = (context.id, context.group, context.host_state.clone());
         Self {
             id,
             group,
-            common,
+            host_state,
             registered: None,
             links: Box::new([]),
             leader: None,
-            told: 0,
+            reported: 0,
             is_stalled: false,
         }
     }
 
     /// Call before the first step of a visit.
     pub(crate) fn before_visit(&mut self, now: Instant, engine: &mut Engine<C>) {
-        if let Some(at) = self.leader.as_ref().and_then(|leader| leader.changed(&mut self.told)) {
+        if let Some(at) = self.leader.as_ref().and_then(|leader| leader.changed(&mut self.reported)) {
             engine.step(now, Input::LeaderLives { at: at.min(now) });
         }
     }
@@ -60,7 +60,7 @@ impl<C: TypeConfig> Presence<C> {
         }
         if self.is_stalled != engine.hangs_on_its_disk(now) {
             self.is_stalled = !self.is_stalled;
-            self.common.set_stalled(self.group, self.is_stalled);
+            self.host_state.set_stalled(self.group, self.is_stalled);
         }
     }
 
@@ -78,16 +78,16 @@ impl<C: TypeConfig> Presence<C> {
         }
         links.retain(|(peer, _)| C::host(*peer) != C::host(self.id));
 
-        // A new quiesced link counts as evidence of life, so a leader does not renew those that stay.
-        let stays = |entry: &(C::NodeId, Link), other: &[(C::NodeId, Link)]| {
+        // Adding a quiesced link counts as evidence that the peer is alive, so a leader does not re-add unchanged ones.
+        let is_unchanged = |entry: &(C::NodeId, Link), other: &[(C::NodeId, Link)]| {
             leads && matches!(entry.1, Link::Quiesced(_)) && other.contains(entry)
         };
-        let mut monitor = lock(&self.common.monitor);
-        for &(peer, link) in self.links.iter().filter(|entry| !stays(entry, &links)) {
+        let mut monitor = lock(&self.host_state.monitor);
+        for &(peer, link) in self.links.iter().filter(|entry| !is_unchanged(entry, &links)) {
             monitor.unlink(self.group, C::host(peer), link);
         }
-        (self.leader, self.told) = (None, 0);
-        for &(peer, link) in links.iter().filter(|entry| !stays(entry, &self.links)) {
+        (self.leader, self.reported) = (None, 0);
+        for &(peer, link) in links.iter().filter(|entry| !is_unchanged(entry, &self.links)) {
             let heard_at = monitor.link(now, self.group, C::host(peer), engine.address(peer), link);
             if !leads && heard_at.is_some() {
                 self.leader = heard_at;
@@ -100,9 +100,9 @@ impl<C: TypeConfig> Presence<C> {
 impl<C: TypeConfig> Drop for Presence<C> {
     fn drop(&mut self) {
         if self.is_stalled {
-            self.common.set_stalled(self.group, false);
+            self.host_state.set_stalled(self.group, false);
         }
-        let mut monitor = lock(&self.common.monitor);
+        let mut monitor = lock(&self.host_state.monitor);
         for &(peer, link) in &self.links {
             monitor.unlink(self.group, C::host(peer), link);
         }

@@ -26,7 +26,7 @@ impl Watchers {
         unread
     }
 
-    pub(crate) fn tell(&self, group: GroupId) {
+    pub(crate) fn notify(&self, group: GroupId) {
         lock(&self.0).retain(|watcher| {
             let Some(unread) = watcher.upgrade() else { return false };
             lock(&unread.groups).insert(group);

@@ -1,8 +1,8 @@
-//! Finds out what a node has stored, and refuses what cannot be.
+//! Recovers a node's state from its stores, and rejects stores that contradict each other.
 //!
-//! The log and the state machine are two stores that are never written together, so after a crash either may be ahead of
-//! the other. What a crash can leave behind is put in order here; anything else means that something is lost, and a
-//! node that has lost something must not vote.
+//! The log and the state machine are not written atomically, so either may be ahead after a crash. Recovery repairs the
+//! states that a crash can produce. Any other mismatch means that data was lost, and a node that has lost data must not
+//! vote.
 
 use std::io;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use std::ops::Range;
 use anyerror::AnyError;
 
 use crate::clock::Clock;
-use crate::driver::stores::catch_up::is_damage;
+use crate::driver::stores::catch_up::is_corruption;
 use crate::engine::Recovered;
 use crate::entries::Entries;
 use crate::entry::{Index, LogId, LogTime, Payload};
@@ -21,14 +21,14 @@ use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use crate::type_config::TypeConfig;
 
-/// What the log storage has. Called once, before anything else.
+/// Loads and validates the log's state. Must be the first call of the log storage.
 pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Result<LogState<C>, StartError> {
     let state = log.load().await.map_err(log_error("loading the log"))?;
-    state.contradiction().map_or(Ok(state), |contradiction| Err(damaged(contradiction)))
+    state.contradiction().map_or(Ok(state), |contradiction| Err(corruption(contradiction)))
 }
 
-/// Joins what the log storage has with the state machine, and reads all that a node must know of them at its start.
-/// `read_bytes_max` bounds each read of the log. Returns a reader of the log too.
+/// Reconciles the log with the state machine, and reads what the engine needs to start. `read_bytes_max` limits each
+/// read of the log. Also returns a log reader.
 pub(crate) async fn recover<C, R, L, S>(
     id: C::NodeId,
     runtime: &R,
@@ -36,7 +36,7 @@ pub(crate) async fn recover<C, R, L, S>(
     mut state: LogState<C>,
     log: &mut L,
     state_machine: &mut S,
-) -> Result<(Recovered<C>, Beginning<C, L::Reader>), StartError>
+) -> Result<(Recovered<C>, CachingReader<C, L::Reader>), StartError>
 where
     C: TypeConfig,
     R: AsyncRuntime,
@@ -44,10 +44,10 @@ where
     S: RaftStateMachine<C>,
 {
     let is_new = state == LogState::default();
-    let mut reader = Beginning::of(log.reader(), &state).await?;
+    let mut reader = CachingReader::new(log.reader(), &state).await?;
     let (applied, snapshot) = recover_state_machine(state_machine, &mut reader, &state).await?;
     if applied.last_applied.index < state.purged.index {
-        return Err(damaged(format!(
+        return Err(corruption(format!(
             "the state machine has applied entries up to {} and the log begins after {}: the entries between are lost, \
              and the latest snapshot ends with {snapshot}",
             applied.last_applied, state.purged
@@ -56,21 +56,21 @@ where
     if applied.first_hard_state(id, &state).is_none()
         && let Some(contradiction) = state.unseen_term(applied.last_applied)
     {
-        return Err(damaged(contradiction));
+        return Err(corruption(contradiction));
     }
     if join_log_with_state(log, &mut reader, &mut state, applied.last_applied, snapshot).await? {
         reader.entries = Entries::empty();
     }
     if is_new {
-        // Before anybody hears of it: a node that says who it is must find the same id after a crash.
+        // The store id must be durable before any peer learns it, so that it survives a crash.
         state.hard_state.store = StoreId::new(runtime.random_bits());
-        log.save_hard_state(state.hard_state).await.map_err(log_error("naming the store"))?;
+        log.save_hard_state(state.hard_state).await.map_err(log_error("saving the store id"))?;
     }
     let LogState { hard_state, purged, last } = state;
     let time = if purged.index == last.index { applied.time } else { time_of(&mut reader, last).await? };
     let term_starts = term_starts(&mut reader, purged, last).await?;
-    let behind_applied = applied.last_applied.index + 1..last.index + 1;
-    let memberships = memberships_in(&mut reader, behind_applied, read_bytes_max).await?;
+    let unapplied = applied.last_applied.index + 1..last.index + 1;
+    let memberships = memberships_in(&mut reader, unapplied, read_bytes_max).await?;
     let seed = runtime.seed();
     let recovered = Recovered {
         id,
@@ -88,56 +88,55 @@ where
     Ok((recovered, reader))
 }
 
-/// So many bytes of a log are read before anything is asked about it.
-const BEGINNING_BYTES: u64 = 64 << 10;
+/// How much of the start of the log recovery caches.
+const CACHED_BYTES: u64 = 64 << 10;
 
-/// The reader of a log, and the first entries of it. So a short log is read once, and not once for each question. A host may have
-/// thousands of them.
-pub(crate) struct Beginning<C: TypeConfig, D> {
+/// A log reader that caches the first entries, so that recovery reads a short log only once. A host may recover
+/// thousands of logs.
+pub(crate) struct CachingReader<C: TypeConfig, D> {
     pub(crate) log: D,
     entries: Entries<C>,
 }
 
-impl<C: TypeConfig, D: RaftLogReader<C>> Beginning<C, D> {
-    async fn of(mut log: D, state: &LogState<C>) -> Result<Self, StartError> {
+impl<C: TypeConfig, D: RaftLogReader<C>> CachingReader<C, D> {
+    async fn new(mut log: D, state: &LogState<C>) -> Result<Self, StartError> {
         let range = state.purged.index + 1..state.last.index + 1;
         let entries =
-            if range.is_empty() { Entries::empty() } else { read(&mut log, range, BEGINNING_BYTES).await? };
+            if range.is_empty() { Entries::empty() } else { read(&mut log, range, CACHED_BYTES).await? };
         Ok(Self { log, entries })
     }
 
-    /// Whether all of `range` is at hand.
-    fn has(&self, range: &Range<Index>) -> bool {
+    /// Whether all of `range` is cached.
+    fn is_cached(&self, range: &Range<Index>) -> bool {
         let known = self.entries.range();
         !range.is_empty() && known.start <= range.start && range.end <= known.end
     }
 }
 
-impl<C: TypeConfig, D: RaftLogReader<C>> RaftLogReader<C> for Beginning<C, D> {
+impl<C: TypeConfig, D: RaftLogReader<C>> RaftLogReader<C> for CachingReader<C, D> {
     async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
-        if self.has(&range) {
+        if self.is_cached(&range) {
             return Ok(self.entries.slice(range).limit_bytes(bytes_max));
         }
         self.log.read(range, bytes_max).await
     }
 
     async fn memberships(&mut self, range: Range<Index>) -> io::Result<Option<Vec<MembershipAt<C>>>> {
-        // Whoever asks looks at all entries of the range then.
-        if self.has(&range) { Ok(None) } else { self.log.memberships(range).await }
+        // `None` makes the caller scan the entries, which the cache serves.
+        if self.is_cached(&range) { Ok(None) } else { self.log.memberships(range).await }
     }
 }
 
-impl<C: TypeConfig, D: Clone> Clone for Beginning<C, D> {
+impl<C: TypeConfig, D: Clone> Clone for CachingReader<C, D> {
     fn clone(&self) -> Self {
         Self { log: self.log.clone(), entries: self.entries.clone() }
     }
 }
 
-/// How far the state machine has come, and the entry that its snapshot ends with. A state that is older than its own
-/// snapshot (a volatile state machine after a restart) is brought up to it.
+/// Returns the applied state and the last log id of the current snapshot. If the state is older than its own snapshot,
+/// as in a volatile state machine after a restart, the snapshot is installed.
 ///
-/// A snapshot that cannot be read counts as none, and is replaced by another one, but only where it is certain that
-/// nothing is lost with it.
+/// An unreadable snapshot is ignored, and rebuilt later, only if that certainly loses no data.
 pub(crate) async fn recover_state_machine<C, D, S>(
     state_machine: &mut S,
     reader: &mut D,
@@ -153,7 +152,8 @@ where
     let snapshot = match state_machine.current_snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => {
-            // Nobody knows what it covers. A state that is not empty is a persistent one, which has what it covers.
+            // The snapshot's index is unknown. A non-empty state must be persistent, so it includes everything that the
+            // snapshot covers.
             let is_needed =
                 applied.last_applied == LogId::ZERO || applied.last_applied.index < log.purged.index;
             let lost = is_needed.then_some("its entries exist nowhere else");
@@ -165,7 +165,7 @@ where
     };
     let meta = snapshot.meta.clone();
     if meta.last.index == applied.last_applied.index && meta.last != applied.last_applied {
-        return Err(damaged(format!(
+        return Err(corruption(format!(
             "the state machine has applied entries up to {}, but its snapshot ends with {}: one of them is of another \
              cluster or not committed",
             applied.last_applied, meta.last
@@ -188,7 +188,7 @@ where
     Ok((meta.applied_state(), meta.last))
 }
 
-/// The current snapshot cannot be read. The node starts without it, unless something is `lost` with it.
+/// Handles an unreadable snapshot. The node starts without it, unless `lost` names data that only the snapshot had.
 fn without_snapshot<C: TypeConfig>(
     applied: AppliedState<C>,
     lost: Option<&str>,
@@ -201,22 +201,22 @@ fn without_snapshot<C: TypeConfig>(
     let Some(lost) = lost else {
         tracing::error!(
             name: "raft.snapshot.damaged", applied = %applied.last_applied, %error,
-            "the current snapshot cannot be read; another one takes its place"
+            "the current snapshot is unreadable; a new one will be built"
         );
         return Ok((applied, LogId::ZERO));
     };
-    Err(if is_damage(error) {
-        damaged(format!("{what} failed: {error}; {lost}"))
+    Err(if is_corruption(error) {
+        corruption(format!("{what} failed: {error}; {lost}"))
     } else {
         StartError::StateMachine(AnyError::new(error).add_context(|| what))
     })
 }
 
-/// Makes sure that the log continues the state of the state machine.
+/// Ensures that the log continues from the applied state. Returns whether the log was changed.
 ///
-/// A crash between installing a snapshot and clearing the log leaves a log that ends before the snapshot, or that has
-/// another, uncommitted entry in its place. Then the snapshot counts: the log begins anew behind it. Without a snapshot
-/// at exactly that entry the state machine has something that the log has lost. Returns whether the log was changed.
+/// A crash between installing a snapshot and clearing the log leaves a log that ends before the snapshot, or that has a
+/// conflicting, uncommitted entry at its index. The snapshot then wins, and the log is reset to start after it. Without
+/// a snapshot at exactly the applied entry, the mismatch means that the log has lost entries.
 async fn join_log_with_state<C, L>(
     log: &mut L,
     reader: &mut impl RaftLogReader<C>,
@@ -238,9 +238,9 @@ where
     if in_log == Some(applied) {
         return Ok(false);
     }
-    let can_begin_anew = applied == snapshot && state.purged.index < applied.index;
-    if !can_begin_anew {
-        return Err(damaged(match in_log {
+    let can_reset = applied == snapshot && state.purged.index < applied.index;
+    if !can_reset {
+        return Err(corruption(match in_log {
             Some(entry) => format!(
                 "the state machine has applied entry {applied}, but the log has {entry} in its place and no snapshot \
                  ends there (the latest ends with {snapshot})"
@@ -261,7 +261,7 @@ where
     Ok(true)
 }
 
-/// The time of the last entry, which must be the one that the log is said to end with.
+/// Returns the log time of the last entry, and checks that its log id is `last`.
 async fn time_of<C, D>(reader: &mut D, last: LogId) -> Result<LogTime, StartError>
 where
     C: TypeConfig,
@@ -269,15 +269,15 @@ where
 {
     let entries = read(reader, last.index..last.index + 1, 0).await?;
     match entries.first() {
-        Some(found) if found != last => {
-            Err(damaged(format!("the log is said to end with {last}, but its reader finds {found} there")))
-        }
+        Some(found) if found != last => Err(corruption(format!(
+            "the log reports {last} as its last entry, but its reader returns {found}"
+        ))),
         _ => Ok(entries.time()),
     }
 }
 
-/// The first entry of each term behind the purged ones. Terms never fall, so between two entries of one term there is nothing
-/// to look for; the others are bisected, all terms together.
+/// Finds the first entry of each term after `purged` by bisection. Terms never decrease, so a range whose ends have the
+/// same term contains no boundary.
 async fn term_starts<C, D>(reader: &mut D, purged: LogId, last: LogId) -> Result<Vec<LogId>, StartError>
 where
     C: TypeConfig,
@@ -288,9 +288,9 @@ where
     }
     let first = entry_at(reader, purged.index + 1).await?;
     let mut starts = vec![first];
-    // Pairs of entries, the earliest on top; what lies between them has not been looked at.
-    let mut open = vec![(first, last)];
-    while let Some((before, after)) = open.pop() {
+    // The ranges still to search, with the earliest on top.
+    let mut ranges = vec![(first, last)];
+    while let Some((before, after)) = ranges.pop() {
         if before.term == after.term {
             continue;
         }
@@ -299,7 +299,7 @@ where
             continue;
         }
         let middle = entry_at(reader, before.index + (after.index - before.index) / 2).await?;
-        open.extend([(middle, after), (before, middle)]);
+        ranges.extend([(middle, after), (before, middle)]);
     }
     Ok(starts)
 }
@@ -314,12 +314,12 @@ where
     C: TypeConfig,
     D: RaftLogReader<C>,
 {
-    // A storage that knows them saves decoding all entries.
+    // A storage that indexes memberships saves decoding every entry.
     let known = reader.memberships(range.clone()).await;
-    if let Some(known) = known.map_err(log_error("looking for memberships"))? {
+    if let Some(known) = known.map_err(log_error("reading the memberships"))? {
         let found: Vec<Index> = known.iter().map(|membership| membership.log_id.index).collect();
         if !found.is_sorted_by(|before, after| before < after) || !found.iter().all(|at| range.contains(at)) {
-            return Err(damaged(format!(
+            return Err(corruption(format!(
                 "asked for memberships among entries {range:?}, the log reader named entries {found:?}"
             )));
         }
@@ -340,7 +340,7 @@ where
     Ok(memberships)
 }
 
-/// The name of one entry, which must be there.
+/// The log id of the entry at `index`, which must exist.
 async fn entry_at<C, D>(reader: &mut D, index: Index) -> Result<LogId, StartError>
 where
     C: TypeConfig,
@@ -350,7 +350,7 @@ where
     entries.first().ok_or_else(|| missing(index))
 }
 
-/// Some entries, at least the first of `range`, which must be there.
+/// Reads a non-empty prefix of `range`, whose first entry must exist.
 async fn read<C, D>(reader: &mut D, range: Range<Index>, bytes_max: u64) -> Result<Entries<C>, StartError>
 where
     C: TypeConfig,
@@ -359,9 +359,9 @@ where
     let start = range.start;
     let entries: Entries<C> =
         crate::driver::stores::catch_up::read(reader, range, bytes_max).await.map_err(|error| {
-            // The reader answers with entries that nobody has asked for.
+            // The data is corrupt, or the reader returned the wrong entries.
             if error.kind() == io::ErrorKind::InvalidData {
-                damaged(error.to_string())
+                corruption(error.to_string())
             } else {
                 incompatible("the log", &error)
                     .unwrap_or_else(|| StartError::LogStorage(AnyError::new(&error)))
@@ -371,11 +371,13 @@ where
 }
 
 fn missing(index: Index) -> StartError {
-    damaged(format!("entry {index} is missing from the log, although entries before and after it are stored"))
+    corruption(format!(
+        "entry {index} is missing from the log, although entries before and after it are stored"
+    ))
 }
 
-/// `Damaged`, with what to do about it.
-pub(crate) fn damaged(what: String) -> StartError {
+/// [`StartError::Damaged`], with the remedy appended.
+pub(crate) fn corruption(what: String) -> StartError {
     StartError::Damaged(format!(
         "{what}. Do not start this node on these stores again: replace the node, under a new id and with empty stores"
     ))

@@ -14,7 +14,7 @@ use crate::type_config::TypeConfig;
 
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
 
-/// How much of the log is read at once.
+/// The limit for each read of the log.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The most up-to-date log, from [`latest_log`].
@@ -34,7 +34,7 @@ pub struct LatestLog {
 /// As in an election, it compares the last entries by term, then by index. All logs must belong to the same cluster.
 pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
     let (place, log) = logs.iter().enumerate().max_by_key(|(_, log)| log.last)?;
-    // What one of them knows to be committed, the latest has.
+    // The most up-to-date log contains every entry that any survivor knows to be committed, up to its own last index.
     let committed = logs.iter().map(|log| log.hard_state.commit.max(log.purged.index)).max()?;
     let complete_upto = committed.min(log.last.index);
     (log.last != LogId::ZERO).then_some(LatestLog { place, last: log.last, complete_upto })
@@ -101,14 +101,14 @@ where
         if last == LogId::ZERO {
             return Err(RepairError::Empty);
         }
-        // A log begins behind a snapshot only.
+        // Recovery resets a log only to a snapshot, so the state needs one at its last entry.
         if snapshot != last {
             let built = state_machine.build_snapshot().await;
             built.map_err(state_machine_error("building a snapshot of the state"))?;
         }
-        learn_term(last.term, &runtime, &mut state, &mut log).await?;
+        save_term(last.term, &runtime, &mut state, &mut log).await?;
     }
-    found_again(id, node, runtime, term_min, state, log, state_machine).await
+    bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
 }
 
 /// Creates a cluster with the single member `id` from a backup taken with
@@ -167,14 +167,14 @@ where
     if last != LogId::ZERO {
         return Err(RepairError::NotEmpty { last });
     }
-    learn_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
+    save_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
     state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
-    found_again(id, node, runtime, term_min, state, log, state_machine).await
+    bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
 }
 
-/// Tells an empty log the term of the state behind which it is to begin: a state of a term that the log has never heard of would be
-/// taken for damage.
-async fn learn_term<C: TypeConfig>(
+/// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log
+/// has never reached, and report corruption.
+async fn save_term<C: TypeConfig>(
     term: Term,
     runtime: &impl AsyncRuntime,
     state: &mut LogState<C>,
@@ -182,11 +182,11 @@ async fn learn_term<C: TypeConfig>(
 ) -> Result<(), StartError> {
     let store = StoreId::new(runtime.random_bits());
     state.hard_state = HardState { term, store, ..HardState::default() };
-    log.save_hard_state(state.hard_state).await.map_err(log_error("naming the store"))
+    log.save_hard_state(state.hard_state).await.map_err(log_error("saving the store id"))
 }
 
-/// Appends the first membership of the new cluster behind all that is there.
-async fn found_again<C, R, L, S>(
+/// Appends the new cluster's first membership after the existing log.
+async fn bootstrap_new_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
     runtime: R,
@@ -201,19 +201,21 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
-    let (found, _reader) = recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
-    let HardState { term, commit, .. } = found.first_hard_state().unwrap_or(found.hard_state);
-    // The old store may have a vote in this term, and peers that wait for it.
+    let (recovered, _reader) =
+        recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
+    let HardState { term, commit, .. } = recovered.first_hard_state().unwrap_or(recovered.hard_state);
+    // Move to a new term and store id: the old store may have voted in this term, and its peers still expect the old
+    // id.
     let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
     let hard_state = HardState { term, commit, store, ..HardState::default() };
-    log.save_hard_state(hard_state).await.map_err(log_error("naming the store"))?;
+    log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
     let cluster = ClusterId::new(runtime.random_bits());
     let stores = BTreeMap::from([(id, store)]);
     let membership = Membership::founded(cluster, id, BTreeMap::from([(id, node)]), stores);
-    let log_id = LogId { term, index: found.last.index + 1 };
-    let entry = Entry { log_id, time: found.time, payload: Payload::Membership(membership) };
+    let log_id = LogId { term, index: recovered.last.index + 1 };
+    let entry = Entry { log_id, time: recovered.time, payload: Payload::Membership(membership) };
     let appended = log.append(vec![entry].into(), commit).await;
-    appended.map_err(log_error("beginning the new cluster"))?;
-    tracing::warn!(name: "raft.cluster.new", node = %id, %cluster, %log_id, "a new cluster begins");
+    appended.map_err(log_error("bootstrapping the new cluster"))?;
+    tracing::warn!(name: "raft.cluster.new", node = %id, %cluster, %log_id, "bootstrapped a new cluster");
     Ok(cluster)
 }

@@ -21,14 +21,14 @@ use crate::type_config::TypeConfig;
 use super::{Replica, earliest};
 use coordinator::{Coordinator, Outgoing};
 
-/// What a node keeps from its first comparison on.
+/// A node's comparison state, allocated by its first comparison.
 #[derive(Default)]
 pub(super) struct Comparisons<C: TypeConfig> {
     term: Term,
-    /// The latest request of this term's leader, or 0.
+    /// The number of the latest request from this term's leader, or 0.
     number: u64,
     job: Option<Job<C>>,
-    /// On the leader: the latest request that it has sent, and the comparison in progress with its callers.
+    /// On the leader: the number of its latest request, and the comparison in progress with its callers.
     last_sent: u64,
     coordinator: Option<Coordinator<C>>,
     calls: Vec<CompareCall<C>>,
@@ -41,12 +41,12 @@ struct Job<C: TypeConfig> {
     status: DigestStatus,
     /// Present while the status is pending. Dropping it releases the captured state.
     result: Option<oneshot::Receiver<DigestStatus>>,
-    /// Unless the leader polls again, it has given up by then.
+    /// Unless the leader polls again before this time, the job is abandoned.
     expires: Instant,
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// The state of the current term. What belongs to an earlier one ends.
+    /// The state for the current term.
     fn comparisons(&mut self) -> &mut Comparisons<C> {
         let (term, state) = (self.engine.term(), self.comparisons.get_or_insert_default());
         if state.term != term {
@@ -79,8 +79,8 @@ impl<C: TypeConfig> Replica<C> {
         match message {
             Some(Compare::Status { number, schema, status }) => {
                 let Some(coordinator) = &mut state.coordinator else { return };
-                if let Some(lacking) = coordinator.on_status(now, from, (number, schema, status)) {
-                    self.send_compare(now, from, Body::Compare(Box::new(lacking)));
+                if let Some(missing) = coordinator.on_status(now, from, (number, schema, status)) {
+                    self.send_compare(now, from, Body::Compare(Box::new(missing)));
                 }
                 return;
             }
@@ -99,7 +99,7 @@ impl<C: TypeConfig> Replica<C> {
             Some(Compare::Verdict { number, has_diverged }) if state.number == number => {
                 self.record_verdict(has_diverged);
             }
-            // A poll, a duplicate, or a message that a later one has overtaken.
+            // A duplicate, or a message that a later one has overtaken.
             Some(Compare::Request { .. } | Compare::Verdict { .. }) | None => {
                 state.job.iter_mut().for_each(|job| job.expires = expires);
             }
@@ -131,9 +131,9 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Runs in every visit, and returns when the next one is due.
+    /// Runs on every visit, and returns when the next visit is due.
     #[inline]
-    pub(super) fn tend_comparisons(&mut self, now: Instant) -> Option<Instant> {
+    pub(super) fn poll_comparisons(&mut self, now: Instant) -> Option<Instant> {
         if !self.comparisons.as_ref()?.is_active() {
             return None;
         }
@@ -143,7 +143,7 @@ impl<C: TypeConfig> Replica<C> {
 
     #[cold]
     fn advance_comparisons(&mut self, now: Instant) {
-        self.tend_job(now);
+        self.poll_job(now);
         // The leader's messages to itself are delivered at once, and may allow the next step.
         loop {
             let out = self.coordinate(now);
@@ -154,7 +154,7 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    fn tend_job(&mut self, now: Instant) {
+    fn poll_job(&mut self, now: Instant) {
         let waker = self.waker.clone();
         let Some(job) = &mut self.comparisons().job else { return };
         let Some(result) = &mut job.result else { return };

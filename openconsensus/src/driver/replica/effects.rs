@@ -19,9 +19,9 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn execute_effects(&mut self, round: &mut Round<C>) {
         self.engine.collect_effects(round.now, &mut round.effects);
         if let Some(write) = round.effects.write.take() {
-            // A node persists its vote before it leads.
+            // A node persists its vote before it leads, so this refreshes the wall-clock time before every leadership.
             if write.hard_state.is_some() {
-                self.read_time_of_day(round);
+                self.read_wall_clock(round);
             }
             self.log.push(write);
         }
@@ -37,17 +37,17 @@ impl<C: TypeConfig> Replica<C> {
             }
         }
         if let Some(apply) = round.effects.apply.take() {
-            let waiting = self.pending.hand_over(apply.range.end);
-            self.machine.push_entries(Committed { apply, waiting });
+            let responders = self.pending.take_before(apply.range.end);
+            self.machine.push_entries(Committed { apply, responders });
         }
         if !round.effects.snapshots.is_empty() {
             for effect in std::mem::take(&mut round.effects.snapshots) {
                 self.execute_snapshot(round, effect);
             }
         }
-        self.stages.look(&mut round.times, round.now, &self.engine);
+        self.stages.observe(&mut round.times, round.now, &self.engine);
         if !round.effects.leadership.is_empty() {
-            self.shared.leadership.tell(std::mem::take(&mut round.effects.leadership));
+            self.shared.leadership.publish_events(std::mem::take(&mut round.effects.leadership));
         }
         self.publisher.is_stale |= round.effects.state_changed;
     }
@@ -57,10 +57,10 @@ impl<C: TypeConfig> Replica<C> {
             if let Body::ChangeResponse { answer: Err(error), .. } = &mut message.body
                 && let ChangeMembershipError::Join(error) = &mut **error
             {
-                explain(error, self.hosted.as_ref().map(|(place, _)| place), &*round.environment);
+                explain(error, self.hosted.as_ref().map(|(context, _)| context), &*round.environment);
             }
-            if let Some((place, _)) = &self.hosted {
-                place.address(*peer, message);
+            if let Some((context, _)) = &self.hosted {
+                context.address(*peer, message);
             }
         }
         // Messages are large, so each is moved only once.
@@ -80,12 +80,12 @@ impl<C: TypeConfig> Replica<C> {
             if let Reply::InitializeFailed(InitializeError::Join(error))
             | Reply::ChangeMembershipFailed(ChangeMembershipError::Join(error)) = &mut reply
             {
-                explain(error, self.hosted.as_ref().map(|(place, _)| place), &*round.environment);
+                explain(error, self.hosted.as_ref().map(|(context, _)| context), &*round.environment);
             }
-            let appended = self.requests.answer(request, reply, now, read_timeout, times);
-            let Some(Appended { first, writers, since }) = appended else { continue };
+            let appended = self.requests.on_reply(request, reply, now, read_timeout, times);
+            let Some(Appended { first, responders, since }) = appended else { continue };
             if self.engine.leading_term() == Some(first.term) {
-                let count = writers.iter().map(|waiting| waiting.count() as u64).sum();
+                let count = responders.iter().map(|responder| responder.count() as u64).sum();
                 self.stages.appended(
                     times,
                     now,
@@ -94,14 +94,14 @@ impl<C: TypeConfig> Replica<C> {
                     count,
                 );
                 self.orphan_writes(now, Some(first.term));
-                self.pending.appended(first, writers);
+                self.pending.appended(first, responders);
             } else {
-                self.pending.appended_elsewhere(first, writers, now + read_timeout);
+                self.pending.appended_elsewhere(first, responders, now + read_timeout);
             }
         }
     }
 
-    /// Starts the outcome timeout for writes that this node appended in another term than `leading`.
+    /// Starts the outcome timeout of the writes that this node appended in a term other than `leading`.
     #[inline]
     pub(super) fn orphan_writes(&mut self, now: Instant, leading: Option<Term>) {
         if self.pending.has_other_than(leading) {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
-use crate::driver::state::event::Item;
+use crate::driver::state::event::Event;
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
@@ -14,16 +14,17 @@ use crate::sync::Reasons;
 use crate::type_config::TypeConfig;
 
 use super::Replica;
-use super::requests::{Asker, Readers};
+use super::requests::{Readers, Requester};
 
-/// The most commands in one batch, so that the first do not wait long for the last.
+/// The most commands in one batch, which bounds the latency that batching adds to the first.
 const COMMANDS_MAX: usize = 4096;
 
-/// How long a commit index may wait for the next append to carry it. On a host, each group's writes are further apart.
+/// How long a commit index may wait to be piggybacked on the next append. On a host, each group's writes are further
+/// apart.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 const HOSTED_COMMIT_DELAY: Duration = Duration::from_millis(20);
 
-/// The readers of one visit: those that need a heartbeat round, and those that accept a lease.
+/// The reads of one visit: ReadIndex reads, then lease reads.
 type Reads<C> = [Option<Readers<C>>; 2];
 
 impl<C: TypeConfig> Replica<C> {
@@ -36,7 +37,7 @@ impl<C: TypeConfig> Replica<C> {
         messages: impl Iterator<Item = Input<C>>,
     ) -> Result<(), Box<Fatal>> {
         if reasons.contains(Reasons::INBOX) {
-            self.shared.inbox.take_now(&mut round.items);
+            self.shared.inbox.take_now(&mut round.events);
             // A lease read may have arrived since the round began, and after the lease expired.
             round.read_clock();
         }
@@ -45,7 +46,7 @@ impl<C: TypeConfig> Replica<C> {
         if let Some((_, presence)) = &mut self.hosted {
             presence.before_visit(now, &mut self.engine);
         }
-        if self.clock_jumps.replace(round.clock_jumps).is_some_and(|told| told != round.clock_jumps) {
+        if self.clock_jumps.replace(round.clock_jumps).is_some_and(|seen| seen != round.clock_jumps) {
             self.engine.step(now, Input::ClockJumped);
         }
         if reasons.contains(Reasons::STORES) {
@@ -53,11 +54,11 @@ impl<C: TypeConfig> Replica<C> {
             let applied = self.machine.poll(&self.waker)?;
             self.completed(round, durable, applied);
         }
-        let reads = (!round.items.is_empty()).then(|| self.accept_items(round));
+        let reads = (!round.events.is_empty()).then(|| self.accept_events(round));
         for message in messages {
             self.receive(now, message);
         }
-        // After the messages, one of which may be the leader's heartbeat.
+        // Fire timers after the messages, one of which may be the leader's heartbeat.
         if is_due {
             self.engine.step(now, Input::Timeout);
         }
@@ -115,48 +116,48 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    fn accept_items(&mut self, round: &mut Round<C>) -> Reads<C> {
+    fn accept_events(&mut self, round: &mut Round<C>) -> Reads<C> {
         let (now, mut reads) = (round.now, Reads::default());
-        let mut items = std::mem::take(&mut round.items);
-        for item in items.drain(..) {
-            match item {
-                Item::Read { reader, by_lease, since } => {
+        let mut events = std::mem::take(&mut round.events);
+        for event in events.drain(..) {
+            match event {
+                Event::Read { reader, by_lease, since } => {
                     debug_assert!(since <= now, "a lease is checked against a time after the read began");
                     let begin = || Readers { readers: Vec::new(), since, by_lease };
                     reads[usize::from(by_lease)].get_or_insert_with(begin).readers.push(reader);
                 }
-                Item::ReadEntry { reader, index } => {
+                Event::ReadEntry { reader, index } => {
                     let timeout = Duration::from_millis(self.engine.config().tuning.read_timeout_ms);
                     self.requests.read_entry(index, now + timeout, reader);
                 }
-                Item::Receive { from, messages, counted } => {
+                Event::Receive { from, messages, counted } => {
                     for message in messages {
                         self.receive(now, Input::Receive { from, message });
                     }
                     drop(counted);
                 }
-                Item::Request(request) => {
+                Event::Request(request) => {
                     let input = self.requests.input(*request);
                     if let Input::Initialize { .. } = input {
-                        self.read_time_of_day(round);
+                        self.read_wall_clock(round);
                     }
                     self.engine.step(now, input);
                 }
-                Item::Schemas(query) => self.query_schemas(round, *query),
-                Item::SchemaReport(report) => self.on_schema_report(now, *report),
-                Item::Compare(call) => self.on_compare_call(*call),
-                Item::Superseded { entry } => self.pending.superseded(entry),
-                Item::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
-                Item::Recall(recall) => self.machine.push(Work::Recall(recall)),
-                Item::Input(input) => self.accept_input(round, *input),
+                Event::Schemas(query) => self.query_schemas(round, *query),
+                Event::SchemaReport(report) => self.on_schema_report(now, *report),
+                Event::Compare(call) => self.on_compare_call(*call),
+                Event::Superseded { entry } => self.pending.superseded(entry),
+                Event::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
+                Event::Recall(recall) => self.machine.push(Work::Recall(recall)),
+                Event::Input(input) => self.accept_input(round, *input),
             }
         }
-        round.items = items;
+        round.events = events;
         reads
     }
 
-    /// The engine needs it before it can become leader.
-    pub(super) fn read_time_of_day(&mut self, round: &Round<C>) {
+    /// Gives the engine the wall-clock time, which it needs before it can become leader.
+    pub(super) fn read_wall_clock(&mut self, round: &Round<C>) {
         let wall = round.environment.wall_clock();
         let at_now = wall.checked_sub(round.environment.now().saturating_duration_since(round.now));
         self.engine.step(round.now, Input::TimeOfDay { time: at_now.unwrap_or(wall).into() });
@@ -175,12 +176,12 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// The network cannot reach a host, and so none of its nodes. A plain node is its own host.
+    /// Reports all members on `host` as unreachable. A standalone node is its own host.
     fn host_unreachable(&mut self, now: Instant, host: C::NodeId) {
         let members = self.engine.membership().nodes().keys().copied();
         let mut peers: Vec<_> = members.filter(|member| C::host(*member) == host).collect();
         if peers.is_empty() {
-            // A removed node is still being told of its removal.
+            // The leader may still be notifying a removed node.
             peers.push(host);
         }
         for peer in peers {
@@ -193,37 +194,38 @@ impl<C: TypeConfig> Replica<C> {
     fn submit_writes(&mut self, now: Instant) {
         let (writes, leads) = (&self.shared.writes, self.engine.leading_term().is_some());
         if !leads && self.engine.is_resting() && writes.has_work(|| false) {
-            // The engine must be awake to know whether it has a leader to forward to.
+            // A quiesced follower must wake to learn whether it has a leader to forward to.
             self.engine.step(now, Input::Wake);
         }
         if self.engine.is_waking() {
-            // Even a `try_write` waits this one round trip.
+            // Waking takes one round trip, for which even a `try_write` waits.
             self.has_writes = true;
             return;
         }
         let hold = self.engine.write_hold();
-        // A forwarded batch is one message.
+        // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
         if hold.is_none()
-            && let Some(Taken { commands, writers, since, is_all }) = writes.take(COMMANDS_MAX, bytes_max)
+            && let Some(Taken { commands, responders, since, is_drained }) =
+                writes.take(COMMANDS_MAX, bytes_max)
         {
-            // Waiting pays only if the next write comes in time, which the previous gap predicts.
+            // Delaying the commit message pays only if another write follows in time. The previous gap predicts that.
             let delay = if self.hosted.is_some() { HOSTED_COMMIT_DELAY } else { COMMIT_DELAY };
             let is_steady = now < std::mem::replace(&mut self.steady_until, now + delay);
             self.engine.delay_commits(if is_steady { delay } else { Duration::ZERO });
-            let request = self.requests.add(Asker::Write(writers, since));
+            let request = self.requests.add(Requester::Write(responders, since));
             self.engine.step(now, Input::Write { request, commands });
-            if is_all {
+            if is_drained {
                 self.has_writes = false;
                 return;
             }
         }
         let limit = self.engine.config().uncommitted_bytes_max;
-        for mut impatient in writes.take_impatient(hold.is_some()) {
-            impatient.fail(&match hold {
+        for mut responder in writes.take_try_writes(hold.is_some()) {
+            responder.fail(&match hold {
                 Some(WriteHold::Transfer | WriteHold::Founding) => WriteError::Transferring,
                 Some(WriteHold::Uncommitted { bytes }) => WriteError::Busy { bytes, limit },
-                None => WriteError::Busy { bytes: writes.under_way(), limit: writes.share() },
+                None => WriteError::Busy { bytes: writes.in_flight(), limit: writes.share() },
             });
         }
         self.has_writes = !writes.is_empty();
@@ -232,7 +234,7 @@ impl<C: TypeConfig> Replica<C> {
     fn submit_reads(&mut self, now: Instant, reads: Reads<C>) {
         for readers in reads.into_iter().flatten() {
             let by_lease = readers.by_lease;
-            let request = self.requests.add(Asker::Read(readers));
+            let request = self.requests.add(Requester::Read(readers));
             self.engine
                 .step(now, if by_lease { Input::ReadByLease { request } } else { Input::Read { request } });
         }

@@ -1,9 +1,9 @@
-//! How a replica reaches its peers.
+//! Resolves the addresses of a replica's peers, and routes messages to them.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::driver::Place;
+use crate::driver::HostContext;
 use crate::driver::monitor::UNREACHABLE_FOR;
 use crate::driver::round::environment::Environment;
 use crate::driver::round::outbox::Outbox;
@@ -18,9 +18,9 @@ use crate::type_config::TypeConfig;
 pub(super) struct Peers<C: TypeConfig> {
     /// The membership at the previous [`update`](Self::update).
     known: MembershipAt<C>,
-    /// The addresses of removed nodes, which are still told of their removal.
+    /// The addresses of removed nodes, which the leader still notifies of their removal.
     removed: BTreeMap<C::NodeId, C::Node>,
-    /// Until when peers count as unreachable.
+    /// The time until which each peer counts as unreachable.
     unreachable: BTreeMap<C::NodeId, Instant>,
 }
 
@@ -40,7 +40,8 @@ impl<C: TypeConfig> Peers<C> {
         message: &Message<C>,
     ) -> &'a mut Vec<Message<C>> {
         let node = self.address(engine, peer).filter(|_| !message.goes_back());
-        // Node 1 has moved while node 3 is down. Node 2's vote must reach it, or no leader can record the new address.
+        // An unreachable peer may have moved, so send a copy on its inbound route. For example, if node 1 moves while
+        // node 3 is down, node 2's vote must reach node 1, or no leader can record the new address.
         if node.is_some() && self.unreachable.get(&peer).is_some_and(|until| now < *until) {
             outbox.batch(C::host(peer), None).push(message.clone());
         }
@@ -66,15 +67,15 @@ impl<C: TypeConfig> Peers<C> {
     }
 }
 
-/// Adds the host's or network's reason to an error about silent nodes, unless the node that contacted them has given one.
+/// Adds the host's or the network's diagnosis to an error about unresponsive nodes, unless it already has a reason.
 pub(super) fn explain<C: TypeConfig>(
     error: &mut JoinError<C>,
-    place: Option<&Place<C>>,
+    context: Option<&HostContext<C>>,
     environment: &dyn Environment<C>,
 ) {
     let JoinError::Silent { nodes, reason: reason @ None } = error else { return };
-    if let Some(place) = place {
-        let (now, monitor) = (environment.now(), lock(&place.common.monitor));
+    if let Some(context) = context {
+        let (now, monitor) = (environment.now(), lock(&context.host_state.monitor));
         let foreign = nodes.iter().find_map(|id| Some((*id, monitor.foreign_deployment(now, C::host(*id))?)));
         if let Some((id, other)) = foreign {
             let local = monitor.identity.deployment;

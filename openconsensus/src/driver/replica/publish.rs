@@ -1,4 +1,4 @@
-//! Puts metrics together, and publishes them: changes of leadership at once, all others at most every few milliseconds.
+//! Assembles and publishes a node's metrics: at once if a [`Summary`] field has changed, otherwise rate-limited.
 
 use std::time::{Duration, Instant};
 
@@ -13,17 +13,17 @@ use crate::type_config::TypeConfig;
 
 use super::Replica;
 
-/// A host publishes the metrics of a busy node on demand, because doing so for every write would take a fifth of its CPU time. Without
-/// demand it publishes them at this age, so that the first reader does not get very old ones.
+/// A host publishes the metrics of a busy node on demand, because doing so for every write would take a fifth of its
+/// CPU time. Without demand it publishes them at this age, which bounds their staleness for the first reader.
 const UNWANTED_AGE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Publisher<C: TypeConfig> {
-    vital: Vital<C>,
-    /// When metrics may be published again.
+    summary: Summary<C>,
+    /// The earliest time at which metrics may be published again.
     not_before: Instant,
     /// When changed metrics are published even without demand.
     not_after: Instant,
-    /// Something has changed since the last publication.
+    /// The state has changed since the last publication.
     pub(super) is_stale: bool,
     /// A reader wants newer metrics.
     pub(super) is_wanted: bool,
@@ -31,9 +31,9 @@ pub(super) struct Publisher<C: TypeConfig> {
     election: Option<Span>,
 }
 
-/// What is published at once when it changes.
+/// The metrics whose changes are published at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Vital<C: TypeConfig> {
+struct Summary<C: TypeConfig> {
     role: RoleName,
     term: Term,
     leader: Option<C::NodeId>,
@@ -43,11 +43,11 @@ struct Vital<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// Publishes changed metrics if the change is vital or they are due.
+    /// Publishes changed metrics if they are due, or if the summary has changed.
     pub(super) fn publish_if_due(&mut self, round: &mut Round<C>) {
-        let Publisher { vital, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
+        let Publisher { summary, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
         let due = if *is_wanted { not_before } else { not_after };
-        if *is_stale && (*due <= round.now || *vital != Vital::of(&self.engine)) {
+        if *is_stale && (*due <= round.now || *summary != Summary::of(&self.engine)) {
             self.publish(round, false);
         }
     }
@@ -61,21 +61,21 @@ impl<C: TypeConfig> Replica<C> {
             metrics.histograms = round.histograms.published();
         }
         let queues = &mut metrics.queues;
-        queues.admitted_bytes = shared.writes.under_way();
-        queues.writers_waiting = shared.writes.waiting();
+        queues.admitted_bytes = shared.writes.in_flight();
+        queues.writers_waiting = shared.writes.blocked_commands();
         queues.received_bytes = shared.received.bytes();
-        (queues.reads_under_way, queues.requests_under_way) = self.requests.under_way();
+        (queues.reads_under_way, queues.requests_under_way) = self.requests.pending_counts();
 
-        let before = std::mem::replace(&mut publisher.vital, Vital::of(engine));
+        let before = std::mem::replace(&mut publisher.summary, Summary::of(engine));
         if before.role != metrics.role {
-            publisher.follow_election(metrics.role, &metrics);
+            publisher.trace_election(metrics.role, &metrics);
         }
-        trace_changes(&before, &publisher.vital, &metrics);
+        trace_changes(&before, &publisher.summary, &metrics);
         shared.watch.publish(metrics);
-        if before != publisher.vital
-            && let Some((place, _)) = &self.hosted
+        if before != publisher.summary
+            && let Some((context, _)) = &self.hosted
         {
-            place.common.watchers.tell(place.group);
+            context.host_state.watchers.notify(context.group);
         }
         (publisher.is_stale, publisher.is_wanted) = (false, shared.watch.is_wanted());
         publisher.not_before = round.now + interval;
@@ -84,10 +84,10 @@ impl<C: TypeConfig> Replica<C> {
 }
 
 impl<C: TypeConfig> Publisher<C> {
-    /// The present metrics of `engine` are published already.
+    /// The caller must have published the current metrics of `engine`.
     pub(super) fn new(now: Instant, engine: &Engine<C>, is_wanted: bool) -> Self {
         Self {
-            vital: Vital::of(engine),
+            summary: Summary::of(engine),
             not_before: now,
             not_after: now,
             is_stale: false,
@@ -96,13 +96,13 @@ impl<C: TypeConfig> Publisher<C> {
         }
     }
 
-    /// When a reader is owed newer metrics.
+    /// When a waiting reader should get newer metrics.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         (self.is_stale && self.is_wanted).then_some(self.not_before)
     }
 
-    /// An election lasts from the first pre-vote until this node leads or follows.
-    fn follow_election(&mut self, role: RoleName, metrics: &RaftMetrics<C>) {
+    /// Maintains the election span, which lasts from the first pre-vote until this node leads or follows.
+    fn trace_election(&mut self, role: RoleName, metrics: &RaftMetrics<C>) {
         let begin =
             || tracing::info_span!("raft.election", node = %metrics.id, term = Empty, outcome = Empty);
         let end = |span: Span, outcome| {
@@ -113,7 +113,7 @@ impl<C: TypeConfig> Publisher<C> {
             RoleName::PreCandidate | RoleName::Candidate => {
                 self.election.get_or_insert_with(begin);
             }
-            // A node alone may be elected within one turn.
+            // A sole voter may be elected within one visit.
             RoleName::Leader => end(self.election.take().unwrap_or_else(begin), "won"),
             RoleName::Follower => {
                 if let Some(span) = self.election.take() {
@@ -124,8 +124,8 @@ impl<C: TypeConfig> Publisher<C> {
     }
 }
 
-impl<C: TypeConfig> Vital<C> {
-    /// Looked at in every turn, so without building all metrics.
+impl<C: TypeConfig> Summary<C> {
+    /// Much cheaper than building all metrics, because it runs on every visit.
     fn of(engine: &Engine<C>) -> Self {
         Self {
             role: engine.role(),
@@ -138,7 +138,7 @@ impl<C: TypeConfig> Vital<C> {
     }
 }
 
-fn trace_changes<C: TypeConfig>(before: &Vital<C>, after: &Vital<C>, metrics: &RaftMetrics<C>) {
+fn trace_changes<C: TypeConfig>(before: &Summary<C>, after: &Summary<C>, metrics: &RaftMetrics<C>) {
     let (node, term) = (metrics.id, metrics.term);
     if before.role != after.role {
         tracing::info!(name: "raft.role", %node, term, from = %before.role, to = %after.role, last = %metrics.last, "role changed");
@@ -157,10 +157,10 @@ fn trace_changes<C: TypeConfig>(before: &Vital<C>, after: &Vital<C>, metrics: &R
         match after.standing {
             Standing::Removed => tracing::warn!(
                 name: "raft.standing", %node, term, from = %before.standing, to = %after.standing,
-                "this node is no member of the cluster any more"
+                "this node was removed from the cluster"
             ),
             Standing::Voter | Standing::Learner | Standing::Outsider => tracing::info!(
-                name: "raft.standing", %node, term, from = %before.standing, to = %after.standing, "standing changed"
+                name: "raft.standing", %node, term, from = %before.standing, to = %after.standing, "membership status changed"
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! Asks the network for the schemas of other nodes, and decides the requests that the leader holds for them.
+//! Queries the schemas of other nodes, and decides the writes and membership changes that the leader holds for them.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -10,7 +10,7 @@ use futures::{FutureExt, select_biased};
 
 use crate::clock::reached;
 use crate::driver::round::Round;
-use crate::driver::state::event::{Item, SchemaQuery, SchemaReport, Schemas};
+use crate::driver::state::event::{Event, SchemaQuery, SchemaReport, Schemas};
 use crate::driver::state::task::supervised;
 use crate::engine::Verdict;
 use crate::error::{ChangeMembershipError, JoinError};
@@ -25,19 +25,19 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn query_schemas(&self, round: &Round<C>, SchemaQuery { candidates, reply }: SchemaQuery<C>) {
         let membership = self.engine.membership();
         let nodes = match candidates {
-            // A mistaken address for a member must not redirect the connection to it.
+            // A wrong address given for an existing member must not redirect the connection to it.
             Some(nodes) => nodes.into_iter().filter(|(id, _)| !membership.is_member(*id)).collect(),
             None => membership.nodes().clone(),
         };
         let schemas = self.schemas_of(round, &nodes);
         round.environment.spawn(Box::pin(supervised(self.shared.clone(), async move {
-            // The caller may have given up.
+            // The caller may have been cancelled.
             let _ = reply.send(schemas.await);
             Ok(())
         })));
     }
 
-    /// Starts the checks that the engine has come to need.
+    /// Starts the checks that the engine has requested.
     #[inline]
     pub(super) fn start_schema_checks(&mut self, round: &Round<C>) {
         if C::SCHEMA.newest() == 1 {
@@ -66,7 +66,8 @@ impl<C: TypeConfig> Replica<C> {
             (!self.records_version()).then(|| self.schemas_of(round, self.engine.membership().nodes()));
         let report = async move {
             let newcomers = newcomers.await;
-            // The replacement of a dead member need not wait for it.
+            // Wait for the members only if the verdict depends on them, so that a dead member does not delay its
+            // replacement.
             let members = match members {
                 Some(members) if rules::first_without(C::SCHEMA.newest(), &newcomers).is_some() => {
                     members.await
@@ -83,17 +84,18 @@ impl<C: TypeConfig> Replica<C> {
             SchemaReport::Members { check, members } => {
                 let is_ready = self.engine.is_ready();
                 self.engine.on_version_applied(now, self.shared.admission.version_in_use());
-                self.engine
-                    .on_members_checked(now, check, &|version| judge_write::<C>(version, &members, is_ready));
+                self.engine.on_members_checked(now, check, &|version| {
+                    write_verdict::<C>(version, &members, is_ready)
+                });
             }
             SchemaReport::Newcomers { check, newcomers, members } => {
-                let verdict = self.judge_join(newcomers, &members);
+                let verdict = self.join_verdict(newcomers, &members);
                 self.engine.on_newcomers_checked(now, check, verdict);
             }
         }
     }
 
-    fn judge_join(
+    fn join_verdict(
         &self,
         mut newcomers: Schemas<C>,
         members: &Schemas<C>,
@@ -103,11 +105,11 @@ impl<C: TypeConfig> Replica<C> {
             newcomers.retain(|_, schema| !schema.as_ref().is_err_and(rules::is_not_exchanged));
         }
         rules::check_newcomers(in_use, &newcomers).map_err(ChangeMembershipError::Join)?;
-        // An entry of an earlier term may have any version.
+        // Until the leader is ready, an unapplied entry of an earlier term may have any version.
         if !self.engine.is_ready() && rules::first_without(C::SCHEMA.newest(), &newcomers).is_some() {
             return Err(ChangeMembershipError::NotReady);
         }
-        // No version is in use that a member lacks.
+        // A version that any member lacks cannot be in use.
         let possible = members.values().flatten().map(Schema::newest).fold(C::SCHEMA.newest(), u32::min);
         match rules::first_without(possible, &newcomers).filter(|_| !self.records_version()) {
             Some((id, schema)) => {
@@ -124,21 +126,22 @@ impl<C: TypeConfig> Replica<C> {
         self.engine.schema_version().max(self.shared.admission.version_in_use())
     }
 
-    /// Whether the state is certain to name its version. That of a split-off group may hold its parent's data without the parent's row.
+    /// Whether the state reliably records its schema version. A split-off group may hold its parent's data without the
+    /// parent's version record.
     fn records_version(&self) -> bool {
-        self.shared.keeps_sessions && !self.engine.membership().is_split_off()
+        self.shared.stores_sessions && !self.engine.membership().is_split_off()
     }
 
     fn report(&self, round: &Round<C>, report: BoxFuture<'static, SchemaReport<C>>) {
         let shared = self.shared.clone();
         round.environment.spawn(Box::pin(supervised(shared.clone(), async move {
             // A closed inbox means that the node is stopping.
-            let _ = shared.inbox.push(Item::SchemaReport(Box::new(report.await)));
+            let _ = shared.inbox.push(Event::SchemaReport(Box::new(report.await)));
             Ok(())
         })));
     }
 
-    /// Resolves within twice the maximum election timeout.
+    /// Queries the schemas of `nodes`. Resolves within twice the maximum election timeout.
     fn schemas_of(
         &self,
         round: &Round<C>,
@@ -164,8 +167,9 @@ impl<C: TypeConfig> Replica<C> {
     }
 }
 
-fn judge_write<C: TypeConfig>(version: u32, members: &Schemas<C>, is_ready: bool) -> Verdict {
-    // A build declares that all members have its oldest version. Only a rejected handshake contradicts that.
+fn write_verdict<C: TypeConfig>(version: u32, members: &Schemas<C>, is_ready: bool) -> Verdict {
+    // By declaring its oldest version, a build asserts that all members support it. Only a rejected handshake
+    // contradicts that.
     let counts = |error: &NetworkError| {
         C::SCHEMA.oldest() < version
             || matches!(error, NetworkError::Refused(_)) && !rules::is_not_exchanged(error)
@@ -176,7 +180,7 @@ fn judge_write<C: TypeConfig>(version: u32, members: &Schemas<C>, is_ready: bool
         Err(reason) if is_ready || rules::first_without(version, members).is_some() => {
             Verdict::Unsupported(reason)
         }
-        // An unreachable member does not hold back a version that turns out to be in use.
+        // The version may turn out to be in use already, and then an unreachable member must not block it.
         Err(_) => Verdict::TooEarly,
     }
 }

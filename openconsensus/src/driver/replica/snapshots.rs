@@ -6,7 +6,7 @@ use futures::channel::oneshot;
 
 use crate::driver::round::Round;
 use crate::driver::snapshot::Transfer;
-use crate::driver::state::event::Item;
+use crate::driver::state::event::Event;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::stores::applier::Work;
 use crate::engine::{Input, SnapshotEffect, SnapshotId};
@@ -21,31 +21,32 @@ impl<C: TypeConfig> Replica<C> {
             SnapshotEffect::Build { id } => Work::BuildSnapshot { id, cancel: self.cancel(id) },
             SnapshotEffect::Send { id, peer, term, recipient } => {
                 let Some(node) = self.peers.address(&self.engine, peer).cloned() else {
-                    // It was never a member.
+                    // The peer has no known address, so it was never a member.
                     let input = Input::SnapshotSent { id, response: None };
-                    let _ = self.shared.inbox.push(Item::input(input));
+                    let _ = self.shared.inbox.push(Event::input(input));
                     return;
                 };
                 let recipient =
-                    self.hosted.as_ref().map_or(recipient, |(place, _)| place.recipient(recipient));
+                    self.hosted.as_ref().map_or(recipient, |(context, _)| context.recipient(recipient));
                 let transfer = Transfer { id, peer, node, term, recipient, cancel: self.cancel(id) };
                 return round.environment.send_snapshot(transfer, &self.shared);
             }
             SnapshotEffect::Install { id, request, snapshot } => {
                 let Some(data) = self.requests.take_stream(request) else {
-                    panic!("the engine installs a snapshot for {request:?}, which did not come with one");
+                    panic!("the engine installs a snapshot for {request:?}, which has no data stream");
                 };
-                let patience = Duration::from_millis(self.engine.config().election_timeout_ms_max());
+                let hung_after = Duration::from_millis(self.engine.config().election_timeout_ms_max());
                 if self.hosted.is_some()
-                    && self.machine.busy_since().is_some_and(|since| since + patience <= round.now)
+                    && self.machine.busy_since().is_some_and(|since| since + hung_after <= round.now)
                 {
-                    // The leader retries later. Waiting would hold a turn that other groups of its host need.
+                    // The state machine appears hung. Fail now and let the leader retry: waiting would hold a send
+                    // permit that other groups on its host need.
                     let error = "the state machine has not returned from an earlier call";
                     tracing::warn!(name: "raft.snapshot.failed", node = %self.shared.id, last = %snapshot.meta.last, error, "snapshot not installed");
                     let _ = self
                         .shared
                         .inbox
-                        .push(Item::input(Input::SnapshotInstalled { id, installed: false }));
+                        .push(Event::input(Input::SnapshotInstalled { id, installed: false }));
                     return;
                 }
                 let (incoming, installing) = Incoming::new(&snapshot, data, round.now);

@@ -1,4 +1,4 @@
-//! How long writes take, stage by stage: one measurement for each batch, which counts as often as it has commands.
+//! Measures write latency by stage. Each batch is timed once and weighted by its number of commands.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -8,21 +8,21 @@ use crate::entry::{Index, LogId, Term};
 use crate::metrics::{Recorder, record};
 use crate::type_config::TypeConfig;
 
-/// Batches between this leader's append and their responses. They are timed by the worker's rounds.
+/// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's rounds.
 #[derive(Default)]
 pub(super) struct Stages {
-    /// In the order of their entries, all of one term.
+    /// In log order, all of one term.
     batches: VecDeque<Batch>,
-    /// So many of them, from the first one on, are durable here.
+    /// How many batches at the front are durable on this node.
     stable: usize,
-    /// So many of them, from the first one on, are committed.
+    /// How many batches at the front are committed.
     committed: usize,
 }
 
 struct Batch {
     last: LogId,
     commands: u64,
-    asked: Instant,
+    queued: Instant,
     appended: Instant,
     committed: Instant,
 }
@@ -32,27 +32,27 @@ impl Stages {
         self.batches.shrink_to_fit();
     }
 
-    /// Commands that were asked for at `asked`, or soon after it, were appended up to `last`.
+    /// Records a batch that ends at `last`, whose first command was queued at `queued`.
     pub(super) fn appended(
         &mut self,
         times: &mut Recorder,
         now: Instant,
-        asked: Instant,
+        queued: Instant,
         last: LogId,
         commands: u64,
     ) {
-        record(&mut times.queued, asked, now, commands);
-        self.batches.push_back(Batch { last, commands, asked, appended: now, committed: now });
+        record(&mut times.queued, queued, now, commands);
+        self.batches.push_back(Batch { last, commands, queued, appended: now, committed: now });
     }
 
-    /// What `engine` has come to in this turn.
-    pub(super) fn look<C: TypeConfig>(&mut self, times: &mut Recorder, now: Instant, engine: &Engine<C>) {
+    /// Records the batches that have become durable or committed.
+    pub(super) fn observe<C: TypeConfig>(&mut self, times: &mut Recorder, now: Instant, engine: &Engine<C>) {
         if !self.batches.is_empty() {
-            self.come_to(times, now, engine.leading_term(), engine.stable(), engine.committed());
+            self.advance(times, now, engine.leading_term(), engine.stable(), engine.committed());
         }
     }
 
-    fn come_to(
+    fn advance(
         &mut self,
         times: &mut Recorder,
         now: Instant,
@@ -60,7 +60,7 @@ impl Stages {
         stable: Index,
         committed: Index,
     ) {
-        // What becomes of the writes of an earlier leadership is not up to this node.
+        // Stop measuring once the leadership ends: the remaining stages depend on another leader.
         if self.batches.front().is_some_and(|batch| Some(batch.last.term) != leading) {
             *self = Self::default();
             return;
@@ -80,15 +80,15 @@ impl Stages {
         }
     }
 
-    /// The state machine has applied the entries up to `last`.
+    /// Records the batches that are applied up to `last`.
     pub(super) fn applied(&mut self, times: &mut Recorder, now: Instant, last: LogId) {
-        // Only what is committed and durable here is applied, and that was seen in an earlier turn.
+        // An entry is applied only once it is committed and durable here, which an earlier `observe` has recorded.
         while 0 < self.committed.min(self.stable)
             && let Some(batch) = self.batches.front()
             && batch.last.index <= last.index
         {
             record(&mut times.applied, batch.committed, now, batch.commands);
-            record(&mut times.whole, batch.asked, now, batch.commands);
+            record(&mut times.whole, batch.queued, now, batch.commands);
             self.batches.pop_front();
             self.stable -= 1;
             self.committed -= 1;
@@ -109,15 +109,15 @@ mod tests {
     }
 
     #[test]
-    fn each_stage_is_counted_once_for_each_command_when_the_last_of_the_batch_has_come_through() {
+    fn stages_are_timed_per_batch_and_weighted_by_commands() {
         let start = start();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let (mut stages, mut times) = (Stages::default(), Recorder::default());
         stages.appended(&mut times, at(2), at(1), LogId::new(3, 10), 5);
         stages.appended(&mut times, at(4), at(3), LogId::new(3, 12), 2);
-        stages.come_to(&mut times, at(7), Some(3), 9, 11);
-        stages.come_to(&mut times, at(10), Some(3), 12, 11);
-        stages.come_to(&mut times, at(12), Some(3), 12, 20);
+        stages.advance(&mut times, at(7), Some(3), 9, 11);
+        stages.advance(&mut times, at(10), Some(3), 12, 11);
+        stages.advance(&mut times, at(12), Some(3), 12, 20);
         assert_eq!(ms(&times.queued), (7, 5 + 2));
         assert_eq!(ms(&times.stable), (7, 5 * 8 + 2 * 6));
         assert_eq!(ms(&times.committed), (7, 5 * 5 + 2 * 8));
@@ -130,16 +130,16 @@ mod tests {
     }
 
     #[test]
-    fn writes_of_a_lost_leadership_are_not_counted_any_further() {
+    fn losing_leadership_stops_the_measurement() {
         for leading in [None, Some(4)] {
             let (mut stages, mut times, now) = (Stages::default(), Recorder::default(), start());
             stages.appended(&mut times, now, now, LogId::new(3, 10), 1);
-            stages.come_to(&mut times, now, Some(3), 10, 9);
-            stages.come_to(&mut times, now, leading, 10, 10);
+            stages.advance(&mut times, now, Some(3), 10, 9);
+            stages.advance(&mut times, now, leading, 10, 10);
             stages.applied(&mut times, now, LogId::new(3, 10));
             assert_eq!((times.stable.count(), times.committed.count(), times.whole.count()), (1, 0, 0));
             stages.appended(&mut times, now, now, LogId::new(4, 11), 1);
-            stages.come_to(&mut times, now, Some(4), 11, 11);
+            stages.advance(&mut times, now, Some(4), 11, 11);
             assert_eq!(times.committed.count(), 1);
         }
     }

@@ -1,54 +1,56 @@
-//! Notices that the clock has stopped for a while, by comparing it with the time of day.
+//! Detects that the monotonic clock has stopped, for example in a suspended machine, by comparing it with the wall
+//! clock.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::config::ValidConfig;
 
-/// Compares how far both clocks have come since some time ago: at least as long ago as the longest lease, so that many
-/// short stops are noticed as one long stop is, and at most about twice as long, so that a time of day that is slowly
-/// corrected is not taken for a stop.
+/// Compares the time elapsed on both clocks over a window of about one to two maximum lease durations. The window is
+/// long enough for many short stops to add up, and short enough that slewing of the wall clock does not count as a
+/// stop.
 pub(super) struct ClockWatch {
     lease: Duration,
     allowance: Duration,
-    /// What is compared with, and what will be when it is older than a lease.
-    sights: Option<[Sight; 2]>,
+    /// The start of the window, and the sample that replaces it once that is a lease old.
+    samples: Option<[Sample; 2]>,
 }
 
-/// Both clocks at one time.
+/// A reading of both clocks.
 #[derive(Clone, Copy)]
-struct Sight {
+struct Sample {
     now: Instant,
     wall: SystemTime,
 }
 
 impl ClockWatch {
-    /// `None` without leases.
+    /// Returns `None` if leases are disabled.
     pub(super) fn of(config: &ValidConfig) -> Option<Self> {
         config.lease_clock_drift_ppm_max?;
         let lease = Duration::from_millis(config.election_timeout_ms);
-        Some(Self { lease, allowance: config.clock_stop_allowance(), sights: None })
+        Some(Self { lease, allowance: config.clock_stop_allowance(), samples: None })
     }
 
-    /// Whether the clocks disagree. `wall` was read behind `now`: a stop between the two shows in it.
+    /// Whether the clocks disagree by more than the allowance. Read `wall` after `now`, so that it includes a stop
+    /// between the two readings.
     pub(super) fn has_jumped(&mut self, now: Instant, wall: SystemTime) -> bool {
-        let sight = Sight { now, wall };
-        let Some([first, second]) = self.sights else {
-            self.sights = Some([sight; 2]);
+        let sample = Sample { now, wall };
+        let Some([first, second]) = self.samples else {
+            self.samples = Some([sample; 2]);
             return false;
         };
-        if self.allowance < disagreement(first, sight) {
-            self.sights = Some([sight; 2]);
+        if self.allowance < skew(first, sample) {
+            self.samples = Some([sample; 2]);
             return true;
         }
         if self.lease <= now.saturating_duration_since(second.now) {
-            self.sights = Some([second, sight]);
+            self.samples = Some([second, sample]);
         }
         false
     }
 }
 
-/// By how much more or less time has passed on one clock than on the other.
-fn disagreement(from: Sight, to: Sight) -> Duration {
+/// The absolute difference between the times elapsed on the two clocks.
+fn skew(from: Sample, to: Sample) -> Duration {
     let passed = to.now.saturating_duration_since(from.now);
     match to.wall.duration_since(from.wall) {
         Ok(wall) => wall.abs_diff(passed),
@@ -62,58 +64,57 @@ mod tests {
     use crate::Config;
     use crate::testing::start;
 
-    /// With leases of 160 ms, so that a stop of 10 ms may go unnoticed.
+    /// Leases last 160 ms, so a stop of up to 10 ms is tolerated.
     fn watch() -> ClockWatch {
         let config =
             Config { election_timeout_ms: 160, lease_clock_drift_ppm_max: Some(1000), ..Config::default() };
         ClockWatch::of(&config.validate().unwrap()).unwrap()
     }
 
-    /// Looks at the clock and the time of day, each so many ms after the start.
-    fn look(watch: &mut ClockWatch, start: Instant, now_ms: u64, wall_ms: u64) -> bool {
+    /// Feeds in one reading of each clock, in milliseconds since the start.
+    fn jumped(watch: &mut ClockWatch, start: Instant, now_ms: u64, wall_ms: u64) -> bool {
         let wall = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000) + Duration::from_millis(wall_ms);
         watch.has_jumped(start + Duration::from_millis(now_ms), wall)
     }
 
     #[test]
-    fn without_leases_nobody_looks() {
+    fn disabled_without_leases() {
         assert!(ClockWatch::of(&ValidConfig::default()).is_none());
     }
 
     #[test]
-    fn a_stop_a_step_ahead_and_a_step_back_are_noticed_once() {
+    fn each_stop_or_step_is_reported_once() {
         let (mut watch, start) = (watch(), start());
-        assert!(!look(&mut watch, start, 0, 0));
-        assert!(!look(&mut watch, start, 1000, 1010), "as long may go unnoticed");
-        assert!(look(&mut watch, start, 1030, 1241), "the machine was suspended for 200 ms");
-        assert!(!look(&mut watch, start, 1060, 1271));
-        assert!(look(&mut watch, start, 1061, 272), "the time of day was set back");
-        assert!(!look(&mut watch, start, 1062, 273));
-        assert!(look(&mut watch, start, 1073, 273), "the clock was ahead of the time of day");
+        assert!(!jumped(&mut watch, start, 0, 0));
+        assert!(!jumped(&mut watch, start, 1000, 1010), "10 ms is within the allowance");
+        assert!(jumped(&mut watch, start, 1030, 1241), "the machine was suspended for 200 ms");
+        assert!(!jumped(&mut watch, start, 1060, 1271));
+        assert!(jumped(&mut watch, start, 1061, 272), "the wall clock was set back");
+        assert!(!jumped(&mut watch, start, 1062, 273));
+        assert!(jumped(&mut watch, start, 1073, 273), "the monotonic clock ran ahead");
     }
 
-    /// A watch that looked only at what has passed since the last look would not notice a machine that is stopped for
-    /// a little between every two looks.
+    /// Comparing only consecutive samples would miss a machine that stops briefly between each two.
     #[test]
-    fn many_short_stops_are_noticed_as_one_long_one_is() {
+    fn short_stops_add_up() {
         let (mut watch, start) = (watch(), start());
         let mut stopped_ms = 0;
-        for turn in 0_u64..10 {
-            let has_jumped = look(&mut watch, start, 20 * turn, 23 * turn);
-            stopped_ms = 3 * turn;
+        for step in 0_u64..10 {
+            let has_jumped = jumped(&mut watch, start, 20 * step, 23 * step);
+            stopped_ms = 3 * step;
             if has_jumped {
                 break;
             }
         }
-        assert_eq!(stopped_ms, 12, "more than 10 ms were missing");
+        assert_eq!(stopped_ms, 12, "detected as soon as the total exceeds 10 ms");
     }
 
-    /// The kernel corrects the time of day by a few parts in ten thousand; over hours that comes to seconds.
+    /// The kernel slews the wall clock by up to 500 ppm, which adds up to seconds within hours.
     #[test]
-    fn a_time_of_day_that_is_slowly_corrected_is_no_stop() {
+    fn wall_clock_slew_is_not_a_stop() {
         let (mut watch, start) = (watch(), start());
-        for turn in 0_u64..100_000 {
-            assert!(!look(&mut watch, start, 50 * turn, 50 * turn + turn / 40), "turn {turn}");
+        for step in 0_u64..100_000 {
+            assert!(!jumped(&mut watch, start, 50 * step, 50 * step + step / 40), "turn {step}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that have arrived and that no engine has seen: how much memory they take, on a node or a whole host.
+//! Receive-side backpressure: tracks the memory of messages that have arrived but not yet reached an engine.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -6,14 +6,14 @@ use std::task::{Context, Poll, Waker};
 
 use crate::sync::lock;
 
-/// The bytes of messages that have arrived and that the engine has not seen, and the tasks of the network that wait until there
-/// are fewer.
+/// The total size of the unprocessed messages of a node or host, and the network tasks that wait for it to fall within
+/// the limit.
 pub(crate) struct Backlog {
     bytes_max: AtomicU64,
     state: Mutex<(u64, Vec<Waker>)>,
 }
 
-/// A part of a [`Backlog`], until it is dropped.
+/// Counts some bytes against a [`Backlog`] until it is dropped.
 pub(crate) struct Counted {
     backlog: Arc<Backlog>,
     bytes: u64,
@@ -33,14 +33,14 @@ impl Backlog {
         Counted { backlog: self.clone(), bytes }
     }
 
-    /// Ready when there is room.
-    pub(crate) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
-        let (bytes, waiting) = &mut *lock(&self.state);
+    /// Ready when the backlog is within its limit.
+    pub(crate) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
+        let (bytes, wakers) = &mut *lock(&self.state);
         if *bytes <= self.bytes_max.load(Ordering::Relaxed) {
             return Poll::Ready(());
         }
-        if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-            waiting.push(cx.waker().clone());
+        if !wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+            wakers.push(cx.waker().clone());
         }
         Poll::Pending
     }
@@ -52,10 +52,10 @@ impl Backlog {
     fn remove(&self, bytes: u64) {
         let mut state = lock(&self.state);
         state.0 -= bytes;
-        let has_room = state.0 <= self.bytes_max.load(Ordering::Relaxed);
-        let waiting = if has_room { std::mem::take(&mut state.1) } else { Vec::new() };
+        let has_capacity = state.0 <= self.bytes_max.load(Ordering::Relaxed);
+        let wakers = if has_capacity { std::mem::take(&mut state.1) } else { Vec::new() };
         drop(state);
-        waiting.into_iter().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -69,15 +69,15 @@ impl Drop for Counted {
 mod tests {
     use super::*;
 
-    /// A network that does something else beside, and so asks again and again.
+    /// A network task that also does other work polls many times before there is capacity.
     #[test]
-    fn who_waits_for_room_is_remembered_once_however_often_it_asks() {
+    fn repeated_polls_register_one_waker() {
         let backlog = Arc::new(Backlog::new(1));
         let counted = backlog.count(2);
         let cx = Context::from_waker(futures::task::noop_waker_ref());
-        assert!((0..9).all(|_| backlog.poll_room(&cx).is_pending()));
+        assert!((0..9).all(|_| backlog.poll_capacity(&cx).is_pending()));
         assert_eq!(lock(&backlog.state).1.len(), 1);
         drop(counted);
-        assert!(backlog.poll_room(&cx).is_ready());
+        assert!(backlog.poll_capacity(&cx).is_ready());
     }
 }

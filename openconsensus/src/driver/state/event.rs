@@ -1,4 +1,4 @@
-//! What a node's handles and tasks send to its worker, except writes.
+//! The events that a node's handles and tasks send to its worker. Writes use the write queue instead.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,58 +20,57 @@ use crate::type_config::TypeConfig;
 
 use super::backlog::Counted;
 
-/// Something for the worker.
-pub(crate) enum Item<C: TypeConfig> {
-    /// A client wants to read.
+/// An event in a node's inbox.
+pub(crate) enum Event<C: TypeConfig> {
+    /// A linearizable read.
     Read {
         reader: Reader<C>,
-        /// It takes a lease for proof.
+        /// The client accepts a lease read.
         by_lease: bool,
-        /// When it has asked.
+        /// When the client issued the read.
         since: Instant,
     },
-    /// A client wants to read a state that has this entry.
+    /// A read that waits until `index` is applied.
     ReadEntry { reader: Reader<C>, index: Index },
-    /// Messages of a peer, which count until the engine has seen them.
+    /// Messages from a peer. They count against the backlog until the engine has processed them.
     Receive { from: C::NodeId, messages: Vec<Message<C>>, counted: Counted },
-    /// A request that is rare: boxed, so that the others are small.
+    /// A request that expects a reply from the engine. Rare variants are boxed to keep the enum small.
     Request(Box<Request<C>>),
-    /// Another entry than this one, for which somebody waits, was applied at its index.
+    /// A client was waiting for `entry`, but a different entry was applied at its index.
     Superseded { entry: LogId },
-    /// Somebody wants the current snapshot.
+    /// Opens the current snapshot, for a transfer or a backup.
     OpenSnapshot(SnapshotReader<C>),
-    /// The handle wants the schemas of other nodes.
+    /// Queries the schemas of other nodes for a handle.
     Schemas(Box<SchemaQuery<C>>),
-    /// The schemas that the leader has asked for.
+    /// The result of one of the leader's schema checks.
     SchemaReport(Box<SchemaReport<C>>),
-    /// The handle wants the responses of earlier session writes.
+    /// Looks up the responses of earlier session writes.
     Recall(Recall<C>),
-    /// A caller wants the replicas compared.
+    /// Starts or joins a replica comparison.
     Compare(Box<CompareCall<C>>),
-    /// Something for the engine.
+    /// An engine input that expects no reply.
     Input(Box<Input<C>>),
 }
 
-impl<C: TypeConfig> Item<C> {
-    /// Boxed, because these are rare: the others stay small.
+impl<C: TypeConfig> Event<C> {
     pub(crate) fn input(input: Input<C>) -> Self {
         Self::Input(Box::new(input))
     }
 }
 
-/// Waits for leave to read. It is dropped without an answer only when the node stops.
+/// Responds to a read with the applied index. It is dropped unused only if the node stops.
 pub(crate) type Reader<C> = oneshot::Sender<Result<Index, ReadError<C>>>;
 
-/// Waits for the current snapshot. It is dropped without an answer only when the node stops.
+/// Responds with the current snapshot. It is dropped unused only if the node stops.
 pub(crate) type SnapshotReader<C> = oneshot::Sender<io::Result<Snapshot<C>>>;
 
-/// What an operator or a peer asks for.
+/// An administrative request, or a leader's request to install a snapshot.
 pub(crate) struct Request<C: TypeConfig> {
-    /// An input with a request, which gets its name from the worker.
+    /// The worker fills in its request id.
     pub(crate) input: Input<C>,
-    /// What comes with a snapshot. It stays here until the engine wants it to be installed.
+    /// The snapshot's data, which the worker holds until the engine decides to install it.
     pub(crate) data: Option<SnapshotStream>,
-    /// Dropped without an answer only when the node stops.
+    /// Dropped unused only if the node stops.
     pub(crate) reply: oneshot::Sender<Reply<C>>,
 }
 
@@ -101,7 +100,7 @@ pub(crate) enum SchemaReport<C: TypeConfig> {
 
 /// A call of `compare_replicas`.
 pub(crate) struct CompareCall<C: TypeConfig> {
-    /// `None` for a timeout that never ends.
+    /// `None` if the timeout is too long to represent.
     pub(crate) deadline: Option<Instant>,
     pub(crate) reply: oneshot::Sender<Result<Comparison<C>, CompareError<C>>>,
 }

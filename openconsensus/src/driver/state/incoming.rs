@@ -1,4 +1,5 @@
-//! A snapshot that arrives: one stream for the state machine, however often the connection breaks.
+//! The receiving side of a snapshot transfer. The state machine reads one continuous stream, however often the leader
+//! reconnects.
 
 use std::future::poll_fn;
 use std::hash::Hasher;
@@ -22,35 +23,36 @@ use crate::type_config::TypeConfig;
 use super::integrity::{Checksum, checked};
 use super::shared::Shared;
 
-/// The transfer that brings a snapshot, from the moment in which it is to be installed until it is, or cannot be.
+/// An incoming transfer. It exists from the engine's decision to install the snapshot until the install succeeds or
+/// fails.
 pub(crate) struct Incoming<C: TypeConfig> {
     term: Term,
     leader: C::NodeId,
-    /// Which bytes came first. It names the transfer.
+    /// The first part, which carries the transfer id. Id 0 means that the transfer cannot be resumed.
     first: SnapshotPart,
     state: Mutex<State>,
     installing: Tasks,
 }
 
 struct State {
-    /// Brings what comes next. `None` after a break, until the leader has made another connection.
+    /// The stream of the current part. `None` from a disconnect until the leader resumes.
     data: Option<SnapshotStream>,
-    /// Dropped when `data` is replaced.
+    /// Dropped when `data` is replaced, which completes the call that delivered it.
     replaced: Option<oneshot::Sender<()>>,
-    /// When the leader last began something.
-    heard: Instant,
+    /// When the leader last started a part or probed the offset.
+    last_contact: Instant,
     reader: Option<Waker>,
-    /// What the state machine has got.
+    /// The bytes passed to the state machine so far.
     bytes: u64,
     checksum: Checksum,
-    /// Other snapshots are installed first.
-    waits: bool,
-    /// The stream of the state machine has ended in an error.
+    /// The install is queued until other snapshots have been installed.
+    is_queued: bool,
+    /// The state machine's stream has ended with an error.
     has_failed: bool,
 }
 
 impl<C: TypeConfig> Incoming<C> {
-    /// Comes with a guard for as long as the snapshot is being installed.
+    /// Also returns a guard, which the installer holds until the install has ended.
     pub(crate) fn new(
         snapshot: &InstallSnapshot<C>,
         data: SnapshotStream,
@@ -60,11 +62,11 @@ impl<C: TypeConfig> Incoming<C> {
         let state = State {
             data: Some(data),
             replaced: None,
-            heard: now,
+            last_contact: now,
             reader: None,
             bytes: 0,
             checksum: Checksum::new(),
-            waits: false,
+            is_queued: false,
             has_failed: false,
         };
         let InstallSnapshot { term, leader, part: first, .. } = *snapshot;
@@ -72,16 +74,17 @@ impl<C: TypeConfig> Incoming<C> {
     }
 
     /// Whether `request` belongs to this transfer.
-    pub(crate) fn is_meant(&self, request: &InstallSnapshot<C>) -> bool {
-        let name = (request.term, request.leader, request.part.transfer);
-        self.first.transfer != 0 && (self.term, self.leader, self.first.transfer) == name
+    pub(crate) fn matches(&self, request: &InstallSnapshot<C>) -> bool {
+        let id = (request.term, request.leader, request.part.transfer);
+        self.first.transfer != 0 && (self.term, self.leader, self.first.transfer) == id
     }
 
-    /// The leader goes on with the transfer, or asks about it. Resolves with what to tell it, or with `None` when the installation is over: the
-    /// engine knows what came of it.
+    /// Handles a resumed part or an offset probe. Resolves with the progress to report to the leader, or with `None`
+    /// once the install has ended, in which case the engine has the result.
     ///
-    /// Whoever asks has given up what it sent before, so nothing more of that is taken: what is said here stays true until the
-    /// next part comes. A part that does not begin there is late, and is not read.
+    /// A probe means that the leader has abandoned the previous part, so its stream is dropped. The reported offset
+    /// therefore stays valid until the next part arrives. A part that starts at any other offset is stale and is not
+    /// read.
     pub(crate) async fn receive(
         &self,
         now: Instant,
@@ -90,12 +93,12 @@ impl<C: TypeConfig> Incoming<C> {
     ) -> Option<ReceivedSnapshot> {
         let replaced = {
             let mut state = lock(&self.state);
-            state.heard = now;
-            let fits = !part.is_question && part.start == state.bytes;
-            if part.is_question || fits {
+            state.last_contact = now;
+            let is_next = !part.is_question && part.start == state.bytes;
+            if part.is_question || is_next {
                 (state.data, state.replaced) = (None, None);
             }
-            if !fits {
+            if !is_next {
                 return Some(state.received());
             }
             let (sender, replaced) = oneshot::channel::<()>();
@@ -105,14 +108,15 @@ impl<C: TypeConfig> Incoming<C> {
         };
         select_biased! {
             () = self.installing.ended().fuse() => None,
-            // It was dropped.
+            // A later part or probe has replaced this one.
             _ = replaced.fuse() => Some(lock(&self.state).received()),
         }
     }
 
-    /// Whether other snapshots are installed first. The leader waits for those indefinitely, but not for a hung state machine.
-    pub(crate) fn set_waiting(&self, waits: bool) {
-        lock(&self.state).waits = waits;
+    /// Records whether the install is queued. The leader waits indefinitely for a queued install, but not for a hung
+    /// state machine.
+    pub(crate) fn set_queued(&self, is_queued: bool) {
+        lock(&self.state).is_queued = is_queued;
     }
 
     /// How many bytes the state machine has read.
@@ -125,8 +129,8 @@ impl<C: TypeConfig> Incoming<C> {
         lock(&self.state).has_failed
     }
 
-    /// All bytes, for the state machine. Ends in an error also when they are more or fewer than were announced, when nothing has come from the
-    /// leader for `snapshot_progress_timeout_ms` while the state machine waited for it, and when `cancel` resolves.
+    /// The whole snapshot, for the state machine. The stream fails if its length differs from `size_bytes`, if `cancel`
+    /// resolves, or if the state machine has waited `snapshot_progress_timeout_ms` without hearing from the leader.
     pub(crate) fn stream(
         self: &Arc<Self>,
         size_bytes: Option<u64>,
@@ -138,17 +142,17 @@ impl<C: TypeConfig> Incoming<C> {
         let data = try_unfold(begin, move |(this, shared, mut cancel)| async move {
             let chunk = select_biased! {
                 _ = (&mut cancel).fuse() => {
-                    return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the transfer was given up"));
+                    return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the transfer was cancelled"));
                 }
                 chunk = poll_fn(|cx| lock(&this.state).poll_chunk(this.first, cx)).fuse() => chunk?,
-                reason = this.no_more(&shared, timeout).fuse() => {
+                reason = this.timed_out(&shared, timeout).fuse() => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
                 }
             };
             if let Some(chunk) = &chunk {
                 let clock = &shared.clock;
                 let now = clock.now();
-                let at = shared.traffic.pass(now, chunk.len(), &shared.config().tuning);
+                let at = shared.throttle.reserve(now, chunk.len(), &shared.config().tuning);
                 if now < at {
                     reached(&**clock, at).await;
                 }
@@ -160,31 +164,31 @@ impl<C: TypeConfig> Incoming<C> {
         snapshot_stream(data.inspect_err(move |_| lock(&this.state).has_failed = true))
     }
 
-    /// Resolves when the leader has done nothing for too long, or the connection has broken and another leader has come. Time that the
-    /// state machine spends on its own disk does not count.
-    async fn no_more(&self, shared: &Shared<C>, timeout: Duration) -> String {
+    /// Resolves with a reason once the leader has been silent for `timeout`, or the connection is broken and the term
+    /// has changed. Time that the state machine spends on its own I/O does not count.
+    async fn timed_out(&self, shared: &Shared<C>, timeout: Duration) -> String {
         let clock = &*shared.clock;
         let began = clock.now();
         loop {
-            let (heard, is_broken) = {
+            let (last_contact, is_broken) = {
                 let state = lock(&self.state);
-                (state.heard.max(began), state.data.is_none())
+                (state.last_contact.max(began), state.data.is_none())
             };
             if is_broken && shared.watch.latest().term != self.term {
                 return "the transfer was interrupted, and its leader was replaced".into();
             }
             let now = clock.now();
-            if heard + timeout <= now {
-                return format!("no bytes of the snapshot came for {} ms", timeout.as_millis());
+            if last_contact + timeout <= now {
+                return format!("received no snapshot data for {} ms", timeout.as_millis());
             }
-            reached(clock, (heard + timeout).min(now + timeout / 10)).await;
+            reached(clock, (last_contact + timeout).min(now + timeout / 10)).await;
         }
     }
 }
 
 impl State {
     fn received(&self) -> ReceivedSnapshot {
-        ReceivedSnapshot { bytes: self.bytes, checksum: self.checksum.finish(), waits: self.waits }
+        ReceivedSnapshot { bytes: self.bytes, checksum: self.checksum.finish(), waits: self.is_queued }
     }
 
     fn poll_chunk(&mut self, first: SnapshotPart, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
@@ -196,7 +200,7 @@ impl State {
                 self.bytes += chunk.len() as u64;
                 self.checksum.write(chunk);
             }
-            // Only the connection has broken.
+            // A broken connection is not an error yet: the leader may resume.
             Err(error) if first.transfer != 0 && error.kind() != io::ErrorKind::InvalidData => {
                 self.data = None;
                 return Poll::Pending;
@@ -222,7 +226,7 @@ mod tests {
     use crate::runtime::AsyncRuntime;
     use crate::testing::U64;
 
-    fn announced(
+    fn install_request(
         leader: u64,
         term: Term,
         part: SnapshotPart,
@@ -233,34 +237,34 @@ mod tests {
         InstallSnapshot { recipient: Recipient::default(), term, leader, meta, part }
     }
 
-    struct World {
+    struct Fixture {
         incoming: Arc<Incoming<U64>>,
         stream: SnapshotStream,
         runtime: FakeRuntime,
         _installing: TaskGuard,
     }
 
-    impl World {
-        /// A snapshot that comes in a transfer of this name, and what gives it up.
+    impl Fixture {
+        /// Starts a transfer with this id. Dropping the returned sender cancels it.
         fn new(transfer: u64, data: SnapshotStream, size_bytes: Option<u64>) -> (Self, oneshot::Sender<()>) {
             let runtime = FakeRuntime::new();
             let tuning = Tuning { snapshot_progress_timeout_ms: 100, ..Tuning::default() };
             let (shared, _) = shared(&runtime, Config { tuning, ..Config::default() });
             let part = SnapshotPart { transfer, ..SnapshotPart::default() };
-            let snapshot = announced(2, 0, part, size_bytes);
+            let snapshot = install_request(2, 0, part, size_bytes);
             let (incoming, _installing) = Incoming::new(&snapshot, data, AsyncRuntime::now(&runtime));
             let (cancel, cancelled) = oneshot::channel();
             let stream = incoming.stream(size_bytes, shared, cancelled);
             (Self { incoming, stream, runtime, _installing }, cancel)
         }
 
-        /// What the state machine gets now.
+        /// Polls the state machine's stream once.
         fn next(&mut self) -> Option<Option<Result<Bytes, io::ErrorKind>>> {
             let next = self.stream.next().now_or_never()?;
             Some(next.map(|chunk| chunk.map_err(|error| error.kind())))
         }
 
-        /// The leader goes on at `start`, or asks.
+        /// Resumes at `start`, or probes the offset if that is `None`.
         fn receive(
             &self,
             start: Option<u64>,
@@ -277,79 +281,82 @@ mod tests {
         snapshot_stream(stream::iter(chunks))
     }
 
-    /// Brings this, and then the connection breaks, or falls silent.
-    fn cut(texts: &[&'static str]) -> SnapshotStream {
+    /// Yields `texts`, then a connection error.
+    fn disconnecting(texts: &[&'static str]) -> SnapshotStream {
         snapshot_stream(chunks(texts).chain(stream::iter([Err(io::ErrorKind::ConnectionReset.into())])))
     }
 
-    fn silent(texts: &[&'static str]) -> SnapshotStream {
+    fn stalling(texts: &[&'static str]) -> SnapshotStream {
         snapshot_stream(chunks(texts).chain(stream::pending()))
     }
 
     #[test]
-    fn a_stream_that_is_whole_passes_and_one_of_the_wrong_size_ends_in_an_error() {
+    fn stream_fails_unless_size_matches() {
         let cases: [(&[&str], _); 3] = [
             (&["ab", "c"], None),
             (&["ab"], Some(io::ErrorKind::UnexpectedEof)),
             (&["ab", "cd"], Some(io::ErrorKind::InvalidData)),
         ];
         for (texts, error) in cases {
-            let (world, _cancel) = World::new(7, chunks(texts), Some(3));
-            let pieces: Vec<_> = block_on(world.stream.collect());
+            let (fixture, _cancel) = Fixture::new(7, chunks(texts), Some(3));
+            let pieces: Vec<_> = block_on(fixture.stream.collect());
             let last = pieces.last().unwrap().as_ref();
             assert_eq!((pieces.len(), last.err().map(io::Error::kind)), (2, error));
-            assert_eq!(world.incoming.has_failed(), error.is_some());
+            assert_eq!(fixture.incoming.has_failed(), error.is_some());
         }
     }
 
     #[test]
-    fn a_stream_that_stalls_or_is_given_up_ends_in_an_error() {
-        let (mut world, _cancel) = World::new(7, silent(&[]), None);
-        assert_eq!(world.next(), None);
-        world.runtime.advance(Duration::from_millis(99));
-        assert_eq!(world.next(), None);
-        world.runtime.advance(Duration::from_millis(1));
-        assert_eq!(world.next(), Some(Some(Err(io::ErrorKind::TimedOut))));
-        assert!(world.incoming.has_failed());
-        assert_eq!(world.next(), Some(None));
+    fn stalled_or_cancelled_stream_fails() {
+        let (mut fixture, _cancel) = Fixture::new(7, stalling(&[]), None);
+        assert_eq!(fixture.next(), None);
+        fixture.runtime.advance(Duration::from_millis(99));
+        assert_eq!(fixture.next(), None);
+        fixture.runtime.advance(Duration::from_millis(1));
+        assert_eq!(fixture.next(), Some(Some(Err(io::ErrorKind::TimedOut))));
+        assert!(fixture.incoming.has_failed());
+        assert_eq!(fixture.next(), Some(None));
 
-        let (mut world, cancel) = World::new(7, silent(&[]), None);
-        assert_eq!(world.next(), None);
+        let (mut fixture, cancel) = Fixture::new(7, stalling(&[]), None);
+        assert_eq!(fixture.next(), None);
         drop(cancel);
-        assert_eq!(world.next(), Some(Some(Err(io::ErrorKind::ConnectionAborted))));
+        assert_eq!(fixture.next(), Some(Some(Err(io::ErrorKind::ConnectionAborted))));
     }
 
-    /// A leader that could not read its snapshot any more sent another one. It was taken for the rest of the first, again and again.
+    /// A leader that cannot read its snapshot sends a new one, which must not be spliced onto the first.
     #[test]
-    fn another_transfer_of_the_same_leader_is_not_the_rest_of_this_one() {
-        let (world, _cancel) = World::new(7, cut(&["ab"]), None);
-        for (leader, term, transfer, is_meant) in
+    fn only_the_same_transfer_resumes() {
+        let (fixture, _cancel) = Fixture::new(7, disconnecting(&["ab"]), None);
+        for (leader, term, transfer, matches) in
             [(2, 0, 7, true), (2, 0, 8, false), (2, 1, 7, false), (3, 0, 7, false)]
         {
             let part = SnapshotPart { transfer, ..SnapshotPart::default() };
-            assert_eq!(world.incoming.is_meant(&announced(leader, term, part, None)), is_meant);
+            assert_eq!(fixture.incoming.matches(&install_request(leader, term, part, None)), matches);
         }
-        let (world, _cancel) = World::new(0, cut(&["ab"]), None);
-        assert!(!world.incoming.is_meant(&announced(2, 0, SnapshotPart::default(), None)), "it has no name");
+        let (fixture, _cancel) = Fixture::new(0, disconnecting(&["ab"]), None);
+        assert!(
+            !fixture.incoming.matches(&install_request(2, 0, SnapshotPart::default(), None)),
+            "id 0 is not resumable"
+        );
     }
 
     #[test]
-    fn a_stream_that_breaks_goes_on_with_the_next_part_and_no_byte_comes_twice() {
-        let (mut world, _cancel) = World::new(7, cut(&["ab"]), Some(6));
-        assert_eq!(world.next(), Some(Some(Ok("ab".into()))));
-        assert_eq!(world.next(), None, "it waits for the rest");
-        assert_eq!(world.receive(None, chunks(&[])).now_or_never(), Some(Some(2)));
-        let mut second = world.receive(Some(2), silent(&["c", "d"]));
+    fn resumed_stream_repeats_no_bytes() {
+        let (mut fixture, _cancel) = Fixture::new(7, disconnecting(&["ab"]), Some(6));
+        assert_eq!(fixture.next(), Some(Some(Ok("ab".into()))));
+        assert_eq!(fixture.next(), None, "the stream waits for the leader to resume");
+        assert_eq!(fixture.receive(None, chunks(&[])).now_or_never(), Some(Some(2)));
+        let mut second = fixture.receive(Some(2), stalling(&["c", "d"]));
         assert_eq!((&mut second).now_or_never(), None);
-        assert_eq!(world.next(), Some(Some(Ok("c".into()))));
-        // A call that was made before, and comes late.
-        assert_eq!(world.receive(Some(2), chunks(&["cdef"])).now_or_never(), Some(Some(3)));
-        assert_eq!(world.next(), Some(Some(Ok("d".into()))));
-        // The leader asks because it has given up the second part, which still brings something.
-        assert_eq!(world.receive(None, chunks(&[])).now_or_never(), Some(Some(4)));
+        assert_eq!(fixture.next(), Some(Some(Ok("c".into()))));
+        // A delayed duplicate of the second part.
+        assert_eq!(fixture.receive(Some(2), chunks(&["cdef"])).now_or_never(), Some(Some(3)));
+        assert_eq!(fixture.next(), Some(Some(Ok("d".into()))));
+        // The leader abandons the second part, whose stream is still open, and probes.
+        assert_eq!(fixture.receive(None, chunks(&[])).now_or_never(), Some(Some(4)));
         assert_eq!(second.now_or_never(), Some(Some(4)));
-        assert_eq!(world.next(), None);
-        let third = world.receive(Some(4), chunks(&["ef"]));
-        assert_eq!(third.now_or_never(), None, "it is answered when the snapshot is installed");
+        assert_eq!(fixture.next(), None);
+        let third = fixture.receive(Some(4), chunks(&["ef"]));
+        assert_eq!(third.now_or_never(), None, "the response waits for the install");
     }
 }

@@ -11,7 +11,7 @@ use crate::runtime::{SnapshotStream, snapshot_stream};
 /// The checksum by which a transfer resumes: SipHash-1-3 with a zero key. It is part of the wire format.
 pub(crate) type Checksum = siphasher::sip::SipHasher13;
 
-/// The bytes of a snapshot. Ends in an error when the original does, and when there are more or fewer bytes than were announced.
+/// Wraps `data` so that it also fails if its length differs from `size_bytes`.
 pub(crate) fn checked(data: SnapshotStream, size_bytes: Option<u64>) -> SnapshotStream {
     snapshot_stream(try_unfold((data, size_bytes), |(mut data, mut left)| async move {
         let chunk = data.next().await.transpose()?;
@@ -24,10 +24,10 @@ pub(crate) fn checked(data: SnapshotStream, size_bytes: Option<u64>) -> Snapshot
 fn check_size(left: &mut Option<u64>, chunk: Option<&Bytes>) -> io::Result<()> {
     let Some(bytes) = left else { return Ok(()) };
     let Some(chunk) = chunk else {
-        let text = || format!("the snapshot ends {bytes} bytes before its size says");
+        let text = || format!("the snapshot is {bytes} bytes shorter than its declared size");
         return if *bytes == 0 { Ok(()) } else { Err(io::Error::new(io::ErrorKind::UnexpectedEof, text())) };
     };
-    let text = "the snapshot has more bytes than its size says";
+    let text = "the snapshot is longer than its declared size";
     *bytes = bytes
         .checked_sub(chunk.len() as u64)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, text))?;
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checksum_is_that_of_released_nodes_wherever_chunks_end() {
+    fn checksum_is_stable_and_ignores_chunk_boundaries() {
         for at in 0..20 {
             let (mut checksum, (first, second)) = (Checksum::new(), b"bytes of one snapshot".split_at(at));
             checksum.write(first);

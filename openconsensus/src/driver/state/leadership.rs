@@ -4,17 +4,17 @@ use crate::entry::{Index, Term};
 use crate::leadership::LeadershipEvent;
 use crate::sync::Latest;
 
-/// What there is to say of the leadership of a node at present.
+/// The state from which each `LeadershipWatch` derives its events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Leadership {
-    /// How often the node has begun to lead.
+    /// How many times the node has become leader.
     pub(crate) starts: u64,
     pub(crate) current: Option<Current>,
-    /// The node has stopped, and never leads again.
-    pub(crate) is_over: bool,
+    /// The node has stopped and will not lead again.
+    pub(crate) has_stopped: bool,
 }
 
-/// A leadership that goes on.
+/// The term that the node currently leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Current {
     pub(crate) term: Term,
@@ -23,26 +23,26 @@ pub(crate) struct Current {
 }
 
 impl Latest<Leadership> {
-    /// This has happened to the leadership of the node.
-    pub(crate) fn tell(&self, events: Vec<LeadershipEvent>) {
-        let mut now = *self.latest();
+    /// Applies the engine's leadership events and publishes the result.
+    pub(crate) fn publish_events(&self, events: Vec<LeadershipEvent>) {
+        let mut state = *self.latest();
         for event in events {
             match event {
                 LeadershipEvent::Started { term, ready_at } => {
-                    now.starts += 1;
-                    now.current = Some(Current { term, ready_at, is_ready: false });
+                    state.starts += 1;
+                    state.current = Some(Current { term, ready_at, is_ready: false });
                 }
                 LeadershipEvent::Ready { .. } => {
-                    now.current = now.current.map(|current| Current { is_ready: true, ..current });
+                    state.current = state.current.map(|current| Current { is_ready: true, ..current });
                 }
-                LeadershipEvent::Stopped { .. } => now.current = None,
+                LeadershipEvent::Stopped { .. } => state.current = None,
             }
         }
-        self.publish(now);
+        self.publish(state);
     }
 
-    /// The node has stopped: it leads no more, and never again.
+    /// Publishes that the node has stopped, which ends any current leadership.
     pub(crate) fn close(&self) {
-        self.publish(Leadership { current: None, is_over: true, ..*self.latest() });
+        self.publish(Leadership { current: None, has_stopped: true, ..*self.latest() });
     }
 }

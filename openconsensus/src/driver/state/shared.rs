@@ -1,4 +1,4 @@
-//! The state that a node's handles, its tasks and its worker all reach.
+//! The state shared by a node's handles, tasks and worker.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,16 +17,16 @@ use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::type_config::TypeConfig;
 
 use super::backlog::Backlog;
-use super::event::Item;
+use super::event::Event;
 use super::incoming::Incoming;
 use super::leadership::Leadership;
-use super::throttle::Traffic;
+use super::throttle::Throttle;
 
 /// The limits that all nodes of a host share.
 #[derive(Clone)]
 pub(crate) struct Budgets<C: TypeConfig> {
-    traffic: Arc<Traffic<C>>,
-    /// Messages that no engine has seen.
+    throttle: Arc<Throttle<C>>,
+    /// Received messages that no engine has processed yet.
     pub(crate) received: Arc<Backlog>,
     /// Bytes of writes in flight.
     in_flight: Arc<AtomicU64>,
@@ -35,7 +35,7 @@ pub(crate) struct Budgets<C: TypeConfig> {
 impl<C: TypeConfig> Budgets<C> {
     pub(crate) fn new(config: &ValidConfig) -> Self {
         let received = Arc::new(Backlog::new(config.tuning.receive_bytes_max));
-        Self { traffic: Arc::default(), received, in_flight: Arc::default() }
+        Self { throttle: Arc::default(), received, in_flight: Arc::default() }
     }
 }
 
@@ -47,52 +47,50 @@ pub(crate) struct Resources<C: TypeConfig> {
     pub(crate) host: Option<(Budgets<C>, Arc<Latest<Histograms>>)>,
 }
 
-/// It does not keep the node alive: the worker drops the node once `fatal` is set.
+/// A reference to this does not keep the node running: the worker drops the replica once `fatal` is set.
 pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) id: C::NodeId,
     pub(crate) signal: Arc<Signal>,
     /// On a host, the worker's histograms. Readers add them to the metrics, so that idle nodes retain no old copies.
     pub(crate) host_histograms: Option<Arc<Latest<Histograms>>>,
-    /// The node rests.
-    pub(crate) is_resting: AtomicBool,
-    /// The last applied batch with a session write ends here. It is stored before that write's client gets its response, unlike the metrics.
+    /// Whether the node is quiesced.
+    pub(crate) is_quiesced: AtomicBool,
+    /// The last index of the latest applied batch that contains a session write. Unlike the metrics, it is updated
+    /// before that write's client gets its response.
     pub(crate) session_applied: AtomicU64,
     /// The state machine stores sessions.
-    pub(crate) keeps_sessions: bool,
+    pub(crate) stores_sessions: bool,
     pub(crate) admission: Admission<C>,
     config: RwLock<ValidConfig>,
-    /// From `config`. Every write looks at it, and a lock would cost one in twenty of them.
+    /// A copy from `config`. Every write reads it, and taking the lock would cost 5% of write throughput.
     command_bytes_max: AtomicU64,
-    /// To the worker.
-    pub(crate) inbox: Inbox<Item<C>>,
-    /// Writes that the worker has not taken.
+    pub(crate) inbox: Inbox<Event<C>>,
     pub(crate) writes: Arc<WriteQueue<C>>,
-    /// Messages that the worker has not seen.
+    /// Received messages that the worker has not processed yet.
     pub(crate) received: Arc<Backlog>,
     pub(crate) watch: Arc<Latest<RaftMetrics<C>>>,
     /// The verdict of the latest replica comparison that had one for this node.
     pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
     pub(crate) leadership: Arc<Latest<Leadership>>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The snapshot that is being installed, so that its transfer can go on after a break.
+    /// The snapshot being installed, so that the leader can resume its transfer after a disconnect.
     pub(crate) incoming: Mutex<Option<Arc<Incoming<C>>>>,
-    /// Of all nodes of the host, where this is one of many.
-    pub(crate) traffic: Arc<Traffic<C>>,
-    /// When the latest read was asked for that was confirmed for others who take a state of some age, and its index.
+    /// Limits snapshot transfers. All nodes of a host share one.
+    pub(crate) throttle: Arc<Throttle<C>>,
+    /// The start time and index of the latest confirmed read, which `Freshness::Within` reuses.
     pub(crate) confirmed: Mutex<Option<(Instant, Index)>>,
     pub(crate) tasks: Tasks,
-    /// Around all tasks of the node. It is entered with every poll, which costs two hundredths of the throughput: not at
-    /// the level at which nodes are usually traced.
+    /// Covers all tasks of the node. Entering it on every poll costs 2% of throughput, so its level is `DEBUG`.
     pub(crate) span: tracing::Span,
     fatal: OnceLock<Box<Fatal>>,
 }
 
 impl<C: TypeConfig> Shared<C> {
-    /// Comes with a guard for as long as no task runs.
+    /// Also returns the first task guard, which the caller must hold until another task has one.
     pub(crate) fn new(
         id: C::NodeId,
         resources: &Resources<C>,
-        keeps_sessions: bool,
+        stores_sessions: bool,
         admission: Admission<C>,
         config: ValidConfig,
         metrics: RaftMetrics<C>,
@@ -102,15 +100,15 @@ impl<C: TypeConfig> Shared<C> {
         let (budgets, host_histograms) = resources.host.clone().unzip();
         let watch = Latest::on_demand(metrics, budgets.is_some().then(|| signal.clone()));
         let host_in_flight = budgets.as_ref().map(|budgets| budgets.in_flight.clone());
-        let Budgets { traffic, received, .. } = budgets.unwrap_or_else(|| Budgets::new(&config));
+        let Budgets { throttle, received, .. } = budgets.unwrap_or_else(|| Budgets::new(&config));
         let shared = Self {
             id,
             host_histograms,
             incoming: Mutex::default(),
-            traffic,
-            is_resting: AtomicBool::new(false),
+            throttle,
+            is_quiesced: AtomicBool::new(false),
             session_applied: AtomicU64::new(0),
-            keeps_sessions,
+            stores_sessions,
             admission,
             writes: WriteQueue::new(
                 config.uncommitted_bytes_max,
@@ -139,53 +137,52 @@ impl<C: TypeConfig> Shared<C> {
         self.host_histograms.is_some()
     }
 
-    /// The timeouts and limits at this moment. Do not keep the guard: nobody can change them meanwhile.
+    /// The current configuration. Drop the guard promptly: it blocks `reconfigure`.
     pub(crate) fn config(&self) -> RwLockReadGuard<'_, ValidConfig> {
         self.config.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The most bytes of one command.
     pub(crate) fn command_bytes_max(&self) -> u64 {
         self.command_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Changes them for the handle and the engine, if they may be changed so.
+    /// Validates `next` and applies it to both the handles and the engine.
     pub(crate) fn reconfigure(&self, next: Config) -> Result<(), ConfigError> {
         let mut config = self.config.write().unwrap_or_else(PoisonError::into_inner);
         let next = config.change(next)?;
-        self.writes.set_under_way_max(next.uncommitted_bytes_max);
+        self.writes.set_in_flight_max(next.uncommitted_bytes_max);
         if !self.is_hosted() {
             self.received.set_bytes_max(next.tuning.receive_bytes_max);
         }
         self.command_bytes_max.store(next.command_bytes_max, Ordering::Relaxed);
         config.clone_from(&next);
-        // While the lock is held: of two who change it, the engine hears the later one last. A node that has stopped needs no
-        // configuration.
-        let _ = self.inbox.push(Item::input(Input::Reconfigure { config: Box::new(next) }));
+        // Pushed under the lock, so that the engine sees concurrent changes in the same order. The push fails only on a
+        // stopped node.
+        let _ = self.inbox.push(Event::input(Input::Reconfigure { config: Box::new(next) }));
         Ok(())
     }
 
-    /// Stops the node for good. The first reason stays; later ones are ignored.
+    /// Stops the node permanently. Only the first reason is kept.
     pub(crate) fn stop(&self, reason: Fatal) {
         if self.fatal.set(Box::new(reason.clone())).is_ok() {
             self.signal.raise(Reasons::STATUS);
             match reason {
-                Fatal::Stopped => tracing::info!(name: "raft.stopped", node = %self.id, "node stops"),
+                Fatal::Stopped => tracing::info!(name: "raft.stopped", node = %self.id, "node stopped"),
                 Fatal::LogStorage(_) | Fatal::StateMachine(_) | Fatal::Panicked(_) => {
-                    tracing::error!(name: "raft.fatal", node = %self.id, %reason, "node stops for good");
+                    tracing::error!(name: "raft.fatal", node = %self.id, %reason, "node stopped after a fatal error");
                 }
             }
         }
     }
 
-    /// Says the last that there is to say: the node has stopped, and leads no more. Answers everybody in both queues. They are
-    /// closed first, so that nobody can come in afterwards and be forgotten.
+    /// Fails every request in the inbox and the write queue, and publishes the final leadership state and metrics. Each
+    /// queue is closed as it is drained, so that no later request can wait forever.
     pub(crate) fn end(&self) {
         self.stop(Fatal::Stopped);
         drop(self.inbox.close());
         let reason = self.reason();
         let error = WriteError::Fatal(reason.clone());
-        self.writes.close().for_each(|mut waiting| waiting.fail(&error));
+        self.writes.close().for_each(|mut responder| responder.fail(&error));
         self.leadership.close();
         self.watch.publish(RaftMetrics {
             role: RoleName::Follower,
@@ -202,7 +199,7 @@ impl<C: TypeConfig> Shared<C> {
         self.fatal.get().map(|fatal| &**fatal)
     }
 
-    /// Why the node has stopped, for a caller that was just sent away.
+    /// The error for a caller whose request was dropped because the node stopped.
     pub(crate) fn reason(&self) -> Fatal {
         self.fatal().cloned().unwrap_or(Fatal::Stopped)
     }

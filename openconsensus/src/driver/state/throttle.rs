@@ -1,4 +1,4 @@
-//! Bounds what snapshots take of a node, or of all nodes of a host together: how many travel at a time, and how fast.
+//! Limits the concurrency and bandwidth of the snapshot transfers of a node, or of all nodes on a host.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -13,101 +13,101 @@ use crate::config::Tuning;
 use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
-/// What the snapshots of a node share, or those of all nodes of a host.
-pub(crate) struct Traffic<C: TypeConfig> {
-    pub(crate) sending: Arc<Turns<C>>,
-    pub(crate) installing: Arc<Turns<C>>,
-    /// Until when the bytes that have gone through take all that may.
-    taken_until: Mutex<Option<Instant>>,
+/// Separate concurrency limits for sending and installing, and one bandwidth limit for both.
+pub(crate) struct Throttle<C: TypeConfig> {
+    pub(crate) sending: Arc<Semaphore<C>>,
+    pub(crate) installing: Arc<Semaphore<C>>,
+    /// The time up to which earlier calls have reserved the bandwidth.
+    reserved_until: Mutex<Option<Instant>>,
 }
 
-impl<C: TypeConfig> Default for Traffic<C> {
+impl<C: TypeConfig> Default for Throttle<C> {
     fn default() -> Self {
-        let turns = || Arc::new(Turns { queue: Mutex::default() });
-        Self { sending: turns(), installing: turns(), taken_until: Mutex::default() }
+        let semaphore = || Arc::new(Semaphore { queue: Mutex::default() });
+        Self { sending: semaphore(), installing: semaphore(), reserved_until: Mutex::default() }
     }
 }
 
-impl<C: TypeConfig> Traffic<C> {
-    /// When so many bytes may go on. They stand behind all those for which this was asked before.
-    pub(crate) fn pass(&self, now: Instant, bytes: usize, tuning: &Tuning) -> Instant {
+impl<C: TypeConfig> Throttle<C> {
+    /// Reserves bandwidth for `bytes` after all earlier reservations. Returns the time at which they may pass.
+    pub(crate) fn reserve(&self, now: Instant, bytes: usize, tuning: &Tuning) -> Instant {
         let Some(bytes_per_second) = tuning.snapshot_bytes_per_second_max else { return now };
-        let mut taken_until = lock(&self.taken_until);
-        let at = taken_until.map_or(now, |until| until.max(now));
-        *taken_until = Some(at + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64));
+        let mut reserved_until = lock(&self.reserved_until);
+        let at = reserved_until.map_or(now, |until| until.max(now));
+        *reserved_until = Some(at + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64));
         at
     }
 }
 
-/// Lets only so many do something at a time: in the order in which they have come, but that nobody waits for those whose host has
-/// its share already.
-pub(crate) struct Turns<C: TypeConfig> {
+/// A semaphore with a total limit and a limit per peer host. Permits are granted in FIFO order, but a waiter whose peer
+/// is at its limit does not block the waiters after it.
+pub(crate) struct Semaphore<C: TypeConfig> {
     queue: Mutex<Queue<C>>,
 }
 
 struct Queue<C: TypeConfig> {
-    /// With which host each of those has to do whose turn it is.
-    under_way: Vec<C::NodeId>,
-    waiting: VecDeque<Waiting<C>>,
+    /// The peer host of each outstanding permit.
+    active: Vec<C::NodeId>,
+    waiters: VecDeque<Waiter<C>>,
 }
 
-struct Waiting<C: TypeConfig> {
+struct Waiter<C: TypeConfig> {
     host: C::NodeId,
-    /// The limits of the node that waits: nodes of one host may be given others while they run.
+    /// The limits of the waiting node. They can differ between the nodes of a host after `reconfigure`.
     tuning: Tuning,
-    turn: oneshot::Sender<Turn<C>>,
+    permit: oneshot::Sender<Permit<C>>,
 }
 
-/// It is somebody's turn until this is dropped.
-pub(crate) struct Turn<C: TypeConfig> {
-    turns: Arc<Turns<C>>,
+/// Allows one transfer. Dropping it admits the next waiter.
+pub(crate) struct Permit<C: TypeConfig> {
+    semaphore: Arc<Semaphore<C>>,
     host: C::NodeId,
 }
 
 impl<C: TypeConfig> Default for Queue<C> {
     fn default() -> Self {
-        Self { under_way: Vec::new(), waiting: VecDeque::new() }
+        Self { active: Vec::new(), waiters: VecDeque::new() }
     }
 }
 
-impl<C: TypeConfig> Turns<C> {
-    /// Waits for a turn to do something with a host. Whoever drops the future leaves the queue.
-    pub(crate) async fn wait(self: &Arc<Self>, host: C::NodeId, tuning: Tuning) -> Turn<C> {
-        let (turn, turned) = oneshot::channel();
-        lock(&self.queue).waiting.push_back(Waiting { host, tuning, turn });
-        self.call_next();
-        turned.await.expect("only those leave the queue who are called, or wait no more")
+impl<C: TypeConfig> Semaphore<C> {
+    /// Waits for a permit for a transfer to or from `host`. Dropping the future leaves the queue.
+    pub(crate) async fn acquire(self: &Arc<Self>, host: C::NodeId, tuning: Tuning) -> Permit<C> {
+        let (permit, granted) = oneshot::channel();
+        lock(&self.queue).waiters.push_back(Waiter { host, tuning, permit });
+        self.grant();
+        granted.await.expect("a live waiter leaves the queue only with a permit")
     }
 
-    /// Calls everybody whose turn it is.
-    fn call_next(self: &Arc<Self>) {
+    /// Grants a permit to every waiter that the limits allow.
+    fn grant(self: &Arc<Self>) {
         loop {
-            let called = lock(&self.queue).next();
-            let Some(Waiting { host, turn, .. }) = called else { return };
-            // Whoever has gone in this moment drops it, and thereby calls the next one.
-            drop(turn.send(Turn { turns: self.clone(), host }));
+            let granted = lock(&self.queue).next();
+            let Some(Waiter { host, permit, .. }) = granted else { return };
+            // If the waiter has just been cancelled, dropping its permit admits the next one.
+            drop(permit.send(Permit { semaphore: self.clone(), host }));
         }
     }
 }
 
 impl<C: TypeConfig> Queue<C> {
-    fn next(&mut self) -> Option<Waiting<C>> {
-        self.waiting.retain(|waiting| !waiting.turn.is_canceled());
-        let under_way = &self.under_way;
-        let has_room = |Waiting { host, tuning, .. }: &Waiting<C>| {
-            let with_host = under_way.iter().filter(|other| *other == host).count() as u64;
-            (under_way.len() as u64) < tuning.snapshots_max && with_host < tuning.snapshots_per_peer_max
+    fn next(&mut self) -> Option<Waiter<C>> {
+        self.waiters.retain(|waiter| !waiter.permit.is_canceled());
+        let active = &self.active;
+        let is_within_limits = |Waiter { host, tuning, .. }: &Waiter<C>| {
+            let with_host = active.iter().filter(|other| *other == host).count() as u64;
+            (active.len() as u64) < tuning.snapshots_max && with_host < tuning.snapshots_per_peer_max
         };
-        let place = self.waiting.iter().position(has_room)?;
-        let called = self.waiting.remove(place)?;
-        self.under_way.push(called.host);
-        Some(called)
+        let position = self.waiters.iter().position(is_within_limits)?;
+        let granted = self.waiters.remove(position)?;
+        self.active.push(granted.host);
+        Some(granted)
     }
 }
 
-impl<C: TypeConfig> Turn<C> {
-    /// Runs `transfer`, and passes the turn on early if `progress` stays the same for `snapshot_progress_timeout_ms`. Hung groups
-    /// could otherwise hold all turns of a host.
+impl<C: TypeConfig> Permit<C> {
+    /// Runs `transfer`, but releases the permit early if `progress` stays the same for `snapshot_progress_timeout_ms`.
+    /// Hung groups could otherwise hold all permits of a host.
     pub(crate) async fn hold_for<T, P: PartialEq>(
         self,
         transfer: impl Future<Output = T>,
@@ -132,14 +132,14 @@ impl<C: TypeConfig> Turn<C> {
     }
 }
 
-impl<C: TypeConfig> Drop for Turn<C> {
+impl<C: TypeConfig> Drop for Permit<C> {
     fn drop(&mut self) {
         {
-            let under_way = &mut lock(&self.turns.queue).under_way;
-            let place = under_way.iter().position(|host| *host == self.host);
-            under_way.swap_remove(place.expect("a turn is under way until it is dropped"));
+            let active = &mut lock(&self.semaphore.queue).active;
+            let position = active.iter().position(|host| *host == self.host);
+            active.swap_remove(position.expect("a permit is active until it is dropped"));
         }
-        self.turns.call_next();
+        self.semaphore.grant();
     }
 }
 
@@ -150,68 +150,69 @@ mod tests {
     use super::*;
     use crate::testing::{U64, start};
 
-    type Waits = Pin<Box<dyn Future<Output = Turn<U64>>>>;
+    type Acquire = Pin<Box<dyn Future<Output = Permit<U64>>>>;
 
-    fn wait(turns: &Arc<Turns<U64>>, host: u64) -> Waits {
+    fn acquire(semaphore: &Arc<Semaphore<U64>>, host: u64) -> Acquire {
         let tuning = Tuning { snapshots_max: 3, snapshots_per_peer_max: 2, ..Tuning::default() };
-        let turns = turns.clone();
-        Box::pin(async move { turns.wait(host, tuning).await })
+        let semaphore = semaphore.clone();
+        Box::pin(async move { semaphore.acquire(host, tuning).await })
     }
 
     #[test]
-    fn turns_come_in_order_and_nobody_waits_for_those_whose_host_has_its_share() {
-        let turns = Traffic::default().sending;
-        let mut waiting: Vec<Waits> = [7, 7, 7, 7, 8, 9].map(|host| wait(&turns, host)).into();
-        let mut called = || -> Vec<_> { waiting.iter_mut().map(|waits| waits.now_or_never()).collect() };
-        let mut first = called();
-        let is_called = |turns: &[Option<Turn<U64>>]| turns.iter().map(Option::is_some).collect::<Vec<_>>();
+    fn permits_are_fifo_but_skip_peers_at_their_limit() {
+        let semaphore = Throttle::default().sending;
+        let mut waiters: Vec<Acquire> = [7, 7, 7, 7, 8, 9].map(|host| acquire(&semaphore, host)).into();
+        let mut granted = || -> Vec<_> { waiters.iter_mut().map(|waiter| waiter.now_or_never()).collect() };
+        let mut first = granted();
+        let is_granted =
+            |permits: &[Option<Permit<U64>>]| permits.iter().map(Option::is_some).collect::<Vec<_>>();
         assert_eq!(
-            is_called(&first),
+            is_granted(&first),
             [true, true, false, false, true, false],
-            "two to host 7, and three in all"
+            "the limits are two per peer and three in total"
         );
-        waiting = waiting
+        waiters = waiters
             .drain(..)
             .enumerate()
             .filter(|(n, _)| [2, 3, 5].contains(n))
-            .map(|(_, waits)| waits)
+            .map(|(_, waiter)| waiter)
             .collect();
-        let mut called = || -> Vec<_> { waiting.iter_mut().map(|waits| waits.now_or_never()).collect() };
-        // Host 8 is done: the next place is not for host 7, which still has its share.
+        let mut granted = || -> Vec<_> { waiters.iter_mut().map(|waiter| waiter.now_or_never()).collect() };
+        // Host 8 releases its permit. Host 7 is still at its limit, so host 9 gets it.
         first[4] = None;
-        let next = called();
-        assert_eq!(is_called(&next), [false, false, true]);
+        let next = granted();
+        assert_eq!(is_granted(&next), [false, false, true]);
         first[0] = None;
-        waiting.truncate(2);
-        let next: Vec<_> = waiting.iter_mut().map(|waits| waits.now_or_never()).collect();
-        assert_eq!(is_called(&next), [true, false], "the one that has waited longer");
+        waiters.truncate(2);
+        let next: Vec<_> = waiters.iter_mut().map(|waiter| waiter.now_or_never()).collect();
+        assert_eq!(is_granted(&next), [true, false], "the older waiter goes first");
     }
 
-    /// Also one who was called in the moment in which it went.
+    /// Also covers a waiter that is cancelled after its permit was granted.
     #[test]
-    fn whoever_waits_no_more_holds_nobody_up() {
-        let turns = Traffic::default().sending;
-        let [first, second] = [0, 1].map(|_| wait(&turns, 7).now_or_never());
-        let mut waiting = [0, 1, 2].map(|_| wait(&turns, 7));
-        assert!(waiting.iter_mut().all(|waits| waits.now_or_never().is_none()));
-        let [called, gone, mut last] = waiting;
-        drop(gone);
+    fn cancelled_waiter_does_not_block_the_queue() {
+        let semaphore = Throttle::default().sending;
+        let [first, second] = [0, 1].map(|_| acquire(&semaphore, 7).now_or_never());
+        let mut waiters = [0, 1, 2].map(|_| acquire(&semaphore, 7));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        let [granted, cancelled, mut last] = waiters;
+        drop(cancelled);
         drop(first);
-        drop(called);
+        drop(granted);
         assert!(last.as_mut().now_or_never().is_some());
         drop(second);
-        assert_eq!(lock(&turns.queue).under_way, [0_u64; 0]);
+        assert_eq!(lock(&semaphore.queue).active, [0_u64; 0]);
     }
 
     #[test]
-    fn bytes_pass_one_after_the_other_and_no_faster_than_the_limit() {
-        let (traffic, start) = (Traffic::<U64>::default(), start());
+    fn reservations_respect_the_bandwidth_limit() {
+        let (throttle, start) = (Throttle::<U64>::default(), start());
         let tuning = Tuning { snapshot_bytes_per_second_max: Some(1000), ..Tuning::default() };
         let ms = Duration::from_millis;
-        let pass = |at, bytes| traffic.pass(start + at, bytes, &tuning) - start;
-        assert_eq!([pass(ms(0), 100), pass(ms(0), 200), pass(ms(50), 1)], [ms(0), ms(100), ms(300)]);
-        // What was not used is gone.
-        assert_eq!([pass(ms(900), 100), pass(ms(900), 100)], [ms(900), ms(1000)]);
-        assert_eq!(traffic.pass(start, 1 << 30, &Tuning::default()), start, "without a limit");
+        let reserve = |at, bytes| throttle.reserve(start + at, bytes, &tuning) - start;
+        assert_eq!([reserve(ms(0), 100), reserve(ms(0), 200), reserve(ms(50), 1)], [ms(0), ms(100), ms(300)]);
+        // Unused bandwidth does not accumulate.
+        assert_eq!([reserve(ms(900), 100), reserve(ms(900), 100)], [ms(900), ms(1000)]);
+        assert_eq!(throttle.reserve(start, 1 << 30, &Tuning::default()), start, "the default is unlimited");
     }
 }

@@ -13,11 +13,11 @@ use futures::{FutureExt, select_biased};
 use tracing::Instrument;
 
 use crate::driver::snapshot;
-use crate::driver::state::event::{Item, Recall, SnapshotReader};
+use crate::driver::state::event::{Event, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::spawn;
-use crate::driver::write::responders::{Waiting, answer};
+use crate::driver::write::responders::{Responder, respond_to_applied};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
 use crate::entry::{Index, LogId};
@@ -33,42 +33,41 @@ use crate::type_config::TypeConfig;
 use super::catch_up;
 use super::digest::Capture;
 
-/// Committed entries, and the clients that wait for them.
+/// Committed entries, and the responders of their writes.
 pub(crate) struct Committed<C: TypeConfig> {
     pub(crate) apply: Apply<C>,
-    pub(crate) waiting: VecDeque<Waiting<C>>,
+    pub(crate) responders: VecDeque<Responder<C>>,
 }
 
 /// A call of the state machine other than `apply`.
 pub(crate) enum Work<C: TypeConfig> {
-    /// Begin to build a snapshot of the state as it is then.
+    /// Starts building a snapshot of the state at this point in the queue.
     BuildSnapshot {
         id: SnapshotId,
         cancel: oneshot::Receiver<()>,
     },
-    /// Replace the state by that of a snapshot.
+    /// Replaces the state with a snapshot from the leader.
     InstallSnapshot {
         id: SnapshotId,
         snapshot: InstallSnapshot<C>,
         incoming: Arc<Incoming<C>>,
-        /// Dropped when that is done, or cannot be.
+        /// Dropped when the install has succeeded or failed.
         installing: TaskGuard,
         cancel: oneshot::Receiver<()>,
     },
-    /// Hand out the current snapshot.
     OpenSnapshot(SnapshotReader<C>),
     Recall(Recall<C>),
-    /// Begin to compute a digest, if the state is at the requested index.
+    /// Starts computing a digest, if the state is at the requested index.
     Digest(Capture),
 }
 
-/// The end of a call, which returns the state machine.
+/// The result of a call, which also returns ownership of the state machine.
 pub(super) struct Done<C: TypeConfig> {
     pub(super) applier: Box<dyn AnyApplier<C>>,
-    /// The last entry that the call applied, if it was for entries.
+    /// The last entry applied, if the call was an `apply`.
     pub(super) result: Result<Option<LogId>, Box<Fatal>>,
     /// The entries that did not fit into the call.
-    pub(super) rest: Option<Box<Committed<C>>>,
+    pub(super) remaining: Option<Box<Committed<C>>>,
 }
 
 pub(super) type Call<C> = BoxFuture<'static, Done<C>>;
@@ -119,15 +118,15 @@ where
     fn start_apply(mut self: Box<Self>, mut committed: Committed<C>, entries_max: u64) -> Call<C> {
         Box::pin(async move {
             let result = self.apply_prefix(&mut committed, entries_max).await.map(Some);
-            let rest = (!committed.apply.range.is_empty()).then(|| Box::new(committed));
-            Done { applier: self, result, rest }
+            let remaining = (!committed.apply.range.is_empty()).then(|| Box::new(committed));
+            Done { applier: self, result, remaining }
         })
     }
 
     fn start_work(mut self: Box<Self>, work: Work<C>) -> Call<C> {
         Box::pin(async move {
             let result = self.work(work).await.map(|()| None).map_err(Box::new);
-            Done { applier: self, result, rest: None }
+            Done { applier: self, result, remaining: None }
         })
     }
 }
@@ -153,9 +152,9 @@ where
                 let last = snapshot.meta.last;
                 let span = tracing::info_span!("raft.snapshot.install", node = %self.shared.id, leader = %snapshot.leader, %last);
                 let installed = self.install(snapshot, &incoming, cancel).instrument(span).await?;
-                self.tell(Item::input(Input::SnapshotInstalled { id, installed }));
+                self.notify_worker(Event::input(Input::SnapshotInstalled { id, installed }));
                 *lock(&self.shared.incoming) = None;
-                // A resumed transfer now asks the engine, whose inbox already has the outcome.
+                // A resumed transfer is now passed to the engine, whose inbox already has the result.
                 drop(installing);
                 Ok(())
             }
@@ -177,7 +176,7 @@ where
                 Ok(())
             }
             Work::OpenSnapshot(reader) => {
-                // The caller may have given up.
+                // The caller may have been cancelled.
                 let _ = reader.send(self.current_snapshot().await);
                 Ok(())
             }
@@ -185,10 +184,10 @@ where
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Snapshot<C>> {
-        self.state_machine.current_snapshot().await?.ok_or_else(|| io::Error::other("there is none"))
+        self.state_machine.current_snapshot().await?.ok_or_else(|| io::Error::other("there is no snapshot"))
     }
 
-    /// Reads committed entries that are not in memory any more: some, and at least one.
+    /// Reads a non-empty prefix of `range`, for committed entries that are no longer in memory.
     async fn read(&mut self, range: Range<Index>) -> Result<Entries<C>, Fatal> {
         let start = range.start;
         let bytes_max = self.shared.config().tuning.append_bytes_max;
@@ -203,13 +202,13 @@ where
         Ok(entries)
     }
 
-    /// Makes one call of `apply`, and removes its entries and clients from `committed`.
+    /// Calls `apply` once, and removes the applied entries and their responders from `committed`.
     async fn apply_prefix(
         &mut self,
         committed: &mut Committed<C>,
         entries_max: u64,
     ) -> Result<LogId, Box<Fatal>> {
-        let Committed { apply: Apply { range: left, entries }, waiting } = committed;
+        let Committed { apply: Apply { range: left, entries }, responders } = committed;
         let mut range = left.start..left.end.min(left.start.saturating_add(entries_max));
         let entries = if entries.is_empty() {
             // Boxed, to keep the common future small.
@@ -231,9 +230,9 @@ where
         })?;
         let (commands, version) = (batch.commands_len(), batch.schema_version());
         rules::check_apply(batch.entries(), version)?;
-        // An error stops the node, so this need not wait for the call.
+        // Safe to do before the call, because an error stops the node.
         batch.advance(&mut self.applied);
-        let kept = (batch.has_sessions() || !waiting.is_empty()).then(|| batch.clone());
+        let kept = (batch.has_sessions() || !responders.is_empty()).then(|| batch.clone());
         let responses = self.state_machine.apply(batch).await.map_err(|error| {
             let what = format!("applying entries {}..{}", range.start, range.end);
             Fatal::StateMachine(AnyError::new(&error).add_context(|| what))
@@ -251,34 +250,39 @@ where
             self.shared.admission.applied(version);
         }
         if let Some(batch) = &kept {
-            self.answer(batch, responses, waiting);
+            self.respond(batch, responses, responders);
         }
         Ok(self.applied.last_applied)
     }
 
-    fn answer(
+    fn respond(
         &mut self,
         batch: &ApplyBatch<C>,
         responses: Vec<C::Response>,
-        waiting: &mut VecDeque<Waiting<C>>,
+        responders: &mut VecDeque<Responder<C>>,
     ) {
         let entries = batch.entries();
         let superseded = match &mut self.sessions {
             Some(sessions) if batch.has_sessions() => {
                 self.shared.session_applied.store(self.applied.last_applied.index, Ordering::Relaxed);
                 let outcomes = sessions.outcomes(batch, responses);
-                let over = || Box::new(WriteError::SessionOver);
+                let expired = || Box::new(WriteError::SessionOver);
                 let (commands, outcomes) = (outcomes.len(), outcomes.into_iter());
-                answer(entries, commands, outcomes.map(|response| response.ok_or_else(over)), waiting)
+                respond_to_applied(
+                    entries,
+                    commands,
+                    outcomes.map(|response| response.ok_or_else(expired)),
+                    responders,
+                )
             }
-            _ => answer(entries, responses.len(), responses.into_iter().map(Ok), waiting),
+            _ => respond_to_applied(entries, responses.len(), responses.into_iter().map(Ok), responders),
         };
         for entry in superseded {
-            self.tell(Item::Superseded { entry });
+            self.notify_worker(Event::Superseded { entry });
         }
     }
 
-    /// Returns whether the snapshot was installed. If not, the state is as before.
+    /// Returns whether the snapshot was installed. If not, the state is unchanged.
     async fn install(
         &mut self,
         snapshot: InstallSnapshot<C>,
@@ -287,19 +291,19 @@ where
     ) -> Result<bool, Fatal> {
         let InstallSnapshot { leader, meta, .. } = snapshot;
         let (node, last) = (self.shared.id, meta.last);
-        let turns = self.shared.traffic.installing.clone();
+        let semaphore = self.shared.throttle.installing.clone();
         let tuning = self.shared.config().tuning;
-        incoming.set_waiting(true);
-        let turn = select_biased! {
+        incoming.set_queued(true);
+        let permit = select_biased! {
             _ = (&mut cancel).fuse() => return Ok(false),
-            turn = pin!(turns.wait(C::host(leader), tuning).fuse()) => turn,
+            permit = pin!(semaphore.acquire(C::host(leader), tuning).fuse()) => permit,
         };
-        incoming.set_waiting(false);
+        incoming.set_queued(false);
         tracing::info!(name: "raft.snapshot.install", %node, %leader, %last, "installing a snapshot");
         let data = incoming.stream(meta.size_bytes, self.shared.clone(), cancel);
         let applied = meta.applied_state();
         let installing = self.state_machine.install_snapshot(Snapshot { meta, data });
-        let result = turn.hold_for(installing, &*self.shared.clock, &tuning, || incoming.bytes()).await;
+        let result = permit.hold_for(installing, &*self.shared.clock, &tuning, || incoming.bytes()).await;
         let has_failed = incoming.has_failed();
         match result {
             Ok(()) if has_failed => Err(Fatal::StateMachine(AnyError::error(format!(
@@ -315,8 +319,9 @@ where
                 self.shared.admission.applied(self.sessions.as_ref().map_or(1, Sessions::schema_version));
                 Ok(true)
             }
-            // Broken off, damaged on its way, or too large: the state is as before, and the leader comes back later.
-            Err(error) if has_failed || leaves_state(error.kind()) => {
+            // The transfer was interrupted or corrupt, or the disk is full. The state is unchanged, and the leader
+            // retries.
+            Err(error) if has_failed || leaves_state_unchanged(error.kind()) => {
                 tracing::warn!(name: "raft.snapshot.failed", %node, %last, %error, "snapshot not installed");
                 Ok(false)
             }
@@ -324,13 +329,13 @@ where
         }
     }
 
-    fn tell(&self, item: Item<C>) {
+    fn notify_worker(&self, event: Event<C>) {
         // A closed inbox means that the node is stopping.
-        let _ = self.shared.inbox.push(item);
+        let _ = self.shared.inbox.push(event);
     }
 }
 
-/// Whether an error of this kind says that a snapshot was not installed and that the state is as before.
-fn leaves_state(kind: io::ErrorKind) -> bool {
+/// Whether an `install_snapshot` error of this kind guarantees that the state is unchanged.
+fn leaves_state_unchanged(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::StorageFull)
 }

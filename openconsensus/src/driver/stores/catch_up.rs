@@ -1,4 +1,4 @@
-//! Reads old entries from the log storage for peers that lag behind what is kept in memory.
+//! Reads entries that are no longer in memory from the log storage, for lagging peers.
 
 use std::io;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use futures::lock::Mutex;
 
-use crate::driver::state::event::{Item, Request};
+use crate::driver::state::event::{Event, Request};
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::supervised;
 use crate::engine::{Input, LogRead, Reply, RequestId};
@@ -17,7 +17,7 @@ use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
 use crate::storage::RaftLogReader;
 use crate::type_config::TypeConfig;
 
-/// Most errors may pass, and the engine asks again later. After so many of them, what cannot be read is given up.
+/// Read errors may be transient, so the engine retries. After this many, a snapshot replaces the unreadable entries.
 const FAILURES_MAX: u32 = 5;
 
 /// A node's reader for lagging peers.
@@ -40,9 +40,9 @@ pub(crate) fn catch_up<C: TypeConfig>(reader: impl RaftLogReader<C>) -> Arc<dyn 
 impl<C: TypeConfig, D: RaftLogReader<C>> CatchUp<C> for Mutex<State<D>> {
     fn task(self: Arc<Self>, read: LogRead, shared: Arc<Shared<C>>) -> BoxFuture<'static, ()> {
         Box::pin(supervised(shared.clone(), async move {
-            let gives_up = self.lock().await.serve(read, &shared).await;
-            if gives_up {
-                // Without the lock: other peers need not wait for this snapshot.
+            let needs_snapshot = self.lock().await.serve(read, &shared).await;
+            if needs_snapshot {
+                // The lock is released, so that reads for other peers do not wait for this snapshot.
                 replace_by_snapshot(&shared).await;
                 self.lock().await.is_replacing = false;
             }
@@ -52,7 +52,7 @@ impl<C: TypeConfig, D: RaftLogReader<C>> CatchUp<C> for Mutex<State<D>> {
 }
 
 impl<D> State<D> {
-    /// Returns whether the caller must replace the entries by a snapshot.
+    /// Passes the entries to the engine. Returns whether the caller must replace them with a snapshot.
     async fn serve<C: TypeConfig>(
         &mut self,
         LogRead { id, range, bytes_max }: LogRead,
@@ -61,56 +61,57 @@ impl<D> State<D> {
     where
         D: RaftLogReader<C>,
     {
-        let mut gives_up = false;
+        let mut needs_snapshot = false;
         let entries = read(&mut self.reader, range, bytes_max).await.unwrap_or_else(|error| {
             if !self.is_replacing {
                 tracing::error!(
                     name: "raft.log.unreadable", node = %shared.id, %error,
-                    "entries for a peer that lags cannot be read; if that does not change, it gets a snapshot instead"
+                    "cannot read entries for a lagging peer; it will get a snapshot if the error persists"
                 );
-                // Entries of a newer program are intact, and are not purged for being unreadable here.
+                // Entries written by a newer version are intact, and must not be purged because this build cannot
+                // decode them.
                 self.failures += u32::from(error.kind() != io::ErrorKind::Unsupported);
-                gives_up = is_damage(&error) || FAILURES_MAX <= self.failures;
+                needs_snapshot = is_corruption(&error) || FAILURES_MAX <= self.failures;
             }
             Entries::empty()
         });
-        if gives_up {
+        if needs_snapshot {
             (self.failures, self.is_replacing) = (0, true);
         }
         // A closed inbox means that the node is stopping.
-        let _ = shared.inbox.push(Item::input(Input::LogRead { read: id, entries }));
-        gives_up
+        let _ = shared.inbox.push(Event::input(Input::LogRead { read: id, entries }));
+        needs_snapshot
     }
 }
 
-/// Purges the log up to a snapshot of now, so that whoever needs what was there gets the snapshot. The leader itself has applied
-/// it, and can do without.
+/// Builds a snapshot and purges the log up to it, so that lagging peers get the snapshot instead. The leader has
+/// applied the unreadable entries and no longer needs them.
 async fn replace_by_snapshot<C: TypeConfig>(shared: &Shared<C>) {
     if let Some(Reply::SnapshotBuilt(meta)) =
-        ask(shared, Input::BuildSnapshot { request: RequestId(0) }).await
+        call_engine(shared, Input::BuildSnapshot { request: RequestId(0) }).await
     {
         let upto = meta.last.index;
-        ask(shared, Input::PurgeLog { request: RequestId(0), upto }).await;
+        call_engine(shared, Input::PurgeLog { request: RequestId(0), upto }).await;
     }
 }
 
-/// Whether an error says that something is lost. Of anything else another attempt may find it whole.
-pub(crate) fn is_damage(error: &io::Error) -> bool {
+/// Whether the error means corrupt or missing data. Any other error may be transient.
+pub(crate) fn is_corruption(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound
     )
 }
 
-/// `None` when the node stops.
-async fn ask<C: TypeConfig>(shared: &Shared<C>, input: Input<C>) -> Option<Reply<C>> {
-    let (reply, answer) = oneshot::channel();
+/// Sends a request to the engine and awaits the reply. Returns `None` if the node stops.
+async fn call_engine<C: TypeConfig>(shared: &Shared<C>, input: Input<C>) -> Option<Reply<C>> {
+    let (reply, receiver) = oneshot::channel();
     let request = Request { input, data: None, reply };
-    shared.inbox.push(Item::Request(Box::new(request))).ok()?;
-    answer.await.ok()
+    shared.inbox.push(Event::Request(Box::new(request))).ok()?;
+    receiver.await.ok()
 }
 
-/// Reads entries and checks that they are the ones that were asked for. They may be fewer, or none.
+/// Reads entries and checks that they are a prefix of `range`, which may be empty.
 pub(crate) async fn read<C, D>(reader: &mut D, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>>
 where
     C: TypeConfig,

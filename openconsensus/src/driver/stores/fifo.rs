@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 pub(super) struct Fifo<T> {
     first: Option<T>,
     /// Empty unless there is a first item.
-    rest: VecDeque<T>,
+    overflow: VecDeque<T>,
 }
 
 impl<T> Fifo<T> {
     pub(super) fn new() -> Self {
-        Self { first: None, rest: VecDeque::new() }
+        Self { first: None, overflow: VecDeque::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -23,33 +23,33 @@ impl<T> Fifo<T> {
 
     #[inline]
     pub(super) fn back_mut(&mut self) -> Option<&mut T> {
-        if self.rest.is_empty() { self.first.as_mut() } else { self.rest.back_mut() }
+        if self.overflow.is_empty() { self.first.as_mut() } else { self.overflow.back_mut() }
     }
 
     #[inline]
     pub(super) fn push_back(&mut self, item: T) {
         match &mut self.first {
-            Some(_) => self.rest.push_back(item),
+            Some(_) => self.overflow.push_back(item),
             first => *first = Some(item),
         }
     }
 
     pub(super) fn push_front(&mut self, item: T) {
         if let Some(second) = self.first.replace(item) {
-            self.rest.push_front(second);
+            self.overflow.push_front(second);
         }
     }
 
     #[inline]
     pub(super) fn pop_front(&mut self) -> Option<T> {
-        if self.rest.is_empty() {
+        if self.overflow.is_empty() {
             self.first.take()
         } else {
-            std::mem::replace(&mut self.first, self.rest.pop_front())
+            std::mem::replace(&mut self.first, self.overflow.pop_front())
         }
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
-        self.rest.shrink_to_fit();
+        self.overflow.shrink_to_fit();
     }
 }

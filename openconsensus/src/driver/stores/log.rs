@@ -24,7 +24,7 @@ enum Call<C: TypeConfig> {
     SaveHardState(Box<HardState<C>>),
     Truncate(Index),
     Purge(LogId),
-    /// `more` follow `entries`.
+    /// `more` holds the merged appends that follow `entries`.
     Append {
         entries: Entries<C>,
         more: Vec<Entries<C>>,
@@ -32,14 +32,14 @@ enum Call<C: TypeConfig> {
     },
 }
 
-type Calling<C> = BoxFuture<'static, (Box<dyn Store<C>>, io::Result<()>)>;
+type CallFuture<C> = BoxFuture<'static, (Box<dyn Store<C>>, io::Result<()>)>;
 
 trait Store<C: TypeConfig>: MaybeSend {
-    fn call(self: Box<Self>, call: Call<C>) -> Calling<C>;
+    fn call(self: Box<Self>, call: Call<C>) -> CallFuture<C>;
 }
 
 impl<C: TypeConfig, L: RaftLogStorage<C>> Store<C> for L {
-    fn call(mut self: Box<Self>, call: Call<C>) -> Calling<C> {
+    fn call(mut self: Box<Self>, call: Call<C>) -> CallFuture<C> {
         Box::pin(async move {
             let result = match call {
                 Call::SaveHardState(state) => self.save_hard_state(*state).await,
@@ -53,7 +53,7 @@ impl<C: TypeConfig, L: RaftLogStorage<C>> Store<C> for L {
 }
 
 struct InFlight<C: TypeConfig> {
-    future: Calling<C>,
+    future: CallFuture<C>,
     /// The last write that is durable once this call succeeds.
     completes: WriteId,
     began: Instant,
@@ -66,7 +66,7 @@ pub(crate) struct LogWriter<C: TypeConfig> {
     /// `None` during a call, and after a panic.
     store: Option<Box<dyn Store<C>>>,
     in_flight: Option<InFlight<C>>,
-    /// Each with the last write that it completes.
+    /// Each call with the last write that is durable once it succeeds.
     queued: Fifo<(Call<C>, WriteId)>,
     pushed: WriteId,
     durable: WriteId,
@@ -220,7 +220,7 @@ mod tests {
         LogWrite { append: entries(1, range), ..write(id) }
     }
 
-    /// The calls that a storage sees, and the write that is reported to be durable.
+    /// Returns the result, the calls that the storage received, and the last write reported as durable.
     fn run(log: FakeLog, writes: Vec<LogWrite<U64>>) -> (Result<(), Fatal>, Vec<String>, Option<u64>) {
         let mut writer = LogWriter::new(log.clone());
         writes.into_iter().for_each(|write| writer.push(write));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_durable_only_after_its_last_call() {
+    fn write_is_durable_only_after_its_last_call() {
         let log = FakeLog::default();
         log.with(|state| state.hang_at_append = true);
         let mut writer = LogWriter::new(log);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_that_follow_each_other_become_one_call_with_the_latest_commit_index() {
+    fn adjacent_appends_merge_with_latest_commit_index() {
         let state = HardState { term: 1, voted_for: None, commit: 0, ..HardState::default() };
         let first = LogWrite { hard_state: Some(state), ..append(1, 1..3) };
         let (result, calls, done) = run(FakeLog::default(), vec![first, append(2, 3..4), append(3, 4..9)]);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overtakes_a_truncation_a_purge_or_a_hard_state() {
+    fn appends_do_not_overtake_other_calls() {
         let state = HardState { term: 2, voted_for: Some(2), commit: 1, ..HardState::default() };
         let writes = vec![
             append(1, 1..4),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_call_is_the_last_one_and_nothing_is_reported_durable() {
+    fn failed_call_stops_the_writer() {
         let log = FakeLog::default();
         log.fail_at("append 1..3 commit 1");
         let writes = vec![append(1, 1..3), LogWrite { purge: Some(LogId::new(1, 1)), ..write(2) }];

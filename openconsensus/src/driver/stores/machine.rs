@@ -37,12 +37,13 @@ pub(crate) struct Machine<C: TypeConfig> {
     applier: Option<Box<dyn AnyApplier<C>>>,
     /// When the call in flight began.
     in_flight: Option<Instant>,
-    /// That call, if the worker polls it.
+    /// The call in flight, if the worker polls it directly.
     inline: Option<Call<C>>,
-    /// Runs all other calls. An idle node has none.
+    /// The task that runs calls which may block. An idle node has none.
     offload: Option<Offload<Done<C>>>,
     queued: Fifo<Queued<C>>,
-    /// Goes before all queued calls once the state has reached its index. No batch crosses that index.
+    /// A digest request. It runs before all queued calls once the state has reached its index, and no batch crosses
+    /// that index.
     capture: Option<Box<Capture>>,
     /// [`RaftStateMachine::failed`].
     failed: BoxFuture<'static, io::Error>,
@@ -139,7 +140,7 @@ impl<C: TypeConfig> Machine<C> {
             && let Some(Queued::Entries(next)) = self.queued.pop_front()
         {
             first.apply.range.end = next.apply.range.end;
-            first.waiting.extend(next.waiting);
+            first.responders.extend(next.responders);
             parts.push(next.apply.entries);
         }
         let entries = &mut first.apply.entries;
@@ -161,15 +162,15 @@ impl<C: TypeConfig> Machine<C> {
         let Some(began) = self.in_flight else { return Ok(None) };
         let polled = match &mut self.inline {
             Some(call) => poll_guarded(call, &mut Context::from_waker(waker)),
-            None => self.offload.as_ref().expect("it runs the call").poll(waker),
+            None => self.offload.as_ref().expect("a call that is not inline is offloaded").poll(waker),
         };
         let Poll::Ready(end) = polled else { return Ok(None) };
         (self.in_flight, self.inline) = (None, None);
-        let Done { applier, result, rest } = end?;
+        let Done { applier, result, remaining } = end?;
         self.applier = Some(applier);
         let last = result?;
-        if let Some(rest) = rest {
-            self.queued.push_front(Queued::Entries(*rest));
+        if let Some(remaining) = remaining {
+            self.queued.push_front(Queued::Entries(*remaining));
         }
         Ok(last.map(|last| Applied { last, began }))
     }
@@ -181,12 +182,12 @@ impl<C: TypeConfig> Machine<C> {
         }
     }
 
-    /// Drops the queued calls, whose clients learn that the outcome is unknown. Then waits for the call in flight, which is never
+    /// Drops the queued calls, whose writes fail as `Unknown`. Then waits for the call in flight, which is never
     /// cancelled, and drops the state machine.
     pub(crate) async fn close(mut self) {
         self.queued = Fifo::new();
         poll_fn(|cx| {
-            // The node has stopped already, and keeps its first reason.
+            // Ignore errors: the node has already stopped, and keeps its first reason.
             drop(self.poll_call(cx.waker()));
             if self.in_flight.is_none() { Poll::Ready(()) } else { Poll::Pending }
         })

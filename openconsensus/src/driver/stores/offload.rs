@@ -24,7 +24,7 @@ struct Exchange<T> {
 }
 
 impl<T: MaybeSend + 'static> Offload<T> {
-    /// Returns the task to spawn too.
+    /// Also returns the task, which the caller must spawn.
     pub(super) fn new() -> (Self, BoxFuture<'static, ()>) {
         let exchange = Exchange { next: None, output: None, task: None, owner: None, is_closed: false };
         let exchange = Arc::new(Mutex::new(exchange));
@@ -56,15 +56,16 @@ impl<T: MaybeSend + 'static> Offload<T> {
 }
 
 impl<T> End<T> {
-    /// Completes at most one future. An executor may keep the tasks that it woke on this thread, where the next could block them.
+    /// Completes at most one future per poll. The executor may queue the tasks that a future woke on this thread, where
+    /// the next future could block them.
     fn serve(&self, running: &mut Option<BoxFuture<'static, T>>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(future) = running else {
             let mut exchange = lock(&self.0);
             let Some(next) = exchange.next.take() else { return exchange.wait(cx) };
             drop(exchange);
             *running = Some(next);
-            // This may be the only thread that is awake, and then it alone serves the executor's timers and sockets. A yield makes
-            // tokio wake another one, which takes them over if the future blocks.
+            // This may be the executor's only running thread, which then also drives its timers and sockets. Yielding
+            // makes tokio wake another thread, which takes those over if the future blocks.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         };

@@ -1,4 +1,4 @@
-//! What a node does and says when it, its disk or its log comes to an end.
+//! Races with a stopping node, and unreadable log entries.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,11 +12,12 @@ use crate::metrics::ProgressName;
 use crate::runtime::BoxFuture;
 
 thread_local! {
-    /// What [`AtFirstEvent`] does. Not in it: a subscriber must be `Send`, and nodes of one thread are not.
+    /// The callback of [`AtFirstEvent`]. It is not a field, because a subscriber must be `Send` and single-threaded
+    /// nodes are not.
     static FIRST: RefCell<Option<Box<dyn FnOnce()>>> = RefCell::default();
 }
 
-/// Does something at the first event, which is the one by which a node says that it stops.
+/// Runs a callback at the first tracing event, which is the one that a stopping node logs.
 struct AtFirstEvent;
 
 impl Subscriber for AtFirstEvent {
@@ -29,71 +30,71 @@ impl Subscriber for AtFirstEvent {
     fn record(&self, _: &Id, _: &Record<'_>) {}
     fn record_follows_from(&self, _: &Id, _: &Id) {}
     fn event(&self, _: &Event<'_>) {
-        if let Some(what) = FIRST.take() {
-            what();
+        if let Some(callback) = FIRST.take() {
+            callback();
         }
     }
     fn enter(&self, _: &Id) {}
     fn exit(&self, _: &Id) {}
 }
 
-/// A node was told to stop, and its worker had answered everybody and waited for a disk that hung, when one more write
-/// came: its queue was not closed yet, and nobody looked into it any more.
+/// The write arrives after the worker has failed all requests, while it waits for the hung disk. The queue must already
+/// be closed, because the worker never checks it again.
 #[test]
-fn a_write_that_comes_while_the_node_stops_is_answered_although_the_disk_hangs() {
+fn write_during_shutdown_fails_despite_hung_disk() {
     let node = Node::leader(Config::default());
     node.log.with(|state| state.hang_at_append = true);
-    let under_way = node.pending_writes(1);
+    let in_flight = node.pending_writes(1);
     let late = Rc::new(RefCell::new(None));
     FIRST.set(Some(Box::new({
         let (raft, runtime, late) = (node.raft.clone(), node.runtime.clone(), late.clone());
         move || {
             runtime.run();
             let mut write: BoxFuture<'static, _> = Box::pin(async move { raft.write(7).await });
-            let answer = runtime.run_until(write.as_mut());
-            late.replace(Some(match answer {
-                Some(answer) => Box::pin(std::future::ready(answer)),
+            let response = runtime.run_until(write.as_mut());
+            late.replace(Some(match response {
+                Some(response) => Box::pin(std::future::ready(response)),
                 None => write,
             }));
         }
     })));
     tracing::subscriber::with_default(AtFirstEvent, || node.raft.shutdown().now_or_never());
-    let late = late.take().expect("the node has said that it stops");
+    let late = late.take().expect("the node logged that it stopped");
     assert_eq!(node.runtime.run_until(late), Some(Err(WriteError::Fatal(Fatal::Stopped))));
-    drop(under_way);
+    drop(in_flight);
 }
 
-/// A reader was looked at in the same turn as a message that stopped the node, and was forgotten until the disk went on.
+/// The worker takes the read in the same visit as a message that makes the engine panic.
 #[test]
-fn a_reader_is_answered_when_the_node_panics_although_the_disk_hangs() {
+fn panic_fails_read_despite_hung_disk() {
     let node = Node::leader_of_three(Config::default());
     node.log.with(|state| state.hang_at_append = true);
-    let under_way = node.pending_writes(1);
+    let in_flight = node.pending_writes(1);
     let term = node.metrics().term;
     let mut read = Box::pin(node.raft.read());
     assert!(read.as_mut().now_or_never().is_none());
-    // Two leaders in one term.
-    node.hear(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
-    let answer = node.runtime.run_until(read);
-    assert!(matches!(answer, Some(Err(ReadError::Fatal(_)))), "{answer:?}");
-    drop(under_way);
+    // A second leader in the same term violates an invariant.
+    node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    let response = node.runtime.run_until(read);
+    assert!(matches!(response, Some(Err(ReadError::Fatal(_)))), "{response:?}");
+    drop(in_flight);
 }
 
-/// A leader of three that keeps no old entries in memory, has committed some, and cannot read the second one.
+/// A leader of three that keeps no entries in memory, has committed some, and cannot read entry 2.
 fn leader_that_cannot_read(kind: io::ErrorKind) -> Node {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };
     let node = Node::leader_of_three(Config { tuning, ..Config::default() });
     let mut writes = node.pending_writes(5);
-    node.hear_matched(node.metrics().last.index);
+    node.ack(node.metrics().last.index);
     assert!(writes.iter_mut().all(|write| node.runtime.run_until(write.as_mut()).is_some()));
     drop(writes);
     node.log.with(|state| state.unreadable = Some((2, kind)));
-    node.network.with(|state| state.takes_snapshots = true);
+    node.network.with(|state| state.reads_snapshots = true);
     node
 }
 
-/// Node 3 answers that it has nothing, whatever it is sent, until `is_over`.
-fn lag_until(node: &Node, is_over: impl Fn() -> bool) {
+/// Node 3 responds as a follower with an empty log until `is_done`.
+fn lag_until(node: &Node, is_done: impl Fn() -> bool) {
     for _ in 0..200 {
         let term = node.metrics().term;
         let (mut sent, mut round) = (None, 0);
@@ -107,27 +108,31 @@ fn lag_until(node: &Node, is_over: impl Fn() -> bool) {
             }
         });
         for peer in [2, 3] {
-            node.hear(peer, term, Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 });
+            node.deliver(
+                peer,
+                term,
+                Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 },
+            );
         }
         let result = match sent {
             Some(rejected) if 0 < rejected => AppendResult::Conflict { rejected, hint: LogId::ZERO },
             _ => AppendResult::Matched { matched: 0 },
         };
-        node.hear(3, term, Body::AppendResponse { result });
+        node.deliver(3, term, Body::AppendResponse { result });
         node.runtime.advance(Duration::from_millis(30));
         node.runtime.run();
-        if is_over() {
+        if is_done() {
             return;
         }
     }
     panic!("{:?}", node.metrics());
 }
 
-/// An old entry was damaged on the leader's disk, long applied everywhere but on one follower that lagged. The leader stopped
-/// when it read it for that follower, and so did the next one that had the same damage.
+/// A corrupt entry that only a lagging follower needs must not stop the leader, nor the next leader that has the same
+/// corruption.
 #[test]
-fn a_leader_that_cannot_read_an_old_entry_for_a_peer_sends_it_a_snapshot() {
-    // Some errors say that it will never be read. Others are believed only if they do not go away.
+fn unreadable_entry_falls_back_to_snapshot() {
+    // `InvalidData` is permanent. Other errors count as permanent only if they repeat.
     for kind in [io::ErrorKind::InvalidData, io::ErrorKind::Other] {
         let node = leader_that_cannot_read(kind);
         lag_until(&node, || {
@@ -136,10 +141,10 @@ fn a_leader_that_cannot_read_an_old_entry_for_a_peer_sends_it_a_snapshot() {
     }
 }
 
-/// One read of an old entry failed because the process had too many files open. The leader built a snapshot of all its data,
-/// and purged its log up to it, so that every follower that lagged needed the snapshot too.
+/// For example, the process briefly runs out of file descriptors. Purging the log would make every lagging follower
+/// need a snapshot.
 #[test]
-fn a_read_that_fails_for_a_moment_is_done_again_and_costs_the_leader_no_snapshot() {
+fn transient_read_error_is_retried_without_snapshot() {
     let node = leader_that_cannot_read(io::ErrorKind::Other);
     let reads = node.log.with(|state| state.reads);
     lag_until(&node, || reads < node.log.with(|state| state.reads));
@@ -155,35 +160,34 @@ fn a_read_that_fails_for_a_moment_is_done_again_and_costs_the_leader_no_snapshot
     assert_eq!(metrics.purged, LogId::ZERO);
 }
 
-/// While a snapshot was built for a follower whose entries could not be read, which takes minutes where there is much data, no
-/// other follower was sent any old entry, and nothing was committed where these were needed.
+/// The build may take minutes. If it blocked reads for other followers, commits that depend on them would stall.
 #[test]
-fn followers_catch_up_while_a_snapshot_is_built_for_another_one() {
+fn snapshot_build_does_not_block_catch_up_of_other_followers() {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };
     let node = Node::leader_of_three(Config { tuning, ..Config::default() });
     let writes = node.pending_writes(5);
     let (term, last) = (node.metrics().term, node.metrics().last.index);
     node.log.with(|state| state.unreadable = Some((2, io::ErrorKind::InvalidData)));
     node.state_machine.with(|state| state.build_fault = Some(Fault::Hangs));
-    let answer = |peer, result| node.hear(peer, term, Body::AppendResponse { result });
-    answer(3, AppendResult::Conflict { rejected: 1, hint: LogId::ZERO });
-    answer(3, AppendResult::Matched { matched: 0 });
-    answer(2, AppendResult::Conflict { rejected: last, hint: LogId::new(term, 3) });
+    let response = |peer, result| node.deliver(peer, term, Body::AppendResponse { result });
+    response(3, AppendResult::Conflict { rejected: 1, hint: LogId::ZERO });
+    response(3, AppendResult::Matched { matched: 0 });
+    response(2, AppendResult::Conflict { rejected: last, hint: LogId::new(term, 3) });
     node.network.with(|state| state.sent.clear());
-    answer(2, AppendResult::Matched { matched: 3 });
-    let has_rest = node.network.with(|state| {
+    response(2, AppendResult::Matched { matched: 3 });
+    let has_suffix = node.network.with(|state| {
         state.sent.iter().any(|(peer, message)| {
             *peer == 2
                 && matches!(&message.body, Body::Append { entries, .. } if entries.range() == (4..last + 1))
         })
     });
-    assert!(has_rest && node.metrics().is_building_snapshot, "{:?}", node.metrics());
+    assert!(has_suffix && node.metrics().is_building_snapshot, "{:?}", node.metrics());
     drop(writes);
 }
 
-/// The last metrics of a leader that was shut down said that it led, for ever: two leaders on every dashboard.
+/// Otherwise dashboards would show two leaders indefinitely.
 #[test]
-fn a_node_that_has_stopped_does_not_say_that_it_leads() {
+fn stopped_leader_reports_follower_role() {
     let node = Node::leader(Config::default());
     node.runtime.run_until(node.raft.shutdown()).unwrap();
     let metrics = node.raft.metrics().latest();

@@ -1,4 +1,4 @@
-//! What the histograms say when every delay is known: the clock stands still unless a test moves it.
+//! Latency histograms and message counters. Time is virtual, so every delay is exact.
 
 use super::*;
 use crate::metrics::{Histogram, Histograms};
@@ -8,35 +8,35 @@ impl Node {
         self.raft.metrics().latest().histograms.clone()
     }
 
-    fn pass_ms(&self, ms: u64) {
+    fn advance_ms(&self, ms: u64) {
         self.runtime.advance(Duration::from_millis(ms));
         self.runtime.run();
     }
 
-    /// This peer has the whole log. Unlike `hear_matched`, it takes no time.
-    fn hear_all_matched(&self, from: u64) {
+    /// A peer acknowledges the whole log. Unlike `ack`, this does not advance the clock.
+    fn ack_all(&self, from: u64) {
         let metrics = self.raft.metrics().latest();
         let result = AppendResult::Matched { matched: metrics.last.index };
-        self.hear(from, metrics.term, Body::AppendResponse { result });
+        self.deliver(from, metrics.term, Body::AppendResponse { result });
     }
 }
 
-/// Metrics are published in every turn.
-fn at_once(config: Config) -> Config {
+/// Publishes the metrics on every visit.
+fn eager_metrics(config: Config) -> Config {
     Config { tuning: Tuning { metrics_interval_ms: 0, ..config.tuning }, ..config }
 }
 
-/// How many values have come since, and their sum in milliseconds.
+/// The number of values recorded since `before`, and their sum in milliseconds.
 fn since(now: &Histogram, before: &Histogram) -> (u64, u64) {
     let new = now.since(before);
-    // Values are told to a sixteenth, but the sum is exact.
+    // Buckets have a precision of 1/16, but the sum is exact.
     assert_eq!(new.sum() % 1_000_000, 0);
     (new.count(), new.sum() / 1_000_000)
 }
 
 #[test]
-fn each_stage_of_a_write_takes_the_time_that_it_takes() {
-    let node = Node::leader_of_three(at_once(Config::default()));
+fn write_stages_are_timed_exactly() {
+    let node = Node::leader_of_three(eager_metrics(Config::default()));
     let before = node.histograms();
     node.log.with(|state| state.hang_at_append = true);
     node.state_machine.with(|state| state.apply_fault = Some(Fault::Hangs));
@@ -45,22 +45,22 @@ fn each_stage_of_a_write_takes_the_time_that_it_takes() {
     for write in &mut writes {
         assert!(write.as_mut().now_or_never().is_none());
     }
-    // The loops do not get to run for so long.
+    // The writes spend this long in the queue before the worker runs.
     node.runtime.advance(Duration::from_millis(2));
     node.runtime.run();
-    node.pass_ms(3);
-    // A quorum without this node.
-    node.hear_all_matched(2);
-    node.hear_all_matched(3);
-    node.pass_ms(2);
+    node.advance_ms(3);
+    // The followers form a quorum without the leader.
+    node.ack_all(2);
+    node.ack_all(3);
+    node.advance_ms(2);
     node.log.release();
     node.runtime.run();
-    node.pass_ms(4);
+    node.advance_ms(4);
     node.state_machine.release();
     node.runtime.run();
     assert!(writes.into_iter().all(|write| node.runtime.run_until(write).unwrap().is_ok()));
-    // The worker is not woken for what is only counted.
-    node.pass_ms(1);
+    // Recording a histogram value does not wake the worker.
+    node.advance_ms(1);
 
     let now = node.histograms();
     assert_eq!(since(&now.writes.queued, &before.writes.queued), (3, 3 * 2));
@@ -72,38 +72,38 @@ fn each_stage_of_a_write_takes_the_time_that_it_takes() {
     assert_eq!(since(&now.apply.call, &before.apply.call), (1, 4));
     assert_eq!(now.disk.append_entries.max(), 3);
     assert_eq!(now.apply.entries.max(), 3);
-    // Quantiles are right to a sixteenth.
+    // Quantiles are accurate to 1/16.
     let p99 = now.writes.stable.since(&before.writes.stable).p99();
     assert!((5_000_000..=5_000_000 + 5_000_000 / 16).contains(&p99), "{p99}");
 }
 
 #[test]
-fn the_wait_for_room_counts_as_time_in_the_queue() {
+fn backpressure_counts_as_queue_time() {
     let config = Config { uncommitted_bytes_max: 1024, command_bytes_max: 1024, ..Config::default() };
-    let node = Node::leader_of_three(at_once(config));
+    let node = Node::leader_of_three(eager_metrics(config));
     let mut writes = node.pending_writes(100);
-    node.pass_ms(7);
+    node.advance_ms(7);
     for _ in 0..100 {
-        node.hear_all_matched(2);
+        node.ack_all(2);
         writes.retain_mut(|write| node.runtime.run_until(write.as_mut()).is_none());
     }
-    assert!(writes.is_empty(), "{} writes have no answer", writes.len());
+    assert!(writes.is_empty(), "{} writes are pending", writes.len());
     let queued = &node.histograms().writes.queued;
-    assert_eq!((queued.count(), queued.sum()), (100, (100 - 3) * 7_000_000), "three have room");
+    assert_eq!((queued.count(), queued.sum()), (100, (100 - 3) * 7_000_000), "three writes did not wait");
 }
 
 #[test]
-fn a_read_takes_until_it_is_confirmed_and_applied() {
-    let node = Node::leader_of_three(at_once(Config::default()));
+fn read_latency_includes_confirmation() {
+    let node = Node::leader_of_three(eager_metrics(Config::default()));
     let term = node.raft.metrics().latest().term;
-    node.pass_ms(30);
+    node.advance_ms(30);
     let mut reads: Vec<_> = (0..4).map(|_| Box::pin(node.raft.read())).collect();
     for read in &mut reads {
         assert!(node.runtime.run_until(read.as_mut()).is_none());
     }
-    node.pass_ms(6);
+    node.advance_ms(6);
     for round in 0..10 {
-        node.hear(2, term, Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 });
+        node.deliver(2, term, Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 });
     }
     assert!(reads.into_iter().all(|read| node.runtime.run_until(read).unwrap().is_ok()));
     let histograms = node.histograms();
@@ -113,14 +113,14 @@ fn a_read_takes_until_it_is_confirmed_and_applied() {
 
 #[test]
 fn messages_are_counted_by_kind_with_their_bytes() {
-    let node = Node::leader_of_three(at_once(Config::default()));
-    node.hear_all_matched(2);
+    let node = Node::leader_of_three(eager_metrics(Config::default()));
+    node.ack_all(2);
     let before = node.raft.metrics().latest().counters;
     let mut write = node.pending_writes(1);
-    node.hear_all_matched(2);
+    node.ack_all(2);
     assert!(node.runtime.run_until(write.remove(0)).unwrap().is_ok());
     let now = node.raft.metrics().latest().counters;
-    // To two peers, of which only one has answered, so that only one is told of the commit.
+    // Only one of the two peers has responded, so only that one gets the append and the commit message.
     let bytes = 8 + Entry::<U64>::OVERHEAD_BYTES;
     assert_eq!(now.sent.appends - before.sent.appends, 1);
     assert_eq!(now.sent.entries - before.sent.entries, 1);
@@ -132,14 +132,14 @@ fn messages_are_counted_by_kind_with_their_bytes() {
 }
 
 #[test]
-fn only_the_commit_of_a_write_that_closely_follows_another_is_delayed() {
-    let node = Node::leader_of_three(at_once(Config::default()));
-    node.hear_all_matched(2);
+fn commit_message_is_delayed_only_for_steady_writes() {
+    let node = Node::leader_of_three(eager_metrics(Config::default()));
+    node.ack_all(2);
     let commits = || node.raft.metrics().latest().counters.sent.commits;
     let before = commits();
     for _ in 0..2 {
         let _write = node.pending_writes(1);
-        node.hear_all_matched(2);
+        node.ack_all(2);
         assert_eq!(commits(), before + 1);
     }
     node.runtime.advance(Duration::from_millis(1));

@@ -1,46 +1,44 @@
-//! One queue for all writes: nobody in it holds up others, whatever its caller does.
+//! Fairness of the write queue: no caller can block the others.
 
 use futures::StreamExt;
 
 use super::backpressure::{WRITE_BYTES, leader_admitting};
 use super::*;
 
-/// The peers answer whatever they are sent, until `future` resolves.
+/// Acknowledges all appends until `future` resolves.
 fn run_to_end<T>(node: &Node, future: impl Future<Output = T>) -> T {
     let mut future = Box::pin(future);
     for _ in 0..300 {
-        if let Some(answer) = node.runtime.run_until(future.as_mut()) {
-            return answer;
+        if let Some(result) = node.runtime.run_until(future.as_mut()) {
+            return result;
         }
-        node.hear_matched(node.metrics().last.index);
+        node.ack(node.metrics().last.index);
     }
-    panic!("it is held up: {:?}", node.metrics().queues);
+    panic!("the future is blocked: {:?}", node.metrics().queues);
 }
 
-/// A `write` had to wait for room, and its future was kept and never polled again: it was given the room all the same, and
-/// kept it. Then somebody wrote more than the whole limit, which waited for all room there is, and everybody behind it waited
-/// too, for ever.
+/// If an unpolled future could hold capacity, a batch that needs the whole limit would wait forever, and so would all
+/// later writes.
 #[test]
-fn a_write_that_is_polled_once_and_kept_holds_nobody_up() {
+fn unpolled_write_blocks_no_other_write() {
     let node = leader_admitting(4);
-    let under_way = node.pending_writes(4);
-    let kept = node.pending_writes(1);
+    let in_flight = node.pending_writes(4);
+    let unpolled = node.pending_writes(1);
     let mut many = Box::pin(node.raft.write_many(vec![1; 12]));
     assert!(node.runtime.run_until(many.as_mut()).is_none());
     assert!(run_to_end(&node, node.raft.write(1)).is_ok());
     assert!(run_to_end(&node, many).is_ok());
-    drop((under_way, kept));
+    drop((in_flight, unpolled));
 }
 
-/// One client wrote a stream and did not read its answers. The stream had room for its next command and nobody polled it:
-/// with that, one client stopped all writes of a leader.
+/// A client that stops reading its write stream must not hold capacity, or it could stop all writes of the leader.
 #[test]
-fn answers_that_nobody_reads_hold_nobody_up() {
+fn unread_stream_blocks_no_other_write() {
     let node = leader_admitting(4);
     let mut unread = Box::pin(node.raft.write_stream(0..100));
     assert!(node.runtime.run_until(unread.next()).is_none());
     let mut others = node.pending_writes(1);
-    node.hear_matched(node.metrics().last.index);
+    node.ack(node.metrics().last.index);
     assert!(run_to_end(&node, unread.next()).is_some_and(|outcome| outcome.is_ok()));
     for _ in 0..10 {
         assert!(run_to_end(&node, node.raft.write_many(vec![1; 4])).is_ok());
@@ -49,14 +47,14 @@ fn answers_that_nobody_reads_hold_nobody_up() {
     assert!(run_to_end(&node, others.remove(0)).is_ok());
 }
 
-/// Clients that lose patience and come again, while nothing is committed: what they have asked for must neither be kept nor
-/// be carried out later.
+/// Clients time out and retry while nothing commits. Their cancelled commands must neither accumulate nor be applied
+/// later.
 #[test]
-fn a_caller_that_gives_up_while_it_is_queued_leaves_nothing_behind() {
+fn cancelled_queued_writes_are_removed() {
     let node = leader_admitting(4);
     let before = node.metrics().last.index;
-    let under_way = node.pending_writes(4);
-    let patient = node.pending_writes(1);
+    let in_flight = node.pending_writes(4);
+    let queued = node.pending_writes(1);
     for _ in 0..100 {
         drop(node.pending_writes(3));
         let mut many = Box::pin(node.raft.write_many(vec![7; 3]));
@@ -66,16 +64,15 @@ fn a_caller_that_gives_up_while_it_is_queued_leaves_nothing_behind() {
     }
     let queues = node.metrics().queues;
     assert_eq!((queues.admitted_bytes, queues.writers_waiting), (4 * WRITE_BYTES, 1));
-    for write in under_way.into_iter().chain(patient) {
+    for write in in_flight.into_iter().chain(queued) {
         assert!(run_to_end(&node, write).is_ok());
     }
-    assert_eq!(node.metrics().last.index, before + 5, "nobody else's command is in the log");
+    assert_eq!(node.metrics().last.index, before + 5, "no cancelled command is in the log");
 }
 
-/// An import of 512 MiB in one call put 64 MiB at a time in front of everybody else, whose small writes took a third of a
-/// second.
+/// If a bulk import could fill the whole limit, concurrent small writes would wait for all of it.
 #[test]
-fn a_small_write_waits_behind_one_part_of_a_huge_call_and_not_behind_all_of_it() {
+fn small_write_waits_for_one_part_of_large_batch() {
     let config = Config {
         tuning: Tuning { append_bytes_max: 10 * WRITE_BYTES, ..Tuning::default() },
         ..Config::default()
@@ -86,22 +83,25 @@ fn a_small_write_waits_behind_one_part_of_a_huge_call_and_not_behind_all_of_it()
     assert!(node.runtime.run_until(import.as_mut()).is_none());
     let mut small = node.pending_writes(1).remove(0);
     assert_eq!(node.metrics().last.index, before + 10 + 1);
-    node.hear_matched(before + 11);
+    node.ack(before + 11);
     assert_eq!(node.runtime.run_until(small.as_mut()), Some(Ok(45)));
     let responses = run_to_end(&node, import).unwrap();
-    assert_eq!((responses.len(), responses[999]), (1000, 999 * 1000 / 2), "in order, and all of them");
+    assert_eq!(
+        (responses.len(), responses[999]),
+        (1000, 999 * 1000 / 2),
+        "all commands are applied in order"
+    );
 }
 
-/// A leader with as much under way as it may have was deposed. Whoever had queued behind that was told who leads now only when
-/// nobody waited any more for what becomes of the others, two seconds later.
+/// A deposed leader's writes fill the limit. Queued writes must be redirected at once, not after those have timed out.
 #[test]
-fn who_is_queued_behind_the_writes_of_a_lost_leadership_is_sent_away_at_once() {
+fn losing_leadership_rejects_queued_writes_at_once() {
     let node = leader_admitting(4);
-    let mut under_way = node.pending_writes(4);
+    let mut in_flight = node.pending_writes(4);
     let mut queued = node.pending_writes(1).remove(0);
-    node.hear_leader(node.metrics().term + 1);
-    let answer = node.runtime.run_until(queued.as_mut());
-    assert!(matches!(answer, Some(Err(WriteError::NotLeader { .. }))), "{answer:?}");
-    assert!(node.runtime.run_until(under_way.remove(0)).is_none(), "what becomes of these is open");
+    node.deliver_heartbeat(node.metrics().term + 1);
+    let result = node.runtime.run_until(queued.as_mut());
+    assert!(matches!(result, Some(Err(WriteError::NotLeader { .. }))), "{result:?}");
+    assert!(node.runtime.run_until(in_flight.remove(0)).is_none(), "appended writes stay undecided");
     assert_eq!(node.metrics().queues.admitted_bytes, 0);
 }

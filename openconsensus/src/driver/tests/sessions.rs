@@ -1,4 +1,4 @@
-//! Writes of a session on one node: whatever happens, the client is told the truth.
+//! The outcomes that session writes report on one node.
 
 use std::time::Duration;
 
@@ -6,34 +6,34 @@ use super::*;
 use crate::driver::fakes::Fault;
 use crate::error::WriteError;
 
-/// The session asked this node for ever, which could only say where to ask.
+/// Without forwarding, retrying on this node could never succeed.
 #[test]
-fn a_session_ends_where_another_node_leads() {
+fn session_without_forwarding_returns_not_leader() {
     let node = Node::leader_of_three(Config { forward_writes: false, ..Config::default() });
     let session = node.raft.session();
     let term = node.metrics().term + 1;
-    node.hear(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
-    let answer = node.runtime.run_until(Box::pin(session.write(&5)).as_mut());
-    assert!(matches!(answer, Some(Err(WriteError::NotLeader { leader: Some(_) }))), "{answer:?}");
+    node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    let result = node.runtime.run_until(Box::pin(session.write(&5)).as_mut());
+    assert!(matches!(result, Some(Err(WriteError::NotLeader { leader: Some(_) }))), "{result:?}");
 }
 
-/// It said that the node had stopped before the command was appended, which was true for the second attempt only.
+/// The retry fails with `Fatal`, which alone would imply that the command was never appended.
 #[test]
-fn a_session_does_not_forget_an_unknown_outcome() {
+fn session_keeps_unknown_outcome_of_earlier_attempt() {
     let node = Node::leader(Config::default());
     let session = node.raft.session();
     node.state_machine.with(|state| state.apply_fault = Some(Fault::Panic));
     let mut write = Box::pin(session.write(&5));
-    let mut answer = None;
-    while answer.is_none() {
-        answer = node.runtime.run_until(write.as_mut());
+    let mut result = None;
+    while result.is_none() {
+        result = node.runtime.run_until(write.as_mut());
         node.runtime.advance(Duration::from_millis(100));
     }
-    assert!(matches!(answer, Some(Err(WriteError::Unknown { .. }))), "{answer:?}");
+    assert!(matches!(result, Some(Err(WriteError::Unknown { .. }))), "{result:?}");
 }
 
 #[test]
-fn a_retry_that_fails_its_condition_gets_the_first_response() {
+fn retry_failing_its_condition_gets_first_response() {
     let node = Node::leader(Config::default());
     let index = node.runtime.run_until(node.raft.read()).unwrap().unwrap();
     let session = crate::SessionId { after: index, random: 1 };

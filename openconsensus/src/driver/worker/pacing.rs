@@ -11,7 +11,7 @@ const SPINS_MIN: u32 = 32;
 const SPINS_MAX: u32 = 512;
 
 pub(super) struct Pacing {
-    /// `None` on a host, whose tasks need the CPU.
+    /// `None` on a host, where other tasks need the CPU.
     spins: Option<u32>,
     spins_left: u32,
     started: Instant,
@@ -36,7 +36,7 @@ impl Pacing {
         std::mem::take(&mut self.has_slept) && self.is_busy
     }
 
-    /// A round starts, with this many visits.
+    /// Records the start of a round with this many visits.
     pub(super) fn start_round(&mut self, now: Instant, visits: usize) {
         let pause = now.saturating_duration_since(std::mem::replace(&mut self.started, now));
         self.is_busy = pause < SHORT_PAUSE || 1 < visits;
@@ -44,7 +44,7 @@ impl Pacing {
             if 0 < self.spins_left && self.spins_left + 1 < *spins {
                 *spins = (*spins * 2).min(SPINS_MAX);
             }
-            // Time stands still only in a simulation.
+            // No time passes between rounds only in a simulation, where spinning is useless.
             self.spins_left = if self.is_busy && !pause.is_zero() { *spins } else { 0 };
         }
     }

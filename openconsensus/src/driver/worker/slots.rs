@@ -13,10 +13,10 @@ use crate::type_config::TypeConfig;
 
 use super::group_map::GroupMap;
 
-/// A replica is [settled](Replica::settle) once it has gone a whole such interval without a visit.
+/// A replica is [settled](Replica::settle) once it has had no visit for a whole interval.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A larger buffer of messages is freed by the next sweep.
+/// Each sweep shrinks the message buffer to this capacity.
 const KEPT_MESSAGES_MAX: usize = 64;
 
 #[derive(Default)]
@@ -27,8 +27,8 @@ pub(super) struct Slots<C: TypeConfig> {
     /// The slots to visit in this round.
     due: VecDeque<usize>,
     /// This round's messages, linked into one list per slot.
-    mail: Vec<Envelope<C>>,
-    /// At most one for each slot. A deadline that moves later keeps its earlier timer, so most visits change nothing here.
+    envelopes: Vec<Envelope<C>>,
+    /// At most one per slot. A deadline that moves later keeps its earlier timer, so most visits change nothing here.
     timers: BTreeSet<(Instant, usize)>,
     /// The slots that have been visited since they were last settled.
     unsettled: Vec<usize>,
@@ -38,13 +38,13 @@ pub(super) struct Slots<C: TypeConfig> {
 #[derive(Default)]
 struct Slot<C: TypeConfig> {
     replica: Option<Box<Replica<C>>>,
-    /// Its first and last envelope.
-    mail: Option<(u32, u32)>,
+    /// The positions of its first and last message in `Slots::envelopes`.
+    envelopes: Option<(u32, u32)>,
     deadline: Option<Instant>,
     timer: Option<Instant>,
     is_due: bool,
     is_signalled: bool,
-    /// Since the previous sweep.
+    /// Whether it was visited since the previous sweep.
     was_visited: bool,
     is_unsettled: bool,
 }
@@ -99,16 +99,16 @@ impl<C: TypeConfig> Slots<C> {
     /// Queues a message for this round's visit to its recipient, or drops it if that node does not run here.
     #[inline]
     pub(super) fn route(&mut self, message: Message<C>) {
-        let Some(between) = message.between else { return };
+        let Some(route) = message.between else { return };
         let found = self.groups.get(&message.recipient.group);
-        let Some(&(_, index)) = found.filter(|(id, _)| *id == between.to) else { return };
-        let at = u32::try_from(self.mail.len()).expect("a round has fewer than 2^32 messages");
-        self.mail
-            .push(Envelope { content: Some(Input::Receive { from: between.from, message }), next: None });
-        let (_, last) = self.schedule(index).mail.get_or_insert((at, at));
+        let Some(&(_, index)) = found.filter(|(id, _)| *id == route.to) else { return };
+        let at = u32::try_from(self.envelopes.len()).expect("a round has fewer than 2^32 messages");
+        self.envelopes
+            .push(Envelope { content: Some(Input::Receive { from: route.from, message }), next: None });
+        let (_, last) = self.schedule(index).envelopes.get_or_insert((at, at));
         let previous = std::mem::replace(last, at);
         if previous != at {
-            self.mail[previous as usize].next = Some(at);
+            self.envelopes[previous as usize].next = Some(at);
         }
     }
 
@@ -153,7 +153,7 @@ impl<C: TypeConfig> Slots<C> {
             }
             slot.is_unsettled
         });
-        self.mail.shrink_to(KEPT_MESSAGES_MAX);
+        self.envelopes.shrink_to(KEPT_MESSAGES_MAX);
         self.next_sweep = (!self.unsettled.is_empty()).then(|| round.now + SWEEP_INTERVAL);
     }
 
@@ -164,7 +164,7 @@ impl<C: TypeConfig> Slots<C> {
             self.visit(index, round);
         }
         if self.due.is_empty() {
-            self.mail.clear();
+            self.envelopes.clear();
         }
     }
 
@@ -172,10 +172,10 @@ impl<C: TypeConfig> Slots<C> {
         let slot = &mut self.slots[index];
         slot.is_due = false;
         let (is_signalled, mut next) =
-            (std::mem::take(&mut slot.is_signalled), slot.mail.take().map(|(first, _)| first));
+            (std::mem::take(&mut slot.is_signalled), slot.envelopes.take().map(|(first, _)| first));
         let Some(replica) = &mut slot.replica else { return };
         let messages = std::iter::from_fn(|| {
-            let envelope = &mut self.mail[next? as usize];
+            let envelope = &mut self.envelopes[next? as usize];
             next = envelope.next;
             envelope.content.take()
         });
@@ -208,7 +208,7 @@ impl<C: TypeConfig> Slots<C> {
 
     pub(super) fn remove_all(&mut self, round: &mut Round<C>, reason: &Fatal) {
         (0..self.slots.len()).for_each(|index| self.remove(index, round, reason.clone(), true));
-        // No timer may remain: it may be the runtime's timer that panics.
+        // Clear the timers too: the panic may have come from the runtime's timer.
         *self = Self::default();
     }
 }

@@ -1,4 +1,4 @@
-//! The one timer of the worker.
+//! The worker's single timer.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -9,27 +9,27 @@ use futures::FutureExt;
 use crate::clock::Clock;
 use crate::runtime::BoxTimer;
 
-/// A timer that follows a deadline which mostly moves to later times.
+/// A timer for a deadline that usually moves later.
 ///
-/// It is armed anew only when the deadline has moved to an earlier time or the timer has gone off: one that goes off too early
-/// costs less than arming one for every heartbeat.
-pub(super) struct Alarm {
+/// It is re-armed only when the deadline moves earlier or the timer has fired. An occasional early wake-up costs less
+/// than re-arming for every heartbeat.
+pub(super) struct Timer {
     clock: Arc<dyn Clock>,
     armed: Option<(Instant, BoxTimer)>,
 }
 
-impl Alarm {
+impl Timer {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, armed: None }
     }
 
-    /// Ready at `deadline` at the latest.
+    /// Ready at `deadline`, or earlier.
     pub(super) fn poll(&mut self, deadline: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = deadline else { return Poll::Pending };
         let armed = self.armed.take().filter(|(at, _)| *at <= deadline);
-        let (_, timer) =
+        let (_, sleep) =
             self.armed.insert(armed.unwrap_or_else(|| (deadline, self.clock.sleep_until(deadline))));
-        ready!(timer.poll_unpin(cx));
+        ready!(sleep.poll_unpin(cx));
         self.armed = None;
         Poll::Ready(())
     }
@@ -43,25 +43,25 @@ mod tests {
     use crate::driver::fakes::FakeRuntime;
 
     #[test]
-    fn it_is_armed_anew_only_for_an_earlier_deadline() {
+    fn rearms_only_for_an_earlier_deadline() {
         let runtime = FakeRuntime::new();
-        let mut alarm = Alarm::new(Arc::new(runtime.clone()));
+        let mut timer = Timer::new(Arc::new(runtime.clone()));
         let start = Clock::now(&runtime);
-        let mut goes_off = |ms| {
+        let mut fires = |ms| {
             let mut cx = Context::from_waker(futures::task::noop_waker_ref());
-            alarm.poll(Some(start + Duration::from_millis(ms)), &mut cx).is_ready()
+            timer.poll(Some(start + Duration::from_millis(ms)), &mut cx).is_ready()
         };
-        assert!(!goes_off(100));
-        assert!(!goes_off(150));
+        assert!(!fires(100));
+        assert!(!fires(150));
         assert_eq!(runtime.timers_made(), 1);
-        assert!(!goes_off(50));
+        assert!(!fires(50));
         assert_eq!(runtime.timers_made(), 2);
         runtime.advance(Duration::from_millis(50));
-        assert!(goes_off(150), "it was armed for an earlier deadline");
-        assert!(!goes_off(150));
+        assert!(fires(150), "it was armed for an earlier deadline");
+        assert!(!fires(150));
         assert_eq!(runtime.timers_made(), 3);
         runtime.advance(Duration::from_millis(100));
-        assert!(goes_off(150));
-        assert!(goes_off(150), "what is due is not waited for");
+        assert!(fires(150));
+        assert!(fires(150), "a past deadline fires at once");
     }
 }

@@ -9,10 +9,10 @@ use crate::network::RaftNetwork;
 use crate::storage::RaftLogStorage;
 use crate::type_config::TypeConfig;
 
-/// The most that a message with a single command adds to it: record header, ids and framing.
+/// An upper bound on the overhead of a message with one command: record header, ids and framing.
 const ENVELOPE_BYTES: u64 = 512;
 
-/// What the log store, the network and the applied state allow.
+/// The limits that the log store, the network and the applied state impose on commands.
 #[derive(Default)]
 pub(crate) struct Admission<C: TypeConfig> {
     /// One for each distinct encoding.
@@ -65,7 +65,7 @@ impl<C: TypeConfig> Admission<C> {
         Ok(())
     }
 
-    /// A command of this version is part of the applied state.
+    /// Records that a command of this version has been applied.
     pub(crate) fn applied(&self, version: u32) {
         if self.version_in_use() < version {
             self.applied_version.fetch_max(version, Ordering::Relaxed);
@@ -76,7 +76,8 @@ impl<C: TypeConfig> Admission<C> {
         self.applied_version.load(Ordering::Relaxed).max(1)
     }
 
-    /// Commands up to this version need no check of the members: a node that lacks it cannot follow this one anyway.
+    /// Commands up to this version need no check of the members, because a member that lacks the version cannot follow
+    /// this node anyway.
     pub(crate) fn version_floor(&self) -> u32 {
         self.version_in_use().max(C::SCHEMA.oldest())
     }

@@ -1,4 +1,4 @@
-//! The clients whose commands are in the log and not yet with the state machine.
+//! Tracks the writes that have been appended but not yet passed to the state machine.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -7,20 +7,20 @@ use crate::entry::{Index, LogId, Term};
 use crate::error::WriteError;
 use crate::type_config::TypeConfig;
 
-use super::responders::Waiting;
+use super::responders::Responder;
 
-/// Who waits for which entry, by its whole name: index *and* term.
+/// The responders of appended writes, identified by index *and* term.
 ///
-/// An outcome is told when an entry is applied at the index, never when one is truncated: a truncated entry may still
-/// be committed by another leader that has it (Raft paper, figure 8).
+/// A write is resolved when an entry is applied at its index, never when its entry is truncated: another leader that
+/// has the truncated entry may still commit it (Raft paper, figure 8).
 pub(crate) struct Pending<C: TypeConfig> {
-    /// Appended under the leadership of this node that goes on, or has ended unnoticed so far; in the order of their
-    /// indexes, all of one term.
-    pub(super) leading: VecDeque<Waiting<C>>,
-    /// Appended by other leaders, or under leaderships of this node that have ended, and until when their outcomes are waited for.
-    /// Several may wait for one index, with different terms.
-    orphans: Vec<(Waiting<C>, Instant)>,
-    /// Entries before this one are in the hands of the state machine.
+    /// The writes that this node appended as leader, in index order. All have one term, which may have ended since the
+    /// last call of [`keep_only`](Self::keep_only).
+    pub(super) leading: VecDeque<Responder<C>>,
+    /// The writes that another leader appended, or this node in an earlier term, each with its deadline. Several may
+    /// have the same index and different terms.
+    orphans: Vec<(Responder<C>, Instant)>,
+    /// The entries before this index have been passed to the state machine.
     end: Index,
 }
 
@@ -29,85 +29,94 @@ impl<C: TypeConfig> Pending<C> {
         Self { leading: VecDeque::new(), orphans: Vec::new(), end: 0 }
     }
 
-    /// Adds those who wait for entries that have just been appended, from `first` on. Any others must be of the same term.
-    pub(crate) fn appended(&mut self, first: LogId, writers: Vec<Waiting<C>>) {
-        assert!(!self.has_other_than(Some(first.term)), "writes of an earlier leadership are orphaned first");
-        let writers = named(first, writers);
+    /// Adds writes that this node has just appended, starting at `first`. Those of other terms must have been orphaned.
+    pub(crate) fn appended(&mut self, first: LogId, responders: Vec<Responder<C>>) {
+        assert!(!self.has_other_than(Some(first.term)), "writes of an earlier term were not orphaned");
+        let responders = assign_log_ids(first, responders);
         if self.leading.is_empty() {
             // Reuses the allocation.
-            self.leading = writers.into();
+            self.leading = responders.into();
         } else {
-            self.leading.extend(writers);
+            self.leading.extend(responders);
         }
     }
 
-    /// Adds those who wait until `deadline` for entries that another node has appended, from `first` on.
-    pub(crate) fn appended_elsewhere(&mut self, first: LogId, writers: Vec<Waiting<C>>, deadline: Instant) {
-        // The answer of the leader may come behind the entries. Then nobody knows any more what they have returned.
-        let is_in_time = |waiting: &Waiting<C>| self.end <= waiting.entry().index;
-        self.orphans
-            .extend(named(first, writers).into_iter().filter(is_in_time).map(|waiting| (waiting, deadline)));
+    /// Adds forwarded writes that the leader has appended, starting at `first`. They fail as `Unknown` at `deadline`.
+    pub(crate) fn appended_elsewhere(
+        &mut self,
+        first: LogId,
+        responders: Vec<Responder<C>>,
+        deadline: Instant,
+    ) {
+        // The leader's response may arrive after the entries have gone to the state machine. Their outcomes are then
+        // lost, and dropping the responder reports `Unknown`.
+        let is_in_time = |responder: &Responder<C>| self.end <= responder.entry().index;
+        let in_time = assign_log_ids(first, responders).into_iter().filter(is_in_time);
+        self.orphans.extend(in_time.map(|responder| (responder, deadline)));
     }
 
     /// Whether [`keep_only`](Self::keep_only) has anything to do.
     pub(crate) fn has_other_than(&self, term: Option<Term>) -> bool {
-        self.leading.front().is_some_and(|waiting| Some(waiting.entry().term) != term)
+        self.leading.front().is_some_and(|responder| Some(responder.entry().term) != term)
     }
 
-    /// This node now leads in `term`, or not at all. Writes of another leadership are waited for until `deadline`.
+    /// Orphans the writes of any term but `term`, which is `None` unless this node leads. They fail as `Unknown` at
+    /// `deadline`.
     pub(crate) fn keep_only(&mut self, term: Option<Term>, deadline: Instant) {
         if self.has_other_than(term) {
-            self.leading.iter_mut().for_each(Waiting::give_room_back);
-            self.orphans.extend(self.leading.drain(..).map(|waiting| (waiting, deadline)));
+            self.leading.iter_mut().for_each(Responder::release_capacity);
+            self.orphans.extend(self.leading.drain(..).map(|responder| (responder, deadline)));
         }
     }
 
-    /// Takes out those who wait for entries before `end`, which are about to be applied, in the order of their entries.
-    pub(crate) fn hand_over(&mut self, end: Index) -> VecDeque<Waiting<C>> {
+    /// Removes the responders of the entries before `end`, which are about to be applied, and returns them in index
+    /// order.
+    pub(crate) fn take_before(&mut self, end: Index) -> VecDeque<Responder<C>> {
         self.end = self.end.max(end);
         if self.orphans.is_empty() && self.leading.back().is_none_or(|last| last.end() <= end) {
             return std::mem::take(&mut self.leading);
         }
-        let mut handed_over = VecDeque::new();
+        let mut taken = VecDeque::new();
         while let Some(first) = self.leading.front_mut()
             && first.entry().index < end
         {
-            let behind = cut(first, end);
-            handed_over.extend(self.leading.pop_front());
-            behind.into_iter().for_each(|behind| self.leading.push_front(behind));
+            let tail = split_at_index(first, end);
+            taken.extend(self.leading.pop_front());
+            tail.into_iter().for_each(|tail| self.leading.push_front(tail));
         }
         if !self.orphans.is_empty() {
-            for (mut waiting, deadline) in std::mem::take(&mut self.orphans) {
-                if end <= waiting.entry().index {
-                    self.orphans.push((waiting, deadline));
+            for (mut responder, deadline) in std::mem::take(&mut self.orphans) {
+                if end <= responder.entry().index {
+                    self.orphans.push((responder, deadline));
                 } else {
-                    self.orphans.extend(cut(&mut waiting, end).map(|behind| (behind, deadline)));
-                    handed_over.push_back(waiting);
+                    self.orphans.extend(split_at_index(&mut responder, end).map(|tail| (tail, deadline)));
+                    taken.push_back(responder);
                 }
             }
-            handed_over.make_contiguous().sort_by_key(|waiting| waiting.entry().index);
+            taken.make_contiguous().sort_by_key(|responder| responder.entry().index);
         }
-        handed_over
+        taken
     }
 
-    /// Another entry was applied in the place of `entry`: it and all that the same leader has put behind it will never
+    /// A different entry was applied at the index of `entry`. Fails the later writes of the same term, which can never
     /// be committed.
     pub(crate) fn superseded(&mut self, entry: LogId) {
-        let orphans = self.orphans.iter_mut().map(|(waiting, _)| waiting);
-        for waiting in orphans.chain(&mut self.leading) {
-            // Those before it have been handed over.
-            if waiting.entry().term == entry.term && entry.index < waiting.entry().index {
-                waiting.fail(&WriteError::Dropped);
+        let orphans = self.orphans.iter_mut().map(|(responder, _)| responder);
+        for responder in orphans.chain(&mut self.leading) {
+            // The writes up to `entry` have already gone to the applier.
+            if responder.entry().term == entry.term && entry.index < responder.entry().index {
+                responder.fail(&WriteError::Dropped);
             }
         }
-        self.orphans.retain(|(waiting, _)| waiting.is_open());
-        self.leading.retain(Waiting::is_open);
+        self.orphans.retain(|(responder, _)| responder.is_pending());
+        self.leading.retain(Responder::is_pending);
     }
 
-    /// A snapshot has taken the place of the entries up to `last`: whether it contains the writes nobody can tell.
+    /// Fails the writes up to `last`, whose entries a snapshot has replaced. The snapshot does not show whether it
+    /// contains them.
     pub(crate) fn covered_by_snapshot(&mut self, last: Index) {
-        // Who is dropped is told that the outcome is unknown.
-        drop(self.hand_over(last + 1));
+        // Dropping a responder reports `Unknown`.
+        drop(self.take_before(last + 1));
     }
 
     pub(crate) fn shrink(&mut self) {
@@ -120,22 +129,22 @@ impl<C: TypeConfig> Pending<C> {
         self.orphans.iter().map(|(_, deadline)| *deadline).min()
     }
 
-    /// Answers those who have waited long enough for what became of their writes: unknown.
+    /// Fails the orphans whose deadline has passed as `Unknown`.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.orphans.retain(|(_, deadline)| now < *deadline);
     }
 }
 
-/// Tells those who wait which entries have their commands: the first one `first`, and the others those behind it.
-fn named<C: TypeConfig>(mut first: LogId, mut writers: Vec<Waiting<C>>) -> Vec<Waiting<C>> {
-    for waiting in &mut writers {
-        waiting.set_appended(first);
-        first.index = waiting.end();
+/// Assigns consecutive log ids to the commands, starting at `first`.
+fn assign_log_ids<C: TypeConfig>(mut first: LogId, mut responders: Vec<Responder<C>>) -> Vec<Responder<C>> {
+    for responder in &mut responders {
+        responder.set_appended(first);
+        first.index = responder.end();
     }
-    writers
+    responders
 }
 
-/// Cuts off those who wait for entries from `end` on, if there are any.
-fn cut<C: TypeConfig>(waiting: &mut Waiting<C>, end: Index) -> Option<Waiting<C>> {
-    (end < waiting.end()).then(|| waiting.split_off((end - waiting.entry().index) as usize))
+/// Splits off the commands at index `end` and later, if there are any.
+fn split_at_index<C: TypeConfig>(responder: &mut Responder<C>, end: Index) -> Option<Responder<C>> {
+    (end < responder.end()).then(|| responder.split_off((end - responder.entry().index) as usize))
 }

@@ -1,4 +1,4 @@
-//! The queue of writes. All commands of clients wait in it, and the worker takes as many as there is room for.
+//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes allows.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,84 +10,84 @@ use crate::session::{Commands, SessionWrite};
 use crate::sync::{Reasons, Signal, lock};
 use crate::type_config::TypeConfig;
 
-use super::responders::{Answer, Waiting};
+use super::responders::{Responder, ResponseHandle};
 
-/// All commands that were asked for and that the engine has not seen, in the order in which they came.
+/// The commands that have not reached the engine yet, in arrival order.
 ///
-/// Only the worker takes commands out, and it hands them to the engine at once. So a caller cannot hold room that it does
-/// not use. If its future is not polled, its command goes on all the same. If the future is dropped, its command leaves the
+/// Only the worker takes commands out, and it passes them to the engine at once, so a caller cannot hold capacity that
+/// it does not use. A write proceeds even if its future is not polled. Dropping the future removes the command from the
 /// queue.
 pub(crate) struct WriteQueue<C: TypeConfig> {
     state: Mutex<State<C>>,
-    /// Bytes of commands that were taken and have no answer.
-    under_way: AtomicU64,
-    /// On a host, those of all its nodes.
-    all_under_way: Option<Arc<AtomicU64>>,
-    all_under_way_max: AtomicU64,
+    /// The bytes of the commands that have been taken and have no response yet.
+    in_flight: AtomicU64,
+    /// On a host, the sum over all its nodes.
+    host_in_flight: Option<Arc<AtomicU64>>,
+    in_flight_max: AtomicU64,
     signal: Arc<Signal>,
     clock: Arc<dyn Clock>,
 }
 
 struct State<C: TypeConfig> {
-    groups: VecDeque<Group<C>>,
-    /// Room for the commands of new groups. What one thread allocates and another one frees makes both wait for the
-    /// allocator, so the worker gives back what it has emptied.
-    room: Vec<Commands<C>>,
+    chunks: VecDeque<Chunk<C>>,
+    /// Empty buffers for new chunks. Freeing memory that another thread allocated causes allocator contention, so the
+    /// worker returns the buffers that it has emptied.
+    spare_buffers: Vec<Commands<C>>,
     /// The bytes of all commands in the queue.
     bytes: u64,
-    /// How many commands have come so far. The next one gets this as its number.
-    count: u64,
-    /// A caller that does not want to wait has come since the worker last looked.
-    has_impatient: bool,
+    /// The sequence number of the next command.
+    next_seq: u64,
+    /// The queue may hold an [`EnqueueMode::TryBatch`] chunk, which the worker must either take or reject.
+    has_try_writes: bool,
     closed: bool,
 }
 
-/// Commands that came one after the other, at least one, and the callers that wait for them.
-struct Group<C: TypeConfig> {
+/// One or more consecutive commands with the same enqueue mode.
+struct Chunk<C: TypeConfig> {
     commands: Commands<C>,
-    waiting: Waiting<C>,
+    responder: Responder<C>,
     bytes: u64,
-    /// When the first of them came.
+    /// When the first command was queued.
     since: Instant,
-    asked: Asked,
+    mode: EnqueueMode,
 }
 
-/// Commands for the engine, at least one, and the callers that wait for them, in the same order.
+/// One or more commands for the engine, and their responders in the same order.
 pub(crate) struct Taken<C: TypeConfig> {
     pub(crate) commands: Commands<C>,
-    pub(crate) writers: Vec<Waiting<C>>,
-    /// When the first of them came.
+    pub(crate) responders: Vec<Responder<C>>,
+    /// When the first command was queued.
     pub(crate) since: Instant,
     /// The queue is empty now, so its next command raises the signal.
-    pub(crate) is_all: bool,
+    pub(crate) is_drained: bool,
 }
 
-/// How the commands of a group were asked for.
+/// How the commands of a chunk were submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
-    /// Each by a caller of its own.
-    OneByOne,
-    /// All by one caller, who waits until there is room.
-    Together,
-    /// All by one caller, who is refused at once if it would have to wait.
-    AtOnce,
+pub(crate) enum EnqueueMode {
+    /// Each command has its own caller, so the chunk may be split.
+    Single,
+    /// One caller submitted all commands, and waits for capacity.
+    Batch,
+    /// One caller submitted all commands, and is rejected if they would have to wait.
+    TryBatch,
 }
 
 /// Why nothing was queued.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
-    /// With these commands, this many bytes would be queued and under way.
+pub(crate) enum EnqueueError {
+    /// The queued and in-flight bytes would reach this total, which exceeds the limit.
     Busy { bytes: u64 },
-    /// The node stops.
+    /// The node is stopping.
     Closed,
 }
 
-/// The memory that a write takes besides its command: its entry, its place in the queue, and the way back for its answer.
-/// So a million empty commands count 256 MB, and not nothing.
+/// The memory that a write needs in addition to its command: its entry, its place in the queue and its response slot. A
+/// million empty commands thus count as 256 MB instead of zero.
 pub(crate) const WRITE_OVERHEAD_BYTES: u64 = 256;
 
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
-const RESERVES: u64 = 1024;
+const RESERVE_DIVISOR: u64 = 1024;
 
 /// The bytes that a command counts against the limit.
 pub(crate) fn write_bytes<C: TypeConfig>(command: &C::Command) -> u64 {
@@ -95,35 +95,35 @@ pub(crate) fn write_bytes<C: TypeConfig>(command: &C::Command) -> u64 {
 }
 
 impl<C: TypeConfig> WriteQueue<C> {
-    /// At most `under_way_max` bytes may be under way in all queues that have the same `all_under_way`. `signal` is raised when there is
-    /// something to take.
+    /// `in_flight_max` limits the sum over all queues that share `host_in_flight`. `signal` is raised when there are
+    /// commands to take.
     pub(crate) fn new(
-        under_way_max: u64,
-        all_under_way: Option<Arc<AtomicU64>>,
+        in_flight_max: u64,
+        host_in_flight: Option<Arc<AtomicU64>>,
         signal: Arc<Signal>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
         let state = State {
-            groups: VecDeque::new(),
-            room: Vec::new(),
+            chunks: VecDeque::new(),
+            spare_buffers: Vec::new(),
             bytes: 0,
-            count: 0,
-            has_impatient: false,
+            next_seq: 0,
+            has_try_writes: false,
             closed: false,
         };
         Arc::new(Self {
             state: Mutex::new(state),
-            under_way: AtomicU64::new(0),
-            all_under_way,
-            all_under_way_max: under_way_max.into(),
+            in_flight: AtomicU64::new(0),
+            host_in_flight,
+            in_flight_max: in_flight_max.into(),
             signal,
             clock,
         })
     }
 
-    /// Changes how many bytes may be under way. What is already stays so.
-    pub(crate) fn set_under_way_max(&self, bytes: u64) {
-        self.all_under_way_max.store(bytes, Ordering::Relaxed);
+    /// Changes the limit. Commands that are already in flight are unaffected.
+    pub(crate) fn set_in_flight_max(&self, bytes: u64) {
+        self.in_flight_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Queues the command of one caller, which may belong to a session. `bytes` is its [`write_bytes`].
@@ -132,22 +132,22 @@ impl<C: TypeConfig> WriteQueue<C> {
         command: C::Command,
         write: Option<SessionWrite>,
         bytes: u64,
-    ) -> Result<Answer<C>, Refused> {
+    ) -> Result<ResponseHandle<C>, EnqueueError> {
         let mut state = lock(&self.state);
-        let number = state.count;
-        if let Some(last) = state.groups.back_mut()
-            && last.asked == Asked::OneByOne
-            && let Some(answer) = last.waiting.join(number)
+        let seq = state.next_seq;
+        if let Some(last) = state.chunks.back_mut()
+            && last.mode == EnqueueMode::Single
+            && let Some(handle) = last.responder.join(seq)
         {
             last.commands.push(command, write);
             last.bytes += bytes;
             state.bytes += bytes;
-            state.count += 1;
-            return Ok(answer);
+            state.next_seq += 1;
+            return Ok(handle);
         }
-        let mut commands = state.room.pop().unwrap_or_default();
+        let mut commands = state.spare_buffers.pop().unwrap_or_default();
         commands.push(command, write);
-        self.push_group(state, commands, bytes, Asked::OneByOne)
+        self.push_chunk(state, commands, bytes, EnqueueMode::Single)
     }
 
     /// Queues commands of one caller, at least one. `bytes` is the sum of their [`write_bytes`].
@@ -155,98 +155,99 @@ impl<C: TypeConfig> WriteQueue<C> {
         self: &Arc<Self>,
         commands: Commands<C>,
         bytes: u64,
-        asked: Asked,
-    ) -> Result<Answer<C>, Refused> {
+        mode: EnqueueMode,
+    ) -> Result<ResponseHandle<C>, EnqueueError> {
         let state = lock(&self.state);
-        let before = state.bytes + self.under_way();
+        let before = state.bytes + self.in_flight();
         let after = before.saturating_add(bytes);
-        if asked == Asked::AtOnce
+        if mode == EnqueueMode::TryBatch
             && !state.closed
             && 0 < before
-            && self.all_under_way_max.load(Ordering::Relaxed) < after
+            && self.in_flight_max.load(Ordering::Relaxed) < after
         {
-            return Err(Refused::Busy { bytes: after });
+            return Err(EnqueueError::Busy { bytes: after });
         }
-        self.push_group(state, commands, bytes, asked)
+        self.push_chunk(state, commands, bytes, mode)
     }
 
-    fn push_group(
+    fn push_chunk(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State<C>>,
         commands: Commands<C>,
         bytes: u64,
-        asked: Asked,
-    ) -> Result<Answer<C>, Refused> {
+        mode: EnqueueMode,
+    ) -> Result<ResponseHandle<C>, EnqueueError> {
         if state.closed {
-            return Err(Refused::Closed);
+            return Err(EnqueueError::Closed);
         }
-        let (waiting, answer) = Waiting::begin(self, state.count, commands.len());
-        state.count += commands.len() as u64;
+        let (responder, handle) = Responder::new(self, state.next_seq, commands.len());
+        state.next_seq += commands.len() as u64;
         state.bytes += bytes;
-        // The first one in the queue wakes the worker, also for those behind it. When there is room again, the worker
-        // looks by itself.
-        state.has_impatient |= asked == Asked::AtOnce;
-        let is_news = state.groups.is_empty() || state.has_impatient;
-        state.groups.push_back(Group { commands, waiting, bytes, since: self.clock.now(), asked });
+        // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is released. A
+        // try-write always wakes it, to be rejected promptly.
+        state.has_try_writes |= mode == EnqueueMode::TryBatch;
+        let wakes_worker = state.chunks.is_empty() || state.has_try_writes;
+        state.chunks.push_back(Chunk { commands, responder, bytes, since: self.clock.now(), mode });
         drop(state);
-        if is_news {
+        if wakes_worker {
             self.signal.raise(Reasons::WRITES);
         }
-        Ok(answer)
+        Ok(handle)
     }
 
-    /// The caller of `count` commands from `number` on has gone. Those that are still in the queue leave it.
-    pub(crate) fn leave(&self, number: u64, count: usize) {
+    /// Removes the `count` commands from sequence number `seq` on, if they are still queued. Their caller has dropped
+    /// its future.
+    pub(crate) fn cancel(&self, seq: u64, count: usize) {
         let mut state = lock(&self.state);
-        let Some(at) = state.groups.partition_point(|group| group.waiting.number() <= number).checked_sub(1)
+        let Some(at) = state.chunks.partition_point(|chunk| chunk.responder.seq() <= seq).checked_sub(1)
         else {
             return;
         };
-        let group = &mut state.groups[at];
-        let before = (number - group.waiting.number()) as usize;
-        if group.commands.len() <= before {
+        let chunk = &mut state.chunks[at];
+        let before = (seq - chunk.responder.seq()) as usize;
+        if chunk.commands.len() <= before {
             return;
         }
-        let mut gone = group.split_off(before);
-        let behind = gone.split_off(count);
-        let is_empty = group.commands.is_empty();
-        state.bytes -= gone.bytes;
-        if !behind.commands.is_empty() {
-            state.groups.insert(at + 1, behind);
+        let mut cancelled = chunk.split_off(before);
+        let tail = cancelled.split_off(count);
+        let is_empty = chunk.commands.is_empty();
+        state.bytes -= cancelled.bytes;
+        if !tail.commands.is_empty() {
+            state.chunks.insert(at + 1, tail);
         }
-        let emptied = if is_empty { state.groups.remove(at) } else { None };
+        let emptied = if is_empty { state.chunks.remove(at) } else { None };
         drop(state);
-        // Those behind it may have room now.
+        // The following commands may fit now.
         self.signal.raise(Reasons::WRITES);
-        drop((gone, emptied));
+        drop((cancelled, emptied));
     }
 
-    /// Takes groups of commands from the front, as long as there is room and neither `count_max` commands nor `bytes_max` bytes
-    /// are reached. The last group may go beyond `count_max`, and the first command beyond `bytes_max`. Commands with a condition
-    /// or a new schema version are taken alone.
+    /// Takes chunks from the front while there is capacity, up to `count_max` commands and `bytes_max` bytes. The last
+    /// chunk may exceed `count_max`, and the first command may exceed `bytes_max`. Commands with a precondition or a
+    /// new schema version are taken alone.
     pub(crate) fn take(&self, count_max: usize, bytes_max: u64) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
-        if state.groups.len() != 1 || bytes_max.min(self.room()) < state.bytes {
+        if state.chunks.len() != 1 || bytes_max.min(self.capacity()) < state.bytes {
             return self.take_several(state, count_max, bytes_max);
         }
-        let mut group = state.groups.pop_front()?;
-        (state.bytes, state.has_impatient) = (0, false);
-        self.charge(&mut group);
+        let mut chunk = state.chunks.pop_front()?;
+        (state.bytes, state.has_try_writes) = (0, false);
+        self.charge(&mut chunk);
         drop(state);
         Some(Taken {
-            commands: group.commands,
-            writers: vec![group.waiting],
-            since: group.since,
-            is_all: true,
+            commands: chunk.commands,
+            responders: vec![chunk.responder],
+            since: chunk.since,
+            is_drained: true,
         })
     }
 
-    fn charge(&self, group: &mut Group<C>) {
-        self.under_way.fetch_add(group.bytes, Ordering::AcqRel);
-        if let Some(all) = &self.all_under_way {
-            all.fetch_add(group.bytes, Ordering::AcqRel);
+    fn charge(&self, chunk: &mut Chunk<C>) {
+        self.in_flight.fetch_add(chunk.bytes, Ordering::AcqRel);
+        if let Some(host) = &self.host_in_flight {
+            host.fetch_add(chunk.bytes, Ordering::AcqRel);
         }
-        group.waiting.set_under_way(group.bytes);
+        chunk.responder.set_in_flight(chunk.bytes);
     }
 
     fn take_several(
@@ -255,178 +256,182 @@ impl<C: TypeConfig> WriteQueue<C> {
         count_max: usize,
         bytes_max: u64,
     ) -> Option<Taken<C>> {
-        let mut groups: Vec<Group<C>> = Vec::new();
+        let mut chunks: Vec<Chunk<C>> = Vec::new();
         let (mut count, mut bytes_left) = (0, bytes_max);
         while count < count_max
-            && let Some(first) = state.groups.front_mut()
+            && let Some(first) = state.chunks.front_mut()
         {
             let fitting = match self.takeable(first) {
-                all if groups.is_empty() => first.count_within(bytes_left).clamp(all.min(first.least()), all),
+                takeable if chunks.is_empty() => {
+                    first.count_within(bytes_left).clamp(takeable.min(first.min_count()), takeable)
+                }
                 _ if first.commands.is_alone() => 0,
-                all => first.count_within(bytes_left).min(all),
+                takeable => first.count_within(bytes_left).min(takeable),
             };
             if fitting == 0 {
                 break;
             }
-            let behind = (fitting < first.commands.len()).then(|| first.split_off(fitting));
-            let Some(mut group) = state.groups.pop_front() else { break };
-            behind.into_iter().for_each(|behind| state.groups.push_front(behind));
-            state.bytes -= group.bytes;
-            bytes_left = bytes_left.saturating_sub(group.bytes);
-            self.charge(&mut group);
+            let tail = (fitting < first.commands.len()).then(|| first.split_off(fitting));
+            let Some(mut chunk) = state.chunks.pop_front() else { break };
+            tail.into_iter().for_each(|tail| state.chunks.push_front(tail));
+            state.bytes -= chunk.bytes;
+            bytes_left = bytes_left.saturating_sub(chunk.bytes);
+            self.charge(&mut chunk);
             count += fitting;
-            let is_alone = group.commands.is_alone();
-            groups.push(group);
+            let is_alone = chunk.commands.is_alone();
+            chunks.push(chunk);
             if is_alone {
                 break;
             }
         }
-        let is_all = state.groups.is_empty();
-        state.has_impatient &= !is_all;
+        let is_drained = state.chunks.is_empty();
+        state.has_try_writes &= !is_drained;
         drop(state);
-        let since = groups.first()?.since;
-        if let [_] = groups[..] {
-            let Group { commands, waiting, .. } = groups.pop()?;
-            return Some(Taken { commands, writers: vec![waiting], since, is_all });
+        let since = chunks.first()?.since;
+        if let [_] = chunks[..] {
+            let Chunk { commands, responder, .. } = chunks.pop()?;
+            return Some(Taken { commands, responders: vec![responder], since, is_drained });
         }
         let mut commands = Commands::default();
         commands.reserve(count);
-        let mut writers = Vec::with_capacity(groups.len());
-        let mut room = Vec::new();
-        for mut group in groups {
-            commands.append(&mut group.commands);
-            writers.push(group.waiting);
-            if group.asked == Asked::OneByOne {
-                room.push(group.commands);
+        let mut responders = Vec::with_capacity(chunks.len());
+        let mut emptied = Vec::new();
+        for mut chunk in chunks {
+            commands.append(&mut chunk.commands);
+            responders.push(chunk.responder);
+            if chunk.mode == EnqueueMode::Single {
+                emptied.push(chunk.commands);
             }
         }
-        lock(&self.state).room = room;
-        Some(Taken { commands, writers, since, is_all })
+        lock(&self.state).spare_buffers = emptied;
+        Some(Taken { commands, responders, since, is_drained })
     }
 
-    /// Takes out those who would have to wait now and do not want to. While there is room they have not: their turn is the next
-    /// one. `is_held` says that nothing may be taken.
-    pub(crate) fn take_impatient(&self, is_held: bool) -> Vec<Waiting<C>> {
+    /// Removes the try-writes if they would have to wait: there is no capacity, or `is_held` says that the engine
+    /// accepts no writes. While there is capacity they stay queued for the next batch.
+    pub(crate) fn take_try_writes(&self, is_held: bool) -> Vec<Responder<C>> {
         let mut state = lock(&self.state);
-        if !is_held && self.has_room(&state) || !std::mem::take(&mut state.has_impatient) {
+        if !is_held && self.has_capacity(&state) || !std::mem::take(&mut state.has_try_writes) {
             return Vec::new();
         }
-        let groups = std::mem::take(&mut state.groups);
-        let (impatient, others) = groups.into_iter().partition(|group| group.asked == Asked::AtOnce);
-        state.groups = others;
-        let impatient: VecDeque<Group<C>> = impatient;
-        state.bytes -= impatient.iter().map(|group| group.bytes).sum::<u64>();
-        impatient.into_iter().map(|group| group.waiting).collect()
+        let chunks = std::mem::take(&mut state.chunks);
+        let (try_writes, others) = chunks.into_iter().partition(|chunk| chunk.mode == EnqueueMode::TryBatch);
+        state.chunks = others;
+        let try_writes: VecDeque<Chunk<C>> = try_writes;
+        state.bytes -= try_writes.iter().map(|chunk| chunk.bytes).sum::<u64>();
+        try_writes.into_iter().map(|chunk| chunk.responder).collect()
     }
 
-    /// Whether there are commands to take, or callers to refuse. `is_held` says whether no commands may be taken now.
+    /// Whether there are commands to take or try-writes to reject. `is_held` tells whether the engine accepts no writes
+    /// now.
     pub(crate) fn has_work(&self, is_held: impl FnOnce() -> bool) -> bool {
         let state = lock(&self.state);
-        state.has_impatient || self.has_room(&state) && !is_held()
+        state.has_try_writes || self.has_capacity(&state) && !is_held()
     }
 
-    /// Whether there is room for the first commands, if there are any.
-    fn has_room(&self, state: &State<C>) -> bool {
-        state.groups.front().is_some_and(|first| 0 < self.takeable(first))
+    /// Whether the queue has a first command that can be taken.
+    fn has_capacity(&self, state: &State<C>) -> bool {
+        state.chunks.front().is_some_and(|first| 0 < self.takeable(first))
     }
 
-    /// Closes the queue, and takes out all callers in it.
-    pub(crate) fn close(&self) -> impl Iterator<Item = Waiting<C>> + use<C> {
+    /// Closes the queue and returns the responders of all queued commands.
+    pub(crate) fn close(&self) -> impl Iterator<Item = Responder<C>> + use<C> {
         let mut state = lock(&self.state);
         state.closed = true;
         state.bytes = 0;
-        std::mem::take(&mut state.groups).into_iter().map(|group| group.waiting)
+        std::mem::take(&mut state.chunks).into_iter().map(|chunk| chunk.responder)
     }
 
-    /// Bytes of commands that were taken and have no answer.
-    pub(crate) fn under_way(&self) -> u64 {
-        self.under_way.load(Ordering::Acquire)
+    /// The bytes of the commands that have been taken and have no response yet.
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.in_flight.load(Ordering::Acquire)
     }
 
-    /// How many commands of the first group there is room for. When nothing else of this node is under way, there is room for one,
-    /// however large it is and whatever other nodes of the host have. So nobody waits for others, and each answer makes room for
-    /// the next command.
-    fn takeable(&self, first: &Group<C>) -> usize {
-        match first.count_within(self.room()) {
-            0 if self.under_way() == 0 => first.least(),
+    /// How many commands of the first chunk can be taken. A node with nothing in flight may always take the minimum,
+    /// whatever its size and whatever other nodes of the host hold. A blocked queue therefore waits only for its own
+    /// responses, so a release on another node need not wake it.
+    fn takeable(&self, first: &Chunk<C>) -> usize {
+        match first.count_within(self.capacity()) {
+            0 if self.in_flight() == 0 => first.min_count(),
             count => count,
         }
     }
 
-    /// How many bytes this node may have in flight. On a host it may use half of what the other nodes leave, so a hung group
-    /// never exhausts the budget, and at least a small reserve, so many hung groups do not either.
+    /// How many bytes this node may have in flight. On a host that is half of what the other nodes leave free, so one
+    /// hung group never exhausts the budget. Each node also has a small reserve, so many hung groups do not starve it
+    /// either.
     pub(crate) fn share(&self) -> u64 {
-        let (own, max) = (self.under_way(), self.all_under_way_max.load(Ordering::Relaxed));
-        self.all_under_way.as_ref().map_or(max, |all| {
-            let others = all.load(Ordering::Acquire).saturating_sub(own);
-            let reserve = (max / RESERVES).min(max.saturating_mul(2).saturating_sub(others));
+        let (own, max) = (self.in_flight(), self.in_flight_max.load(Ordering::Relaxed));
+        self.host_in_flight.as_ref().map_or(max, |host| {
+            let others = host.load(Ordering::Acquire).saturating_sub(own);
+            let reserve = (max / RESERVE_DIVISOR).min(max.saturating_mul(2).saturating_sub(others));
             (max.saturating_sub(others) / 2).max(reserve)
         })
     }
 
-    fn room(&self) -> u64 {
-        self.share().saturating_sub(self.under_way())
+    fn capacity(&self) -> u64 {
+        self.share().saturating_sub(self.in_flight())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.state).groups.is_empty()
+        lock(&self.state).chunks.is_empty()
     }
 
     /// Frees unused buffers.
     pub(crate) fn shrink(&self) {
         let mut state = lock(&self.state);
-        state.groups.shrink_to_fit();
-        state.room = Vec::new();
+        state.chunks.shrink_to_fit();
+        state.spare_buffers = Vec::new();
     }
 
-    /// Commands that were taken have their answers.
-    pub(crate) fn answered(&self, bytes: u64) {
-        self.under_way.fetch_sub(bytes, Ordering::AcqRel);
-        if let Some(all) = &self.all_under_way {
-            all.fetch_sub(bytes, Ordering::AcqRel);
+    /// Returns in-flight bytes to the budget.
+    pub(crate) fn release(&self, bytes: u64) {
+        self.in_flight.fetch_sub(bytes, Ordering::AcqRel);
+        if let Some(host) = &self.host_in_flight {
+            host.fetch_sub(bytes, Ordering::AcqRel);
         }
     }
 
-    /// How many commands wait because there is no room for the first of them.
-    pub(crate) fn waiting(&self) -> u64 {
+    /// The number of queued commands if the first is blocked on capacity, otherwise 0.
+    pub(crate) fn blocked_commands(&self) -> u64 {
         let state = lock(&self.state);
-        if self.has_room(&state) {
+        if self.has_capacity(&state) {
             0
         } else {
-            state.groups.iter().map(|group| group.commands.len() as u64).sum()
+            state.chunks.iter().map(|chunk| chunk.commands.len() as u64).sum()
         }
     }
 }
 
-impl<C: TypeConfig> Group<C> {
-    /// How many of its commands fit into `room`. Commands that one caller has sent together stay together.
-    fn count_within(&self, room: u64) -> usize {
-        if self.bytes <= room {
+impl<C: TypeConfig> Chunk<C> {
+    /// How many commands fit into `capacity` bytes. One caller's batch is never split.
+    fn count_within(&self, capacity: u64) -> usize {
+        if self.bytes <= capacity {
             return self.commands.len();
         }
-        if self.asked != Asked::OneByOne {
+        if self.mode != EnqueueMode::Single {
             return 0;
         }
         let mut bytes = 0;
         let fits = |command: &&C::Command| {
             bytes += write_bytes::<C>(command);
-            bytes <= room
+            bytes <= capacity
         };
         self.commands.iter().take_while(fits).count()
     }
 
-    /// How many of its commands can be taken at least.
-    fn least(&self) -> usize {
-        if self.asked == Asked::OneByOne { 1 } else { self.commands.len() }
+    /// The fewest commands that can be taken.
+    fn min_count(&self) -> usize {
+        if self.mode == EnqueueMode::Single { 1 } else { self.commands.len() }
     }
 
-    /// Cuts off those behind the first `count`.
+    /// Keeps the first `count` commands and returns the others.
     fn split_off(&mut self, count: usize) -> Self {
         let commands = self.commands.split_off(count.min(self.commands.len()));
         let bytes = commands.iter().map(write_bytes::<C>).sum();
         self.bytes -= bytes;
-        let waiting = self.waiting.split_off(self.commands.len());
-        Self { commands, waiting, bytes, since: self.since, asked: self.asked }
+        let responder = self.responder.split_off(self.commands.len());
+        Self { commands, responder, bytes, since: self.since, mode: self.mode }
     }
 }
 

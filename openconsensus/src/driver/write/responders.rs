@@ -1,4 +1,7 @@
-//! The way back to those who have written: who waits for which entry, and what they are told.
+//! Delivers the outcome of each write to its caller.
+//!
+//! Consecutive commands share one array of response slots, which saves an allocation per write. A [`Responder`] fills a
+//! range of the slots, and each caller reads its own through a [`ResponseHandle`].
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,276 +16,275 @@ use crate::type_config::TypeConfig;
 
 use super::queue::WriteQueue;
 
-/// The most callers that share an allocation for their answers. A caller that does not take its answer keeps the answers
-/// of all of them in memory.
-pub(crate) const SHARED_BY_MAX: usize = 64;
+/// The most callers that share one slot array. One caller that never takes its response keeps the whole array in
+/// memory.
+pub(crate) const CALLERS_PER_ARRAY_MAX: usize = 64;
 
-/// What became of a command. The error is boxed, because it is large and rare.
+/// The result of one command. The error is boxed because it is large and rare.
 pub(crate) type Outcome<C> = Result<<C as TypeConfig>::Response, Box<WriteError<C>>>;
 
-/// Answers to commands with consecutive numbers, each at its place among them.
-struct Answers<C: TypeConfig> {
+/// The response slots of commands with consecutive queue sequence numbers.
+struct SlotArray<C: TypeConfig> {
     queue: Arc<WriteQueue<C>>,
-    /// The number of the first command.
-    number: u64,
+    /// The sequence number of the first command.
+    seq: u64,
     state: Mutex<State<C>>,
 }
 
 struct State<C: TypeConfig> {
-    /// One for each command. May be shorter: places that are missing at the end are empty.
-    places: Vec<Place<C>>,
-    /// The entry of the first command, if one is known.
+    /// One per command. Grown on demand: missing slots at the end count as empty.
+    slots: Vec<Slot<C>>,
+    /// The log id of the first command, or zero if it is unknown.
     entry: LogId,
 }
 
-enum Place<C: TypeConfig> {
-    /// Nothing is told yet and nobody waits, or the answer was taken.
+enum Slot<C: TypeConfig> {
+    /// The caller has not polled yet, or has taken the outcome.
     Empty,
-    /// Is to be woken when the answer is there.
+    /// The caller is waiting for the outcome.
     Awaited(Waker),
-    Told(Outcome<C>),
+    Ready(Outcome<C>),
 }
 
 impl<C: TypeConfig> State<C> {
-    fn places(&mut self, range: Range<usize>) -> &mut [Place<C>] {
-        if self.places.len() < range.end {
-            self.places.resize_with(range.end, || Place::Empty);
+    fn slots(&mut self, range: Range<usize>) -> &mut [Slot<C>] {
+        if self.slots.len() < range.end {
+            self.slots.resize_with(range.end, || Slot::Empty);
         }
-        &mut self.places[range]
+        &mut self.slots[range]
     }
 }
 
-/// Those who wait for what becomes of commands that follow each other.
+/// The sending half for a run of consecutive commands.
 ///
-/// Dropping it tells those that still wait that their outcome is unknown: whatever happens to a loop, nobody is left
-/// without an answer.
-pub(crate) struct Waiting<C: TypeConfig> {
-    answers: Arc<Answers<C>>,
-    /// The places of their commands.
-    places: Range<usize>,
-    /// The entry of the first command; zero before it has one.
+/// Dropping it fails the remaining commands with [`WriteError::Unknown`], so every caller gets a response even if a
+/// task panics or is dropped.
+pub(crate) struct Responder<C: TypeConfig> {
+    array: Arc<SlotArray<C>>,
+    /// The slots that are still to be filled.
+    slots: Range<usize>,
+    /// The log id of the first remaining command. Zero until the commands are appended.
     entry: LogId,
-    /// What the commands count with among those under way.
+    /// The remaining commands' charge against the in-flight limit.
     bytes: u64,
 }
 
-impl<C: TypeConfig> Waiting<C> {
-    /// The caller of `count` commands that begin with this number.
-    pub(crate) fn begin(queue: &Arc<WriteQueue<C>>, number: u64, count: usize) -> (Self, Answer<C>) {
-        let state = Mutex::new(State { places: Vec::new(), entry: LogId::ZERO });
-        let answers = Arc::new(Answers { queue: queue.clone(), number, state });
-        let answer = Answer { answers: answers.clone(), places: 0..count, is_open: true };
-        (Self { answers, places: 0..count, entry: LogId::ZERO, bytes: 0 }, answer)
+impl<C: TypeConfig> Responder<C> {
+    /// Creates both halves for one caller's `count` commands, starting at sequence number `seq`.
+    pub(crate) fn new(queue: &Arc<WriteQueue<C>>, seq: u64, count: usize) -> (Self, ResponseHandle<C>) {
+        let state = Mutex::new(State { slots: Vec::new(), entry: LogId::ZERO });
+        let array = Arc::new(SlotArray { queue: queue.clone(), seq, state });
+        let handle = ResponseHandle { array: array.clone(), slots: 0..count, is_pending: true };
+        (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0 }, handle)
     }
 
-    /// Adds the caller of the command with this number, if it comes right behind the others and may share their answers.
-    pub(crate) fn join(&mut self, number: u64) -> Option<Answer<C>> {
-        let place = self.places.end;
-        let may_join = place < SHARED_BY_MAX && number == self.answers.number + place as u64;
-        may_join.then(|| {
-            self.places.end += 1;
-            Answer { answers: self.answers.clone(), places: place..place + 1, is_open: true }
+    /// Adds another caller's command, if `seq` directly follows this run and the slot array is not full.
+    pub(crate) fn join(&mut self, seq: u64) -> Option<ResponseHandle<C>> {
+        let slot = self.slots.end;
+        let is_next = slot < CALLERS_PER_ARRAY_MAX && seq == self.array.seq + slot as u64;
+        is_next.then(|| {
+            self.slots.end += 1;
+            ResponseHandle { array: self.array.clone(), slots: slot..slot + 1, is_pending: true }
         })
     }
 
-    /// The number of the first command.
-    pub(crate) fn number(&self) -> u64 {
-        self.answers.number + self.places.start as u64
+    /// The sequence number of the first remaining command.
+    pub(crate) fn seq(&self) -> u64 {
+        self.array.seq + self.slots.start as u64
     }
 
-    /// How many commands they wait for.
+    /// The number of commands that have no outcome yet.
     pub(crate) fn count(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
-    /// Whether somebody still waits.
-    pub(crate) fn is_open(&self) -> bool {
-        !self.places.is_empty()
+    /// Whether any command has no outcome yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        !self.slots.is_empty()
     }
 
-    /// The entry of the first command.
+    /// The log id of the first remaining command.
     pub(crate) fn entry(&self) -> LogId {
         self.entry
     }
 
-    /// The index behind the entry of the last command.
+    /// One past the log index of the last command.
     pub(crate) fn end(&self) -> Index {
         self.entry.index + self.count() as u64
     }
 
-    /// The commands were taken from the queue, and count with so much until they are answered.
-    pub(crate) fn set_under_way(&mut self, bytes: u64) {
+    /// Records the bytes that were charged when the commands left the queue. Responding releases them.
+    pub(crate) fn set_in_flight(&mut self, bytes: u64) {
         self.bytes = bytes;
     }
 
-    /// The commands were appended, the first one as `entry`.
+    /// Records that the commands were appended, starting at `entry`.
     pub(crate) fn set_appended(&mut self, entry: LogId) {
         self.entry = entry;
     }
 
-    /// The commands are out of the hands of this node, and take no room from others any more.
-    pub(crate) fn give_room_back(&mut self) {
-        self.answers.queue.answered(std::mem::take(&mut self.bytes));
+    /// Releases the in-flight bytes early, once this node no longer replicates the commands.
+    pub(crate) fn release_capacity(&mut self) {
+        self.array.queue.release(std::mem::take(&mut self.bytes));
     }
 
-    /// Cuts off those behind the first `count` commands.
+    /// Keeps the first `count` commands and returns a responder for the others.
     pub(crate) fn split_off(&mut self, count: usize) -> Self {
-        let at = self.places.start + count;
-        let bytes = self.bytes - self.share(count);
-        let entry = if self.entry == LogId::ZERO { self.entry } else { self.entry_behind(count) };
-        let behind = Self { answers: self.answers.clone(), places: at..self.places.end, entry, bytes };
-        self.places.end = at;
+        let at = self.slots.start + count;
+        let bytes = self.bytes - self.prefix_bytes(count);
+        let entry = if self.entry == LogId::ZERO { self.entry } else { self.entry_at_offset(count) };
+        let tail = Self { array: self.array.clone(), slots: at..self.slots.end, entry, bytes };
+        self.slots.end = at;
         self.bytes -= bytes;
-        behind
+        tail
     }
 
-    fn entry_behind(&self, count: usize) -> LogId {
+    fn entry_at_offset(&self, count: usize) -> LogId {
         LogId::new(self.entry.term, self.entry.index + count as u64)
     }
 
-    /// What the first `count` commands count with, as if all were of one size.
-    fn share(&self, count: usize) -> u64 {
+    /// The bytes charged for the first `count` commands, assuming that all have the same size.
+    fn prefix_bytes(&self, count: usize) -> u64 {
         if count == self.count() { self.bytes } else { self.bytes * count as u64 / self.count() as u64 }
     }
 
-    /// Tells what became of the first `count` commands.
-    pub(crate) fn tell(&mut self, count: usize, outcomes: impl Iterator<Item = Outcome<C>>) {
-        let bytes = self.share(count);
-        self.answers.queue.answered(bytes);
-        let own = self.places.start..self.places.start + count;
-        // The last one apart, so that a single caller needs no allocation.
-        let (mut callers, mut last) = (Vec::with_capacity(count.clamp(1, SHARED_BY_MAX) - 1), None);
-        let mut state = lock(&self.answers.state);
+    /// Delivers the outcomes of the first `count` commands and wakes their callers.
+    pub(crate) fn respond(&mut self, count: usize, outcomes: impl Iterator<Item = Outcome<C>>) {
+        let bytes = self.prefix_bytes(count);
+        self.array.queue.release(bytes);
+        let own = self.slots.start..self.slots.start + count;
+        // The last waker is kept separately, so that a single caller needs no allocation.
+        let (mut wakers, mut last) = (Vec::with_capacity(count.clamp(1, CALLERS_PER_ARRAY_MAX) - 1), None);
+        let mut state = lock(&self.array.state);
         if own.start == 0 {
             state.entry = self.entry;
         }
         if self.entry != LogId::ZERO {
-            self.entry = self.entry_behind(count);
+            self.entry = self.entry_at_offset(count);
         }
-        for (place, outcome) in state.places(own).iter_mut().zip(outcomes) {
-            if let Place::Awaited(caller) = std::mem::replace(place, Place::Told(outcome)) {
-                callers.extend(last.replace(caller));
+        for (slot, outcome) in state.slots(own).iter_mut().zip(outcomes) {
+            if let Slot::Awaited(waker) = std::mem::replace(slot, Slot::Ready(outcome)) {
+                wakers.extend(last.replace(waker));
             }
         }
         drop(state);
-        self.places.start += count;
+        self.slots.start += count;
         self.bytes -= bytes;
-        // Not under the lock: a waker may be the last thing that keeps a task alive. The task may hold another `Answer`, which
-        // takes the same lock when it is dropped.
-        callers.into_iter().chain(last).for_each(Waker::wake);
+        // Wake outside the lock. A waker may be the last reference to a task that holds another `ResponseHandle`, and
+        // dropping the task may then take the same lock.
+        wakers.into_iter().chain(last).for_each(Waker::wake);
     }
 
-    /// Tells the same of all commands.
+    /// Fails all remaining commands with `error`.
     pub(crate) fn fail(&mut self, error: &WriteError<C>) {
-        self.tell(self.count(), std::iter::repeat_with(|| Err(Box::new(error.clone()))));
+        self.respond(self.count(), std::iter::repeat_with(|| Err(Box::new(error.clone()))));
     }
 }
 
-impl<C: TypeConfig> Drop for Waiting<C> {
+impl<C: TypeConfig> Drop for Responder<C> {
     fn drop(&mut self) {
-        if !self.places.is_empty() {
+        if !self.slots.is_empty() {
             let LogId { term, index } = self.entry;
-            // Term 0: nobody has said which entries these commands have, if any.
-            let log_id = move |place| if term == 0 { LogId::ZERO } else { LogId::new(term, index + place) };
-            let unknown = (0..).map(|place| Err(Box::new(WriteError::Unknown { log_id: log_id(place) })));
-            self.tell(self.count(), unknown);
+            // Term 0 means that the commands' log ids, if they have any, are unknown.
+            let log_id = move |slot| if term == 0 { LogId::ZERO } else { LogId::new(term, index + slot) };
+            let unknown = (0..).map(|slot| Err(Box::new(WriteError::Unknown { log_id: log_id(slot) })));
+            self.respond(self.count(), unknown);
         }
     }
 }
 
-/// Gets the answer to one command, or to all commands of one call. If it is dropped before, commands that are still in the
-/// queue leave it.
-pub(crate) struct Answer<C: TypeConfig> {
-    answers: Arc<Answers<C>>,
-    places: Range<usize>,
-    is_open: bool,
+/// The receiving half for one call, which has one or more commands. Dropping it cancels those that are still queued.
+pub(crate) struct ResponseHandle<C: TypeConfig> {
+    array: Arc<SlotArray<C>>,
+    slots: Range<usize>,
+    is_pending: bool,
 }
 
-/// What a call of many commands returns: the entry of the first one, and all responses.
+/// The result of a multi-command call: the log id of the first command, and all responses.
 #[derive(Debug)]
-pub(crate) struct ManyResponses<C: TypeConfig> {
+pub(crate) struct BatchResponse<C: TypeConfig> {
     pub(crate) first: LogId,
     pub(crate) responses: Vec<C::Response>,
 }
 
-impl<C: TypeConfig> Answer<C> {
-    /// Ready when the answer to the one command is there. Not to be asked again then.
+impl<C: TypeConfig> ResponseHandle<C> {
+    /// Polls the outcome of a single command. Must not be called again after it returns `Ready`.
     pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Poll<Result<C::Response, WriteError<C>>> {
-        let mut state = lock(&self.answers.state);
-        let [place] = state.places(self.places.clone()) else { panic!("one caller has one answer") };
-        let is_told = matches!(place, Place::Told(_));
-        let after = if is_told { Place::Empty } else { Place::Awaited(cx.waker().clone()) };
-        let before = std::mem::replace(place, after);
+        let mut state = lock(&self.array.state);
+        let [slot] = state.slots(self.slots.clone()) else { panic!("a single command has one slot") };
+        let is_ready = matches!(slot, Slot::Ready(_));
+        let after = if is_ready { Slot::Empty } else { Slot::Awaited(cx.waker().clone()) };
+        let before = std::mem::replace(slot, after);
         drop(state);
-        let Place::Told(outcome) = before else { return Poll::Pending };
-        self.is_open = false;
+        let Slot::Ready(outcome) = before else { return Poll::Pending };
+        self.is_pending = false;
         Poll::Ready(outcome.map_err(|error| *error))
     }
 
-    /// Ready when the answers to all commands of the call are there. Not to be asked again then.
-    pub(crate) fn poll_all(&mut self, cx: &Context<'_>) -> Poll<Result<ManyResponses<C>, WriteError<C>>> {
-        let mut state = lock(&self.answers.state);
-        // Mostly the last one is told last.
-        let mut places = state.places(self.places.clone()).iter_mut();
-        if let Some(open) = places.rfind(|place| !matches!(place, Place::Told(_))) {
-            let before = std::mem::replace(open, Place::Awaited(cx.waker().clone()));
+    /// Polls the combined outcome of all commands. Must not be called again after it returns `Ready`.
+    pub(crate) fn poll_all(&mut self, cx: &Context<'_>) -> Poll<Result<BatchResponse<C>, WriteError<C>>> {
+        let mut state = lock(&self.array.state);
+        // The last slot is usually filled last, so wait on the last unfilled one.
+        let mut slots = state.slots(self.slots.clone()).iter_mut();
+        if let Some(pending) = slots.rfind(|slot| !matches!(slot, Slot::Ready(_))) {
+            let before = std::mem::replace(pending, Slot::Awaited(cx.waker().clone()));
             drop(state);
             drop(before);
             return Poll::Pending;
         }
-        let (first, told) = (state.entry, std::mem::take(&mut state.places));
+        let (first, outcomes) = (state.entry, std::mem::take(&mut state.slots));
         drop(state);
-        self.is_open = false;
-        Poll::Ready(result_of(first, told))
+        self.is_pending = false;
+        Poll::Ready(combine(first, outcomes))
     }
 }
 
-impl<C: TypeConfig> Drop for Answer<C> {
+impl<C: TypeConfig> Drop for ResponseHandle<C> {
     fn drop(&mut self) {
-        if self.is_open {
-            self.answers.queue.leave(self.answers.number + self.places.start as u64, self.places.len());
+        if self.is_pending {
+            self.array.queue.cancel(self.array.seq + self.slots.start as u64, self.slots.len());
         }
     }
 }
 
-/// `Ok` when all were applied, and what happened to all of them when certainly none was. Anything between them must not be
-/// retried blindly, and that is what `Unknown` says.
-fn result_of<C: TypeConfig>(
+/// Returns `Ok` if all commands were applied, and the first error if certainly none was. Any mixture is `Unknown`,
+/// because the caller cannot safely retry it.
+fn combine<C: TypeConfig>(
     first: LogId,
-    mut told: Vec<Place<C>>,
-) -> Result<ManyResponses<C>, WriteError<C>> {
-    let Some(open) = told.iter().position(|place| !matches!(place, Place::Told(Ok(_)))) else {
-        let responses = told.into_iter().filter_map(|place| match place {
-            Place::Told(Ok(response)) => Some(response),
-            Place::Told(Err(_)) | Place::Awaited(_) | Place::Empty => None,
+    mut outcomes: Vec<Slot<C>>,
+) -> Result<BatchResponse<C>, WriteError<C>> {
+    let Some(failed) = outcomes.iter().position(|slot| !matches!(slot, Slot::Ready(Ok(_)))) else {
+        let responses = outcomes.into_iter().filter_map(|slot| match slot {
+            Slot::Ready(Ok(response)) => Some(response),
+            Slot::Ready(Err(_)) | Slot::Awaited(_) | Slot::Empty => None,
         });
-        return Ok(ManyResponses { first, responses: responses.collect() });
+        return Ok(BatchResponse { first, responses: responses.collect() });
     };
-    let is_certainly_not_done = |place: &Place<C>| match place {
-        Place::Told(Err(error)) => !matches!(**error, WriteError::Unknown { .. }),
-        Place::Told(Ok(_)) | Place::Awaited(_) | Place::Empty => false,
+    let is_not_applied = |slot: &Slot<C>| match slot {
+        Slot::Ready(Err(error)) => !matches!(**error, WriteError::Unknown { .. }),
+        Slot::Ready(Ok(_)) | Slot::Awaited(_) | Slot::Empty => false,
     };
-    if told.iter().all(is_certainly_not_done)
-        && let Place::Told(Err(error)) = told.swap_remove(open)
+    if outcomes.iter().all(is_not_applied)
+        && let Slot::Ready(Err(error)) = outcomes.swap_remove(failed)
     {
         return Err(*error);
     }
-    // Where no entry is known there is none to look for.
-    let index = if first == LogId::ZERO { 0 } else { first.index + open as u64 };
+    // Keep the log id zero if the first one is unknown.
+    let index = if first == LogId::ZERO { 0 } else { first.index + failed as u64 };
     Err(WriteError::Unknown { log_id: LogId::new(first.term, index) })
 }
 
-/// Answers those who wait for `entries`, which have just been applied. `commands` is how many of them have a command, and
-/// `outcomes` are those of these. Returns entries that others have waited for and that were superseded.
+/// Responds to the callers that wait for `entries`, which have just been applied. `commands` is the number of entries
+/// that hold a command, and `outcomes` has one item for each. Returns the awaited log ids that were superseded.
 ///
-/// Example: a caller waits for entry 7 of term 2, and entry 7 of term 3 is applied. Then entry 7 of term 2 will never be
-/// committed, nor will entries 8 and 9 of term 2: every log that has one of them has entry 7 of term 2 as well (Log
+/// For example, a caller waits for entry 7 of term 2, and entry 7 of term 3 is applied. Entry 7 of term 2 can then
+/// never be committed. Nor can entries 8 and 9 of term 2, because any log that has them also has entry 7 of term 2 (Log
 /// Matching, Raft paper 5.3).
-pub(crate) fn answer<C: TypeConfig>(
+pub(crate) fn respond_to_applied<C: TypeConfig>(
     entries: &Entries<C>,
     commands: usize,
     mut outcomes: impl Iterator<Item = Outcome<C>>,
-    waiting: &mut VecDeque<Waiting<C>>,
+    responders: &mut VecDeque<Responder<C>>,
 ) -> Vec<LogId> {
     let range = entries.range();
     let has_command = |index: &Index| {
@@ -290,31 +292,28 @@ pub(crate) fn answer<C: TypeConfig>(
     };
     let mut superseded = Vec::new();
     let mut next = range.start;
-    for waiting in waiting.iter_mut().take_while(|waiting| waiting.entry().index < range.end) {
-        let entry = waiting.entry();
-        let own = entry.index..waiting.end().min(range.end);
-        assert!(
-            range.start <= own.start,
-            "{entry} was applied before {range:?}, and somebody still waits for it"
-        );
-        // An entry is known by its whole name.
+    for responder in responders.iter_mut().take_while(|responder| responder.entry().index < range.end) {
+        let entry = responder.entry();
+        let own = entry.index..responder.end().min(range.end);
+        assert!(range.start <= own.start, "{entry} was applied before {range:?}, but still has a responder");
+        // The index alone does not identify an entry: the term must match too.
         let is_own = |index: &Index| entries.at(*index).is_some_and(|at| at.log_id.term == entry.term);
-        // Terms never fall: where the ends are of one term, so is all between them.
-        let is_whole = is_own(&own.start) && is_own(&(own.end - 1));
+        // Terms never decrease, so if both ends have the term, so do all entries between them.
+        let all_match = is_own(&own.start) && is_own(&(own.end - 1));
         let end =
-            if is_whole { own.end } else { own.clone().find(|index| !is_own(index)).unwrap_or(own.end) };
+            if all_match { own.end } else { own.clone().find(|index| !is_own(index)).unwrap_or(own.end) };
         if own.start < end {
-            // Those between are for somebody else.
+            // Skip the outcomes of commands that have no caller on this node.
             (next..own.start).filter(has_command).for_each(|_| drop(outcomes.next()));
-            waiting.tell((end - own.start) as usize, outcomes.by_ref());
+            responder.respond((end - own.start) as usize, outcomes.by_ref());
             next = end;
         }
         if end < own.end {
-            superseded.push(waiting.entry());
-            waiting.fail(&WriteError::Dropped);
+            superseded.push(responder.entry());
+            responder.fail(&WriteError::Dropped);
         }
     }
-    waiting.retain(Waiting::is_open);
+    responders.retain(Responder::is_pending);
     superseded
 }
 

@@ -1,4 +1,4 @@
-//! The quiesced replicas that two hosts share, and where the hosts disagree about them.
+//! Digests of the quiesced replicas that two hosts share, which reveal where the hosts disagree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use crate::message::host::{BUCKETS, BUCKETS_PER_MESSAGE, HostMessage, bucket};
 use crate::type_config::GroupId;
 
-/// Groups that wake and quiesce cause passing differences. A bucket whose difference keeps changing gets this many timeouts to match.
+/// Groups that wake and quiesce cause transient differences. A bucket whose difference keeps changing gets this many
+/// timeouts to match.
 const CHANGING_TIMEOUTS: u32 = 3;
 
 pub(super) struct Digests {
@@ -14,7 +15,7 @@ pub(super) struct Digests {
     /// Wrapping sums of the replicas' hashes.
     total: u64,
     buckets: Box<[u32; BUCKETS]>,
-    /// Consecutive heartbeats with another total.
+    /// The number of consecutive heartbeats whose total differed from `total`.
     differing_totals: u32,
     mismatches: BTreeMap<usize, Mismatch>,
 }
@@ -108,7 +109,8 @@ impl Digests {
         })
     }
 
-    /// Takes about `limit` groups of the buckets with a lasting mismatch, oldest first.
+    /// Returns about `limit` groups from the buckets with a lasting mismatch, oldest first, and clears those
+    /// mismatches.
     pub(super) fn take_mismatched(&mut self, timeout: Duration, limit: usize) -> Vec<GroupId> {
         let lasts = |mismatch: &Mismatch| {
             (mismatch.unchanged_since + timeout).min(mismatch.since + timeout * CHANGING_TIMEOUTS)

@@ -62,7 +62,7 @@ pub(super) struct Foreign {
 
 pub(super) struct Peer<C: TypeConfig> {
     pub(super) address: Option<C::Node>,
-    /// Until when that address counts as unreachable.
+    /// The time until which that address counts as unreachable.
     pub(super) unreachable_until: Instant,
     /// How many links local replicas have to it.
     pub(super) links: usize,
@@ -72,16 +72,16 @@ pub(super) struct Peer<C: TypeConfig> {
     pub(super) foreign: Option<Foreign>,
     /// The next tick sends a heartbeat along the inbound route.
     pub(super) owes_response: bool,
-    /// Group traffic was rejected since the last tick, so that heartbeat requests one in return.
+    /// Group traffic was rejected since the last tick, so the next heartbeat requests a response.
     pub(super) has_rejected: bool,
     pub(super) has_reported_invitation: bool,
     pub(super) quiesced: Digests,
     pub(super) heard_at: Arc<HeardAt>,
-    /// When the replicas in `quiesced` are told that it is dead.
+    /// When to notify the replicas in `quiesced` that the peer is dead.
     pub(super) deadline: Instant,
     pub(super) is_suspected: bool,
-    /// Whether its heartbeats show if it is up. Version 0 sends them only for quiesced replicas.
-    pub(super) always_beats: bool,
+    /// Whether missing heartbeats prove that it is down. Protocol version 0 sends them only for quiesced replicas.
+    pub(super) sends_heartbeats: bool,
     /// The groups whose quiesced local leader probes an absent member there.
     pub(super) probing: BTreeSet<GroupId>,
     /// The groups that were told to stop probing. Each is woken when the host returns, even if its links have changed.
@@ -104,7 +104,7 @@ impl<C: TypeConfig> Peer<C> {
             heard_at: HeardAt::new(now),
             deadline: now,
             is_suspected: false,
-            always_beats: false,
+            sends_heartbeats: false,
             probing: BTreeSet::new(),
             parked: BTreeSet::new(),
         }
@@ -124,13 +124,14 @@ impl<C: TypeConfig> Peer<C> {
     }
 
     /// Records evidence that it is alive.
-    pub(super) fn hear(&mut self, now: Instant, timeout: Duration) {
+    pub(super) fn mark_alive(&mut self, now: Instant, timeout: Duration) {
         let nanos = now.saturating_duration_since(self.heard_at.origin).as_nanos();
         self.heard_at.nanos.fetch_max(nanos as u64, Ordering::Relaxed);
         (self.deadline, self.is_suspected) = (now + timeout, false);
     }
 
-    /// Returns the replicas that rely on it. Later heartbeats no longer vouch for their peers.
+    /// Marks the peer as suspected, and returns the replicas that rely on it. They keep the old `heard_at`, which later
+    /// heartbeats do not advance.
     pub(super) fn suspect(&mut self, now: Instant, timeout: Duration, host: C::NodeId) -> Vec<Silent<C>> {
         let heard_at = self.heard_at.get();
         self.heard_at = HeardAt::new(heard_at);
@@ -139,14 +140,14 @@ impl<C: TypeConfig> Peer<C> {
         self.quiesced.groups().map(|group| Silent { group, host, heard_at }).collect()
     }
 
-    /// Takes the groups that should stop probing. One continues, in case the host returns with version 0.
+    /// Takes the groups that should stop probing. One continues, in case the host returns with protocol version 0.
     pub(super) fn park(&mut self) -> Vec<GroupId> {
         let groups: Vec<_> = (1..self.probing.len()).filter_map(|_| self.probing.pop_last()).collect();
         self.parked.extend(&groups);
         groups
     }
 
-    /// Takes up to `limit` groups that wait for its return.
+    /// Takes up to `limit` of the groups that stopped probing.
     pub(super) fn unpark(&mut self, limit: usize) -> impl Iterator<Item = GroupId> {
         std::iter::from_fn(|| self.parked.pop_first()).take(limit)
     }

@@ -48,7 +48,7 @@ impl Pair {
         self.hosts[0].tick(self.now)
     }
 
-    fn hear(&mut self, identity: HostIdentity, digest: Option<u64>) -> Vec<Silent<U64>> {
+    fn deliver_heartbeat(&mut self, identity: HostIdentity, digest: Option<u64>) -> Vec<Silent<U64>> {
         self.hosts[0].receive(self.now, 1, HostMessage::Heartbeat { identity, digest, wants_response: false })
     }
 }
@@ -62,7 +62,7 @@ fn a_lasting_mismatch_wakes_only_its_bucket() {
 }
 
 #[test]
-fn passing_mismatches_wake_nothing_and_hide_no_lasting_one() {
+fn transient_mismatches_wake_nothing_and_hide_no_lasting_one() {
     for has_failed in [false, true] {
         let mut pair = Pair::sharing(1);
         if has_failed {
@@ -82,7 +82,7 @@ fn passing_mismatches_wake_nothing_and_hide_no_lasting_one() {
 fn a_host_of_version_0_gets_no_digests_and_wakes_nothing() {
     let mut pair = Pair::sharing(10);
     for _ in 0..30 {
-        pair.hear(identity(0, 1), None);
+        pair.deliver_heartbeat(identity(0, 1), None);
         let Actions { send, silent, wake, .. } = pair.tick_alone();
         assert_eq!((send.len(), send[0].messages.len(), silent.len(), wake.len()), (1, 1, 0, 0));
     }
@@ -92,9 +92,9 @@ fn a_host_of_version_0_gets_no_digests_and_wakes_nothing() {
 fn a_new_incarnation_does_not_vouch_for_the_old_one() {
     let mut pair = Pair::sharing(0);
     let heard_at = pair.hosts[0].link(pair.now, 7, 1, Some(&()), quiesced(7)).unwrap();
-    pair.hear(identity(1, 1), None);
+    pair.deliver_heartbeat(identity(1, 1), None);
     pair.tick_alone();
-    assert_eq!(pair.hear(identity(1, 2), None).len(), 1);
+    assert_eq!(pair.deliver_heartbeat(identity(1, 2), None).len(), 1);
     assert_eq!(heard_at.get() + INTERVAL, pair.now);
 }
 
@@ -102,7 +102,7 @@ fn a_new_incarnation_does_not_vouch_for_the_old_one() {
 fn a_paused_host_distrusts_queued_heartbeats() {
     let mut pair = Pair::sharing(3);
     pair.now += INTERVAL * 10;
-    pair.hear(identity(1, 1), None);
+    pair.deliver_heartbeat(identity(1, 1), None);
     assert_eq!(pair.tick_alone().silent.len(), 3);
 }
 
@@ -110,11 +110,11 @@ fn a_paused_host_distrusts_queued_heartbeats() {
 fn a_foreign_host_does_not_lock_out_the_owner_of_its_id() {
     let mut pair = Pair::sharing(3);
     pair.tick();
-    assert!(pair.hear(identity(2, 9), Some(0)).is_empty());
+    assert!(pair.deliver_heartbeat(identity(2, 9), Some(0)).is_empty());
     assert!(pair.hosts[0].admits(1));
     (0..100).for_each(|_| drop(pair.tick_alone()));
-    // The owner returns with version 0, and sends group traffic but no heartbeat.
-    for _ in 0..=UNANSWERED_REQUESTS_MAX {
+    // The owner returns with protocol version 0, and sends group traffic but no heartbeat.
+    for _ in 0..=IGNORED_REQUESTS_MAX {
         assert!(!pair.hosts[0].admits(1));
         pair.tick_alone();
     }
@@ -132,7 +132,7 @@ fn leaders_wait_for_a_dead_host_until_it_sends_anything() {
         let down: Vec<_> = (0..20).flat_map(|_| pair.tick_alone().down).collect();
         assert_eq!(down, [(3, 1), (2, 1)]);
         if returns_with_heartbeat {
-            pair.hear(identity(1, 2), Some(0));
+            pair.deliver_heartbeat(identity(1, 2), Some(0));
         } else {
             assert!(pair.hosts[0].admits(1));
         }

@@ -1,4 +1,4 @@
-//! What may be found after a crash, and what must be refused.
+//! Tests of the states that recovery repairs, and of those that it rejects.
 
 use futures::executor::block_on;
 
@@ -22,14 +22,14 @@ fn try_recover(log: &FakeLog, state_machine: &FakeStateMachine) -> Result<Recove
     })
 }
 
-/// The text of a refusal. Each must tell what to do.
-fn refusal(log: &FakeLog, state_machine: &FakeStateMachine) -> String {
+/// The text of the expected corruption error, which must include the remedy.
+fn corruption_error(log: &FakeLog, state_machine: &FakeStateMachine) -> String {
     match try_recover(log, state_machine).unwrap_err() {
         StartError::Damaged(text) => {
             assert!(text.contains("replace the node, under a new id"), "{text}");
             text
         }
-        other => panic!("not refused as damaged: {other}"),
+        other => panic!("expected `Damaged`: {other}"),
     }
 }
 
@@ -52,7 +52,7 @@ fn state_machine(applied: LogId, snapshot: Option<LogId>) -> FakeStateMachine {
     state_machine
 }
 
-/// A log with entries of term 1 in 1..4, 3 in 4..6, 4 in 6..7.
+/// A log with entries 1..4 of term 1, 4..6 of term 3, and 6..7 of term 4.
 fn log() -> FakeLog {
     let log = FakeLog::default();
     for (term, range) in [(1, 1..4), (3, 4..6), (4, 6..7)] {
@@ -81,10 +81,10 @@ fn empty_stores_are_a_new_node() {
 }
 
 #[test]
-fn terms_begin_where_they_begin_for_every_shape_of_a_log() {
-    // Every way to give terms that never fall to up to seven entries behind two purged ones.
+fn finds_term_starts_in_every_short_log() {
+    // Seven entries after two purged ones. Each raises the term by 0, 1 or 2.
     for shape in 0..3_u64.pow(7) {
-        let steps = (0..7).map(|place| shape / 3_u64.pow(place) % 3);
+        let steps = (0..7).map(|position| shape / 3_u64.pow(position) % 3);
         let terms: Vec<u64> = steps
             .scan(1, |term, step| {
                 *term += step;
@@ -106,31 +106,31 @@ fn terms_begin_where_they_begin_for_every_shape_of_a_log() {
 }
 
 #[test]
-fn terms_of_a_long_log_are_found_with_few_reads() {
-    // Terms begin at places that have no pattern, some of them right behind each other.
+fn finds_term_starts_with_few_reads() {
+    // Terms start at random indexes, some of them adjacent.
     for (terms, seed) in [(1, 1), (2, 5), (7, 3), (40, 9), (40, 11), (200, 4)] {
         let mut state = seed;
-        let mut chance = move || {
+        let mut random = move || {
             state = u64::wrapping_add(
                 u64::wrapping_mul(state, 6_364_136_223_846_793_005),
                 1_442_695_040_888_963_407,
             );
             state >> 33
         };
-        let mut begins: std::collections::BTreeSet<Index> =
-            (1..terms).map(|_| 3 + chance() % 20_000).collect();
-        begins.extend([3, 19_000, 19_001].into_iter().take(terms));
-        let expected: Vec<LogId> = (1..).zip(&begins).map(|(term, index)| at(term, *index)).collect();
+        let mut starts: std::collections::BTreeSet<Index> =
+            (1..terms).map(|_| 3 + random() % 20_000).collect();
+        starts.extend([3, 19_000, 19_001].into_iter().take(terms));
+        let expected: Vec<LogId> = (1..).zip(&starts).map(|(term, index)| at(term, *index)).collect();
         let log = FakeLog::default();
-        for (place, start) in expected.iter().enumerate() {
-            let end = expected.get(place + 1).map_or(20_003, |next| next.index);
+        for (position, start) in expected.iter().enumerate() {
+            let end = expected.get(position + 1).map_or(20_003, |next| next.index);
             log.add(&entries(start.term, start.index..end));
         }
         log.with(|state| state.purged = at(1, 2));
         let recovered =
             try_recover(&log, &state_machine(at(expected.last().unwrap().term, 20_002), None)).unwrap();
         assert_eq!(recovered.term_starts, expected);
-        // The entries between two terms are halved until none is left.
+        // Each term boundary costs one bisection.
         let (found, terms) = (log.with(|state| state.reads), expected.len());
         let halvings = (20_000 / terms).next_power_of_two().ilog2() as usize + 2;
         assert!(found <= 5 + terms * halvings, "{found} reads for {terms} terms");
@@ -138,7 +138,7 @@ fn terms_of_a_long_log_are_found_with_few_reads() {
 }
 
 #[test]
-fn memberships_behind_what_is_applied_are_found_and_no_others() {
+fn finds_only_unapplied_memberships() {
     let log = log();
     let membership = |id| Membership::of_voters([(id, ())].into());
     log.with(|state| {
@@ -158,10 +158,10 @@ fn memberships_behind_what_is_applied_are_found_and_no_others() {
 }
 
 #[test]
-fn memberships_that_the_storage_knows_are_taken_without_looking_at_the_entries() {
-    // The entries carry none: what is found is what the storage said.
+fn uses_and_validates_membership_index() {
+    // The entries hold no memberships, so any that are found came from the storage's index.
     let known = |indexes: &[Index]| {
-        // Longer than what is read in any case.
+        // Longer than the prefix that recovery caches.
         let log = FakeLog::default();
         log.add(&entries(1, 1..LAST + 1));
         let memberships = indexes.iter().map(|index| MembershipAt {
@@ -177,7 +177,7 @@ fn memberships_that_the_storage_knows_are_taken_without_looking_at_the_entries()
     let found = recovered.memberships.iter().map(|membership| membership.log_id.index);
     assert_eq!(found.collect::<Vec<_>>(), [3, 6]);
     for wrong in [&[2, 4][..], &[4, 4], &[5, 4], &[4, LAST + 1]] {
-        let text = refusal(&known(wrong), &applied);
+        let text = corruption_error(&known(wrong), &applied);
         assert!(
             text.contains(&format!("among entries 3..{}, the log reader named entries {wrong:?}", LAST + 1)),
             "{text}"
@@ -186,14 +186,14 @@ fn memberships_that_the_storage_knows_are_taken_without_looking_at_the_entries()
 }
 
 #[test]
-fn a_persistent_state_machine_goes_on_where_it_was() {
+fn persistent_state_resumes_at_applied_index() {
     let recovered = try_recover(&purged(log(), at(1, 2)), &state_machine(at(3, 5), Some(at(1, 3)))).unwrap();
     assert_eq!((recovered.purged, recovered.last), (at(1, 2), at(4, 6)));
     assert_eq!((recovered.applied.last_applied, recovered.snapshot), (at(3, 5), at(1, 3)));
 }
 
 #[test]
-fn a_volatile_state_machine_is_restored_from_its_snapshot() {
+fn volatile_state_is_restored_from_snapshot() {
     let state_machine = state_machine(LogId::ZERO, Some(at(3, 5)));
     let recovered = try_recover(&purged(log(), at(1, 2)), &state_machine).unwrap();
     assert_eq!((recovered.applied.last_applied, recovered.snapshot), (at(3, 5), at(3, 5)));
@@ -201,20 +201,20 @@ fn a_volatile_state_machine_is_restored_from_its_snapshot() {
 }
 
 #[test]
-fn a_volatile_state_machine_without_a_snapshot_begins_with_the_whole_log() {
+fn volatile_state_without_snapshot_replays_log() {
     let recovered = try_recover(&log(), &FakeStateMachine::default()).unwrap();
     assert_eq!(recovered.applied.last_applied, LogId::ZERO);
 }
 
 #[test]
-fn a_commit_hint_ahead_of_the_log_is_passed_on_as_it_is() {
+fn commit_hint_beyond_log_is_preserved() {
     let log = log();
     log.with(|state| state.hard_state.commit = 100);
     assert_eq!(try_recover(&log, &FakeStateMachine::default()).unwrap().hard_state.commit, 100);
 }
 
 #[test]
-fn a_log_that_ends_before_an_installed_snapshot_begins_anew_behind_it() {
+fn short_log_is_reset_to_snapshot() {
     let log = log();
     let recovered = try_recover(&log, &state_machine(at(4, 9), Some(at(4, 9)))).unwrap();
     assert_eq!(log.calls(), ["purge 9(t4)"]);
@@ -223,8 +223,8 @@ fn a_log_that_ends_before_an_installed_snapshot_begins_anew_behind_it() {
 }
 
 #[test]
-fn a_log_with_another_entry_in_place_of_an_installed_snapshot_begins_anew_behind_it() {
-    // The entries from 5 on were never committed; the snapshot of another leader took their place.
+fn conflicting_log_is_reset_to_snapshot() {
+    // The entries from 5 on were never committed, and another leader's snapshot has replaced them.
     let log = log();
     let recovered = try_recover(&log, &state_machine(at(4, 5), Some(at(4, 5)))).unwrap();
     assert_eq!(log.calls(), ["truncate 5", "purge 5(t4)"]);
@@ -232,63 +232,63 @@ fn a_log_with_another_entry_in_place_of_an_installed_snapshot_begins_anew_behind
 }
 
 #[test]
-fn a_state_that_is_ahead_of_the_log_without_a_snapshot_is_refused() {
+fn rejects_state_ahead_of_log_without_snapshot() {
     for snapshot in [None, Some(at(4, 6))] {
-        let text = refusal(&log(), &state_machine(at(4, 9), snapshot));
+        let text = corruption_error(&log(), &state_machine(at(4, 9), snapshot));
         assert!(text.contains("applied entries up to 9(t4), but the log ends with 6(t4)"), "{text}");
     }
 }
 
 #[test]
-fn a_state_of_another_entry_than_the_log_has_is_refused() {
-    let text = refusal(&log(), &state_machine(at(2, 5), None));
+fn rejects_state_that_conflicts_with_log() {
+    let text = corruption_error(&log(), &state_machine(at(2, 5), None));
     assert!(text.contains("applied entry 5(t2), but the log has 5(t3)"), "{text}");
-    let text = refusal(&purged(log(), at(1, 3)), &state_machine(at(2, 3), Some(at(2, 3))));
+    let text = corruption_error(&purged(log(), at(1, 3)), &state_machine(at(2, 3), Some(at(2, 3))));
     assert!(text.contains("applied entry 3(t2), but the log has 3(t1)"), "{text}");
 }
 
 #[test]
-fn a_state_that_lacks_purged_entries_is_refused() {
-    let text = refusal(&purged(log(), at(3, 5)), &state_machine(at(1, 2), Some(at(1, 1))));
+fn rejects_state_that_lacks_purged_entries() {
+    let text = corruption_error(&purged(log(), at(3, 5)), &state_machine(at(1, 2), Some(at(1, 1))));
     assert!(text.contains("applied entries up to 2(t1) and the log begins after 5(t3)"), "{text}");
 }
 
 #[test]
-fn a_snapshot_of_another_entry_than_the_state_is_refused() {
-    let text = refusal(&log(), &state_machine(at(3, 5), Some(at(2, 5))));
+fn rejects_snapshot_that_conflicts_with_state() {
+    let text = corruption_error(&log(), &state_machine(at(3, 5), Some(at(2, 5))));
     assert!(text.contains("up to 5(t3), but its snapshot ends with 5(t2)"), "{text}");
 }
 
 #[test]
-fn a_hard_state_older_than_the_log_or_the_state_is_refused() {
+fn rejects_hard_state_older_than_log_or_state() {
     let log = log();
     log.with(|state| state.hard_state.term = 3);
-    let text = refusal(&log, &FakeStateMachine::default());
+    let text = corruption_error(&log, &FakeStateMachine::default());
     assert!(text.contains("the hard state is of term 3, but there is an entry 6(t4)"), "{text}");
-    let text = refusal(&FakeLog::default(), &state_machine(at(1, 2), Some(at(1, 2))));
+    let text = corruption_error(&FakeLog::default(), &state_machine(at(1, 2), Some(at(1, 2))));
     assert!(text.contains("the hard state is of term 0, but there is an entry 2(t1)"), "{text}");
 }
 
 #[test]
-fn an_entry_that_is_missing_is_named() {
+fn rejects_gap_in_log() {
     let log = log();
     for hole in [4, 5] {
         log.with(|state| state.hole = Some(hole));
-        let text = refusal(&log, &FakeStateMachine::default());
+        let text = corruption_error(&log, &FakeStateMachine::default());
         assert!(text.contains(&format!("entry {hole} is missing")), "{text}");
     }
 }
 
 #[test]
-fn a_reader_that_contradicts_the_last_entry_is_refused() {
+fn rejects_reader_that_contradicts_last_entry() {
     let log = log();
     log.with(|state| state.claimed_last = Some(at(5, 6)));
     log.with(|state| state.hard_state.term = 5);
-    let text = refusal(&log, &FakeStateMachine::default());
-    assert!(text.contains("said to end with 6(t5), but its reader finds 6(t4)"), "{text}");
+    let text = corruption_error(&log, &FakeStateMachine::default());
+    assert!(text.contains("reports 6(t5) as its last entry, but its reader returns 6(t4)"), "{text}");
 }
 
-fn with_damaged_snapshot(applied: LogId, snapshot: LogId, fault: SnapshotFault) -> FakeStateMachine {
+fn with_corrupt_snapshot(applied: LogId, snapshot: LogId, fault: SnapshotFault) -> FakeStateMachine {
     let state_machine = state_machine(applied, Some(snapshot));
     state_machine.with(|state| {
         state.snapshot_fault = Some(fault);
@@ -296,43 +296,45 @@ fn with_damaged_snapshot(applied: LogId, snapshot: LogId, fault: SnapshotFault) 
     state_machine
 }
 
-/// A node of which nothing but a file for others was damaged was taken out of its cluster.
+/// Such a snapshot serves only to be sent to peers, so losing it must not take the node out of its cluster.
 #[test]
-fn a_damaged_snapshot_is_no_loss_where_the_state_has_all_of_it() {
+fn tolerates_corrupt_snapshot_covered_by_state() {
     for fault in [SnapshotFault::Open, SnapshotFault::Read] {
         let log = purged(log(), at(1, 2));
-        let recovered = try_recover(&log, &with_damaged_snapshot(at(3, 5), at(1, 3), fault)).unwrap();
+        let recovered = try_recover(&log, &with_corrupt_snapshot(at(3, 5), at(1, 3), fault)).unwrap();
         assert_eq!(recovered.applied.last_applied, at(3, 5));
-        // What could only be opened is found to be damaged when it is sent.
+        // If the snapshot can be opened, its corruption is detected only when it is sent.
         let found = if fault == SnapshotFault::Open { LogId::ZERO } else { at(1, 3) };
         assert_eq!(recovered.snapshot, found);
     }
 }
 
 #[test]
-fn a_volatile_state_begins_with_the_log_where_that_has_all_that_a_damaged_snapshot_covered() {
-    let state_machine = with_damaged_snapshot(LogId::ZERO, at(3, 5), SnapshotFault::Read);
+fn tolerates_corrupt_snapshot_covered_by_log() {
+    let state_machine = with_corrupt_snapshot(LogId::ZERO, at(3, 5), SnapshotFault::Read);
     let recovered = try_recover(&log(), &state_machine).unwrap();
     assert_eq!((recovered.applied.last_applied, recovered.snapshot), (LogId::ZERO, LogId::ZERO));
 }
 
-/// A node whose only copy of the state was damaged began anew with nothing, and voted for others that had nothing.
+/// A node that lost its only copy of the state must not start empty, and vote for candidates that lack committed
+/// entries.
 #[test]
-fn a_node_that_has_lost_something_with_its_snapshot_does_not_start() {
+fn rejects_corrupt_snapshot_if_data_is_lost() {
     let cases = [
-        // The log begins behind it.
+        // The log has been purged beyond the applied state.
         (purged(log(), at(1, 2)), LogId::ZERO, at(1, 3), SnapshotFault::Read),
-        // It was installed just before a crash, and the log ends before it, or has something else in its place.
+        // The snapshot was installed just before a crash. The log ends before it, or has a conflicting entry at its
+        // index.
         (log(), LogId::ZERO, at(4, 9), SnapshotFault::Read),
         (log(), at(1, 3), at(4, 9), SnapshotFault::Read),
         (log(), LogId::ZERO, at(4, 5), SnapshotFault::Read),
-        // Nobody knows what it covered.
+        // The snapshot's index is unknown.
         (log(), LogId::ZERO, at(3, 5), SnapshotFault::Open),
         (purged(log(), at(3, 4)), at(1, 3), at(3, 5), SnapshotFault::Open),
     ];
     for (log, applied, snapshot, fault) in cases {
-        let text = refusal(&log, &with_damaged_snapshot(applied, snapshot, fault));
-        assert!(text.contains("the snapshot file is damaged"), "{text}");
+        let text = corruption_error(&log, &with_corrupt_snapshot(applied, snapshot, fault));
+        assert!(text.contains("the snapshot file is corrupt"), "{text}");
         assert!(log.calls().is_empty(), "{:?}", log.calls());
     }
 }

@@ -5,8 +5,8 @@
 //!    later entries. If a member misses the index all the same, the leader asks all members again with a new one.
 //! 3. It sends each member its verdict.
 //!
-//! Only the polls repeat. Every other message follows a member's status, which makes up for lost messages, and proves that the member
-//! can decode it. The leader is a member like any other.
+//! Only the polls are repeated. Every other message is sent in response to a member's status, which recovers from
+//! message loss and proves that the member can decode it. The leader takes part like any other member.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -42,7 +42,7 @@ pub(super) struct Coordinator<C: TypeConfig> {
 
 struct Member {
     /// When it last responded, or the comparison began.
-    heard: Instant,
+    last_response: Instant,
     /// The newest schema version that it supports. `None` until it has responded.
     schema: Option<u32>,
     status: DigestStatus,
@@ -56,8 +56,9 @@ impl<C: TypeConfig> Coordinator<C> {
         config: &ValidConfig,
         number: u64,
     ) -> Self {
-        let member =
-            |id: &C::NodeId| (*id, Member { heard: now, schema: None, status: DigestStatus::Pending });
+        let member = |id: &C::NodeId| {
+            (*id, Member { last_response: now, schema: None, status: DigestStatus::Pending })
+        };
         Self {
             id,
             members: membership.nodes().keys().map(member).collect(),
@@ -73,7 +74,7 @@ impl<C: TypeConfig> Coordinator<C> {
         }
     }
 
-    /// Takes a member's status, and returns what the member lacks.
+    /// Records a member's status. Returns the request or verdict that the member has missed, if any.
     pub(super) fn on_status(
         &mut self,
         now: Instant,
@@ -81,9 +82,9 @@ impl<C: TypeConfig> Coordinator<C> {
         (number, schema, status): (u64, u32, DigestStatus),
     ) -> Option<Compare> {
         let member = self.members.get_mut(&from)?;
-        (member.heard, member.schema) = (now, Some(schema));
+        (member.last_response, member.schema) = (now, Some(schema));
         if let Some(result) = &self.result {
-            // A member that has restarted no longer knows the request, and takes no verdict.
+            // A member that has restarted no longer knows the request, and would ignore the verdict.
             if number < self.number || status == DigestStatus::Recorded {
                 member.status = DigestStatus::Recorded;
                 return None;
@@ -100,7 +101,7 @@ impl<C: TypeConfig> Coordinator<C> {
         None
     }
 
-    /// Moves on as far as it can. `last` is the leader's last index.
+    /// Takes the next step if it can, and sends the polls that are due. `last` is the leader's last index.
     pub(super) fn advance(&mut self, now: Instant, last: Index, out: &mut Outgoing<C>) {
         if self.result.is_none() {
             if self.needs_attempt(now) {
@@ -111,7 +112,7 @@ impl<C: TypeConfig> Coordinator<C> {
         }
         if self.next_poll <= now {
             self.next_poll = now + self.poll_interval;
-            // Also the members that have finished, so that they keep the request for a later attempt or the verdict.
+            // Poll finished members too, so that they keep the request for a later attempt or the verdict.
             out.extend(self.members.keys().map(|id| (*id, Body::COMPARISON_POLL)));
         }
     }
@@ -122,7 +123,7 @@ impl<C: TypeConfig> Coordinator<C> {
         }
         self.attempts < ATTEMPTS_MAX
             && self.members.values().any(|member| member.status == DigestStatus::Missed)
-            // Another attempt might not finish in time, and must not hide a difference.
+            // A divergence already found must not be discarded for another attempt, which might not finish in time.
             && self.comparison(now).diverged().is_empty()
     }
 
@@ -130,7 +131,7 @@ impl<C: TypeConfig> Coordinator<C> {
         (self.number, self.index, self.attempts) = (self.number + 1, index, self.attempts + 1);
         for (id, member) in &mut self.members {
             member.status = DigestStatus::Pending;
-            if member.schema.is_some() && now < member.heard + self.silence_max {
+            if member.schema.is_some() && now < member.last_response + self.silence_max {
                 out.push((*id, Body::Compare(Box::new(Compare::Request { number: self.number, index }))));
             }
         }
@@ -164,7 +165,8 @@ impl<C: TypeConfig> Coordinator<C> {
             None => member.status == DigestStatus::Pending,
             Some(result) => member.status != DigestStatus::Recorded && result.verdict(id).is_some(),
         };
-        let responsive = self.members.iter().filter(move |(_, member)| now < member.heard + self.silence_max);
+        let responsive =
+            self.members.iter().filter(move |(_, member)| now < member.last_response + self.silence_max);
         responsive.filter(move |(id, member)| is_outstanding(**id, member)).map(|(_, member)| member)
     }
 
@@ -198,7 +200,7 @@ impl<C: TypeConfig> Coordinator<C> {
             (DigestStatus::Missed, _) => Err(NoDigest::Missed),
             (DigestStatus::Unsupported, _) => Err(NoDigest::Unsupported),
             (DigestStatus::Failed(error), _) => Err(NoDigest::Failed(error.clone())),
-            _ if member.heard + self.silence_max <= now => Err(NoDigest::Unreachable),
+            _ if member.last_response + self.silence_max <= now => Err(NoDigest::Unreachable),
             (DigestStatus::Pending | DigestStatus::Recorded, _) => Err(NoDigest::TimedOut),
         };
         let digests = self.members.iter().map(|(id, member)| (*id, digest(member))).collect();
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_never_responds_gets_only_polls() {
+    fn unresponsive_member_gets_only_polls() {
         let (now, mut receivers) = (start(), Vec::new());
         let mut coordinator = coordinator(now, &[1, 2]);
         for second in 0..10 {
@@ -251,14 +253,14 @@ mod tests {
     }
 
     #[test]
-    fn a_very_short_timeout_blames_no_member_for_its_silence() {
+    fn short_timeout_reports_no_member_as_unreachable() {
         let now = start();
         let digests = coordinator(now, &[]).comparison(now + Duration::from_millis(1)).digests;
         assert!(digests.values().all(|digest| *digest == Err(NoDigest::TimedOut)), "{digests:?}");
     }
 
     #[test]
-    fn a_missed_index_is_retried_and_digests_of_different_attempts_never_meet() {
+    fn missed_index_is_retried_without_mixing_attempts() {
         let now = start();
         let mut coordinator = coordinator(now, &[1, 2, 3]);
         for number in 1..=u64::from(ATTEMPTS_MAX) {
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_of_another_schema_version_counts_only_if_it_equals_the_leaders() {
+    fn digest_of_other_schema_counts_only_if_equal_to_leaders() {
         let now = start();
         let mut coordinator = coordinator(now, &[1, 2, 3]);
         sent(&mut coordinator, now, 7);

@@ -1,4 +1,4 @@
-//! Tests of a state machine's queue and calls, with stores in memory.
+//! Tests of the state machine's queue and calls, with in-memory stores.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,10 +17,10 @@ use crate::driver::fakes::{
 use crate::driver::snapshot::Transfer;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::task::spawn;
-use crate::driver::write::queue::tests::answers;
-use crate::driver::write::responders::Answer;
-use crate::driver::write::responders::tests::waiting;
-use crate::driver::{Item, Shared, snapshot};
+use crate::driver::write::queue::tests::poll_each;
+use crate::driver::write::responders::ResponseHandle;
+use crate::driver::write::responders::tests::appended;
+use crate::driver::{Event, Shared, snapshot};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entry::Index;
 use crate::error::WriteError;
@@ -32,7 +32,7 @@ use crate::storage::AppliedState;
 use crate::sync::lock;
 use crate::testing::U64;
 
-struct World {
+struct Fixture {
     runtime: FakeRuntime,
     log: FakeLog,
     state_machine: FakeStateMachine,
@@ -41,11 +41,11 @@ struct World {
     machine: Arc<Mutex<Option<Machine<U64>>>>,
 }
 
-impl World {
+impl Fixture {
     fn new(config: Config) -> Self {
         let runtime = FakeRuntime::new();
         let (shared, _guard) = shared(&runtime, config);
-        let world = Self {
+        let fixture = Self {
             runtime,
             log: FakeLog::default(),
             state_machine: FakeStateMachine::default(),
@@ -54,22 +54,22 @@ impl World {
             machine: Arc::default(),
         };
         let applier = Applier {
-            state_machine: world.state_machine.clone(),
-            reader: world.log.clone(),
+            state_machine: fixture.state_machine.clone(),
+            reader: fixture.log.clone(),
             applied: AppliedState::default(),
             sessions: None,
-            runtime: world.runtime.clone(),
-            shared: world.shared.clone(),
+            runtime: fixture.runtime.clone(),
+            shared: fixture.shared.clone(),
         };
-        *lock(&world.machine) = Some(Machine::new(applier));
-        let (machine, shared) = (world.machine.clone(), world.shared.clone());
-        // In place of a worker.
+        *lock(&fixture.machine) = Some(Machine::new(applier));
+        let (machine, shared) = (fixture.machine.clone(), fixture.shared.clone());
+        // A minimal substitute for the worker.
         let visits = poll_fn(move |cx| {
             let Some(machine) = &mut *lock(&machine) else { return Poll::Ready(Ok(())) };
             let mut end = machine.poll(cx.waker());
             loop {
                 if let Some(Applied { last, .. }) = end.map_err(|error| *error)? {
-                    assert!(shared.inbox.push(Item::input(Input::Applied { last })).is_ok());
+                    assert!(shared.inbox.push(Event::input(Input::Applied { last })).is_ok());
                 }
                 if !machine.can_start() {
                     return Poll::Pending;
@@ -77,8 +77,8 @@ impl World {
                 end = machine.start(cx.waker(), shared.clock.now(), shared.config().tuning.apply_entries_max);
             }
         });
-        spawn(&world.runtime, &world.shared, visits);
-        world
+        spawn(&fixture.runtime, &fixture.shared, visits);
+        fixture
     }
 
     fn push(&self, work: Work<U64>) {
@@ -89,17 +89,17 @@ impl World {
         lock(&self.machine).as_mut().unwrap().push_entries(committed);
     }
 
-    /// Hands over entries of term 1 that are in memory, with a waiter for each.
-    fn apply(&self, range: Range<Index>) -> Vec<Answer<U64>> {
-        let (waiting, replies) = waiting(LogId::new(1, range.start), (range.end - range.start) as usize);
+    /// Queues in-memory entries of term 1, and returns a response handle for each.
+    fn apply(&self, range: Range<Index>) -> Vec<ResponseHandle<U64>> {
+        let (responders, handles) = appended(LogId::new(1, range.start), (range.end - range.start) as usize);
         let apply = Apply { entries: entries(1, range.clone()), range };
-        self.push_entries(Committed { apply, waiting });
-        replies
+        self.push_entries(Committed { apply, responders });
+        handles
     }
 
-    fn told(&self) -> Vec<String> {
-        let describe = |item| match item {
-            Item::Input(input) => match *input {
+    fn reported(&self) -> Vec<String> {
+        let describe = |event| match event {
+            Event::Input(input) => match *input {
                 Input::Applied { last } => format!("applied {last}"),
                 Input::SnapshotInstalled { id, installed } => format!("installed {} {installed}", id.0),
                 Input::SnapshotBuilt { meta, .. } => format!("built {}", meta.last),
@@ -114,9 +114,9 @@ impl World {
             },
             _ => "something else".to_owned(),
         };
-        let mut items = Vec::new();
-        self.shared.inbox.take_now(&mut items);
-        items.into_iter().map(describe).collect()
+        let mut events = Vec::new();
+        self.shared.inbox.take_now(&mut events);
+        events.into_iter().map(describe).collect()
     }
 
     fn install(&self, data: SnapshotStream, size_bytes: Option<u64>) -> oneshot::Sender<()> {
@@ -141,176 +141,181 @@ fn eight_bytes() -> SnapshotStream {
 }
 
 #[test]
-fn entries_are_applied_in_order_and_clients_get_their_responses() {
-    let world = World::new(Config::default());
-    let mut first = world.apply(1..3);
-    let mut second = world.apply(3..4);
-    world.runtime.run();
-    assert_eq!(answers(&mut first), [Some(Ok(1)), Some(Ok(3))]);
-    assert_eq!(answers(&mut second), [Some(Ok(6))]);
-    assert_eq!(world.told(), ["applied 3(t1)"]);
-    // What was queued together was applied together.
-    assert_eq!(world.state_machine.with(|state| state.batches.clone()), [vec![1, 2, 3]]);
+fn entries_are_applied_in_order_with_responses() {
+    let fixture = Fixture::new(Config::default());
+    let mut first = fixture.apply(1..3);
+    let mut second = fixture.apply(3..4);
+    fixture.runtime.run();
+    assert_eq!(poll_each(&mut first), [Some(Ok(1)), Some(Ok(3))]);
+    assert_eq!(poll_each(&mut second), [Some(Ok(6))]);
+    assert_eq!(fixture.reported(), ["applied 3(t1)"]);
+    // Both ranges were merged into one call.
+    assert_eq!(fixture.state_machine.with(|state| state.batches.clone()), [vec![1, 2, 3]]);
 }
 
 #[test]
-fn no_call_of_the_state_machine_has_more_entries_than_the_limit() {
-    let world = World::new(Config {
+fn apply_respects_batch_limit() {
+    let fixture = Fixture::new(Config {
         tuning: Tuning { apply_entries_max: 2, ..Tuning::default() },
         ..Config::default()
     });
-    let mut replies = world.apply(1..6);
-    replies.extend(world.apply(6..7));
-    world.runtime.run();
-    assert!(answers(&mut replies).iter().all(|answer| matches!(answer, Some(Ok(_)))));
-    assert_eq!(world.state_machine.with(|state| state.batches.clone()), [vec![1, 2], vec![3, 4], vec![5, 6]]);
+    let mut handles = fixture.apply(1..6);
+    handles.extend(fixture.apply(6..7));
+    fixture.runtime.run();
+    assert!(poll_each(&mut handles).iter().all(|outcome| matches!(outcome, Some(Ok(_)))));
+    assert_eq!(
+        fixture.state_machine.with(|state| state.batches.clone()),
+        [vec![1, 2], vec![3, 4], vec![5, 6]]
+    );
 }
 
 #[test]
-fn entries_that_are_not_in_memory_are_read_from_the_log() {
-    let world = World::new(Config::default());
-    world.log.add(&entries(1, 1..9));
+fn evicted_entries_are_read_from_the_log() {
+    let fixture = Fixture::new(Config::default());
+    fixture.log.add(&entries(1, 1..9));
     for (in_memory, range) in [(Entries::empty(), 1..5), (entries(1, 5..7), 5..7), (Entries::empty(), 7..9)] {
         let apply = Apply { entries: in_memory, range };
-        world.push_entries(Committed { apply, waiting: VecDeque::new() });
+        fixture.push_entries(Committed { apply, responders: VecDeque::new() });
     }
-    world.runtime.run();
-    let batches = world.state_machine.with(|state| state.batches.concat());
+    fixture.runtime.run();
+    let batches = fixture.state_machine.with(|state| state.batches.concat());
     assert_eq!(batches, [1, 2, 3, 4, 5, 6, 7, 8]);
 }
 
 #[test]
-fn a_committed_entry_that_is_not_in_the_log_stops_the_node_and_is_named() {
-    let world = World::new(Config::default());
-    world.log.add(&entries(1, 1..9));
-    world.log.with(|state| state.hole = Some(3));
-    world.push_entries(Committed {
+fn missing_committed_entry_stops_node() {
+    let fixture = Fixture::new(Config::default());
+    fixture.log.add(&entries(1, 1..9));
+    fixture.log.with(|state| state.hole = Some(3));
+    fixture.push_entries(Committed {
         apply: Apply { entries: Entries::empty(), range: 1..7 },
-        waiting: VecDeque::new(),
+        responders: VecDeque::new(),
     });
-    world.runtime.run();
-    let fatal = world.shared.fatal().unwrap().to_string();
+    fixture.runtime.run();
+    let fatal = fixture.shared.fatal().unwrap().to_string();
     assert!(fatal.contains("entry 3 is committed"), "{fatal}");
 }
 
 #[test]
-fn faults_of_the_state_machine_stop_the_node_and_answer_unknown() {
+fn apply_faults_stop_node_with_unknown_outcome() {
     let cases = [
         (Fault::Error, " while: applying entries 1..3"),
         (Fault::Wrong, "apply returned 1 responses for the 2 commands"),
         (Fault::Panic, "the node panicked: a bug in apply"),
     ];
     for (fault, expected) in cases {
-        let world = World::new(Config::default());
-        world.state_machine.with(|state| state.apply_fault = Some(fault));
-        let mut replies = world.apply(1..3);
-        world.runtime.run();
-        let fatal = world.shared.fatal().unwrap().to_string();
+        let fixture = Fixture::new(Config::default());
+        fixture.state_machine.with(|state| state.apply_fault = Some(fault));
+        let mut handles = fixture.apply(1..3);
+        fixture.runtime.run();
+        let fatal = fixture.shared.fatal().unwrap().to_string();
         assert!(fatal.contains(expected), "{fatal}");
         let unknown = |index| Some(Err(WriteError::Unknown { log_id: LogId::new(1, index) }));
-        assert_eq!(answers(&mut replies), [unknown(1), unknown(2)]);
+        assert_eq!(poll_each(&mut handles), [unknown(1), unknown(2)]);
     }
 }
 
 #[test]
-fn what_is_queued_when_the_node_stops_is_answered() {
-    let world = World::new(Config::default());
-    let mut replies = world.apply(1..2);
-    let machine = lock(&world.machine).take().unwrap();
-    world.runtime.run_until(machine.close()).unwrap();
-    world.runtime.run();
-    assert_eq!(answers(&mut replies), [Some(Err(WriteError::Unknown { log_id: LogId::new(1, 1) }))]);
-    world.runtime.run_until(world.shared.tasks.ended()).unwrap();
+fn close_fails_queued_writes() {
+    let fixture = Fixture::new(Config::default());
+    let mut handles = fixture.apply(1..2);
+    let machine = lock(&fixture.machine).take().unwrap();
+    fixture.runtime.run_until(machine.close()).unwrap();
+    fixture.runtime.run();
+    assert_eq!(poll_each(&mut handles), [Some(Err(WriteError::Unknown { log_id: LogId::new(1, 1) }))]);
+    fixture.runtime.run_until(fixture.shared.tasks.ended()).unwrap();
 }
 
 #[test]
-fn a_snapshot_is_built_of_the_state_between_two_entries_and_entries_go_on() {
-    let world = World::new(Config::default());
-    drop(world.apply(1..3));
+fn snapshot_captures_state_at_its_queue_position() {
+    let fixture = Fixture::new(Config::default());
+    drop(fixture.apply(1..3));
     let (_cancel, cancelled) = oneshot::channel();
-    world.push(Work::BuildSnapshot { id: SnapshotId(1), cancel: cancelled });
-    drop(world.apply(3..4));
-    world.runtime.run();
-    assert_eq!(world.told(), ["applied 2(t1)", "built 2(t1)", "applied 3(t1)"]);
-    assert_eq!(world.state_machine.with(|state| state.snapshot.clone()).unwrap().1, 3);
+    fixture.push(Work::BuildSnapshot { id: SnapshotId(1), cancel: cancelled });
+    drop(fixture.apply(3..4));
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["applied 2(t1)", "built 2(t1)", "applied 3(t1)"]);
+    assert_eq!(fixture.state_machine.with(|state| state.snapshot.clone()).unwrap().1, 3);
 }
 
 #[test]
-fn an_installed_snapshot_is_what_the_next_entries_continue() {
-    let world = World::new(Config::default());
-    let _cancel = world.install(eight_bytes(), Some(8));
-    assert_eq!(world.told(), ["installed 7 true"]);
+fn entries_apply_on_top_of_installed_snapshot() {
+    let fixture = Fixture::new(Config::default());
+    let _cancel = fixture.install(eight_bytes(), Some(8));
+    assert_eq!(fixture.reported(), ["installed 7 true"]);
     let apply = Apply { entries: entries(3, 10..11), range: 10..11 };
-    world.push_entries(Committed { apply, waiting: VecDeque::new() });
-    world.runtime.run();
-    assert_eq!(world.told(), ["applied 10(t3)"]);
-    assert_eq!(world.state_machine.with(|state| state.sum), 510);
+    fixture.push_entries(Committed { apply, responders: VecDeque::new() });
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["applied 10(t3)"]);
+    assert_eq!(fixture.state_machine.with(|state| state.sum), 510);
 }
 
 #[test]
-fn a_stream_that_breaks_stalls_or_is_given_up_is_not_the_fault_of_the_state_machine() {
+fn broken_stalled_or_cancelled_install_is_not_fatal() {
     let broken = futures::stream::iter([Ok(Bytes::from_static(b"1234")), Err(io::Error::other("cut"))]);
-    let world = World::new(Config::default());
-    let _cancel = world.install(snapshot_stream(broken), Some(8));
-    assert_eq!(world.told(), ["installed 7 false"]);
+    let fixture = Fixture::new(Config::default());
+    let _cancel = fixture.install(snapshot_stream(broken), Some(8));
+    assert_eq!(fixture.reported(), ["installed 7 false"]);
 
-    let world = World::new(Config {
+    let fixture = Fixture::new(Config {
         tuning: Tuning { snapshot_progress_timeout_ms: 100, ..Tuning::default() },
         ..Config::default()
     });
-    let _cancel = world.install(snapshot_stream(futures::stream::pending()), None);
-    assert!(world.told().is_empty());
-    world.runtime.advance(Duration::from_millis(100));
-    world.runtime.run();
-    assert_eq!(world.told(), ["installed 7 false"]);
+    let _cancel = fixture.install(snapshot_stream(futures::stream::pending()), None);
+    assert!(fixture.reported().is_empty());
+    fixture.runtime.advance(Duration::from_millis(100));
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["installed 7 false"]);
 
-    let world = World::new(Config::default());
-    let cancel = world.install(snapshot_stream(futures::stream::pending()), None);
+    let fixture = Fixture::new(Config::default());
+    let cancel = fixture.install(snapshot_stream(futures::stream::pending()), None);
     drop(cancel);
-    world.runtime.run();
-    assert_eq!(world.told(), ["installed 7 false"]);
-    assert_eq!(world.shared.fatal(), None);
-    assert_eq!(world.state_machine.with(|state| state.applied.last_applied), LogId::ZERO);
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["installed 7 false"]);
+    assert_eq!(fixture.shared.fatal(), None);
+    assert_eq!(fixture.state_machine.with(|state| state.applied.last_applied), LogId::ZERO);
 }
 
 #[test]
-fn a_failure_to_install_a_whole_stream_stops_the_node() {
-    let world = World::new(Config::default());
-    world.state_machine.with(|state| state.install_fault = Some(Fault::Error));
-    let _cancel = world.install(eight_bytes(), Some(8));
-    let fatal = world.shared.fatal().unwrap().to_string();
+fn failed_install_of_intact_stream_stops_node() {
+    let fixture = Fixture::new(Config::default());
+    fixture.state_machine.with(|state| state.install_fault = Some(Fault::Error));
+    let _cancel = fixture.install(eight_bytes(), Some(8));
+    let fatal = fixture.shared.fatal().unwrap().to_string();
     assert!(fatal.contains(" while: installing a snapshot"), "{fatal}");
 }
 
 #[test]
-fn a_state_machine_that_overlooks_the_error_of_a_stream_stops_the_node() {
-    let world = World::new(Config::default());
-    world.state_machine.with(|state| state.install_fault = Some(Fault::Wrong));
+fn ignored_stream_error_stops_node() {
+    let fixture = Fixture::new(Config::default());
+    fixture.state_machine.with(|state| state.install_fault = Some(Fault::Wrong));
     let broken = eight_bytes().chain(futures::stream::iter([Err(io::Error::other("cut"))]));
-    let _cancel = world.install(snapshot_stream(broken), None);
-    let fatal = world.shared.fatal().unwrap().to_string();
+    let _cancel = fixture.install(snapshot_stream(broken), None);
+    let fatal = fixture.shared.fatal().unwrap().to_string();
     assert!(fatal.contains("whose stream had ended in one"), "{fatal}");
 }
 
 /// Sends the snapshot of a state machine that has applied two entries.
-fn send(world: &World) -> oneshot::Sender<()> {
+fn send(fixture: &Fixture) -> oneshot::Sender<()> {
     let (sender, cancel) = oneshot::channel();
     let (id, recipient) = (SnapshotId(2), Recipient::default());
     let transfer = Transfer { id, peer: 3, node: (), term: 1, recipient, cancel };
-    let network = Arc::new(world.network.clone());
-    spawn(&world.runtime, &world.shared, snapshot::send(transfer, network, world.shared.clone()));
-    world.runtime.run();
-    // As the worker does.
-    let mut items = Vec::new();
-    world.shared.inbox.take_now(&mut items);
-    let Some(Item::OpenSnapshot(reader)) = items.pop() else { panic!("it opens the snapshot") };
-    world.push(Work::OpenSnapshot(reader));
-    world.runtime.run();
+    let network = Arc::new(fixture.network.clone());
+    spawn(&fixture.runtime, &fixture.shared, snapshot::send(transfer, network, fixture.shared.clone()));
+    fixture.runtime.run();
+    // Forward the request, as the worker would.
+    let mut events = Vec::new();
+    fixture.shared.inbox.take_now(&mut events);
+    let Some(Event::OpenSnapshot(reader)) = events.pop() else {
+        panic!("expected a request to open the snapshot")
+    };
+    fixture.push(Work::OpenSnapshot(reader));
+    fixture.runtime.run();
     sender
 }
 
-fn world_with_snapshot() -> World {
-    let world = World::new(Config {
+fn fixture_with_snapshot() -> Fixture {
+    let fixture = Fixture::new(Config {
         tuning: Tuning {
             snapshot_progress_timeout_ms: 100,
             snapshot_install_timeout_ms: 1000,
@@ -318,132 +323,132 @@ fn world_with_snapshot() -> World {
         },
         ..Config::default()
     });
-    drop(world.apply(1..3));
+    drop(fixture.apply(1..3));
     let (_cancel, cancelled) = oneshot::channel();
-    world.push(Work::BuildSnapshot { id: SnapshotId(1), cancel: cancelled });
-    world.runtime.run();
-    assert_eq!(world.told(), ["applied 2(t1)", "built 2(t1)"]);
-    world
+    fixture.push(Work::BuildSnapshot { id: SnapshotId(1), cancel: cancelled });
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["applied 2(t1)", "built 2(t1)"]);
+    fixture
 }
 
 #[test]
-fn a_snapshot_is_sent_and_the_answer_reported() {
-    let world = world_with_snapshot();
-    world.network.with(|state| (state.takes_snapshots, state.answers_snapshots) = (true, true));
-    let _cancel = send(&world);
-    assert_eq!(world.told(), ["sent Some(2)"]);
+fn sent_snapshot_reports_response() {
+    let fixture = fixture_with_snapshot();
+    fixture.network.with(|state| (state.reads_snapshots, state.responds_to_snapshots) = (true, true));
+    let _cancel = send(&fixture);
+    assert_eq!(fixture.reported(), ["sent Some(2)"]);
 }
 
 #[test]
-fn without_a_snapshot_the_transfer_is_answered_at_once() {
-    let world = World::new(Config::default());
-    let _cancel = send(&world);
-    assert_eq!(world.told(), ["unreadable None"]);
+fn missing_snapshot_is_reported_as_unreadable() {
+    let fixture = Fixture::new(Config::default());
+    let _cancel = send(&fixture);
+    assert_eq!(fixture.reported(), ["unreadable None"]);
 }
 
-/// A leader whose snapshot could not be opened any more stopped, and so did the next one: each had the same bad disk image.
+/// Stopping the leader would not help: the next one may have the same corrupt disk image.
 #[test]
-fn a_snapshot_that_cannot_be_read_here_is_reported_and_stops_nothing() {
+fn unreadable_snapshot_is_not_fatal() {
     for (fault, expected) in [
         (SnapshotFault::Open, "unreadable None"),
         (SnapshotFault::Read, r#"unreadable Some("2(t1)")"#),
-        (SnapshotFault::Cut, r#"unreadable Some("2(t1)")"#),
+        (SnapshotFault::Truncated, r#"unreadable Some("2(t1)")"#),
     ] {
-        let world = world_with_snapshot();
-        // The peer takes everything and answers: what it says of a broken stream does not matter.
-        world.network.with(|state| (state.takes_snapshots, state.answers_snapshots) = (true, true));
-        world.state_machine.with(|state| state.snapshot_fault = Some(fault));
-        let _cancel = send(&world);
-        assert_eq!(world.told(), [expected]);
-        assert_eq!(world.shared.fatal(), None);
+        let fixture = fixture_with_snapshot();
+        // The peer reads everything and reports success, which must not hide the read error.
+        fixture.network.with(|state| (state.reads_snapshots, state.responds_to_snapshots) = (true, true));
+        fixture.state_machine.with(|state| state.snapshot_fault = Some(fault));
+        let _cancel = send(&fixture);
+        assert_eq!(fixture.reported(), [expected]);
+        assert_eq!(fixture.shared.fatal(), None);
     }
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_built_is_reported_and_stops_nothing() {
-    let world = World::new(Config::default());
-    drop(world.apply(1..3));
-    world.state_machine.with(|state| state.build_fault = Some(Fault::Error));
+fn failed_build_is_not_fatal() {
+    let fixture = Fixture::new(Config::default());
+    drop(fixture.apply(1..3));
+    fixture.state_machine.with(|state| state.build_fault = Some(Fault::Error));
     let (_cancel, cancelled) = oneshot::channel();
-    world.push(Work::BuildSnapshot { id: SnapshotId(1), cancel: cancelled });
-    drop(world.apply(3..4));
-    world.runtime.run();
-    let told = world.told();
-    assert_eq!([&told[0], &told[2]], ["applied 2(t1)", "applied 3(t1)"]);
-    assert!(told[1].starts_with("not built: "), "{told:?}");
-    assert_eq!(world.shared.fatal(), None);
+    fixture.push(Work::BuildSnapshot { id: SnapshotId(1), cancel: cancelled });
+    drop(fixture.apply(3..4));
+    fixture.runtime.run();
+    let reported = fixture.reported();
+    assert_eq!([&reported[0], &reported[2]], ["applied 2(t1)", "applied 3(t1)"]);
+    assert!(reported[1].starts_with("not built: "), "{reported:?}");
+    assert_eq!(fixture.shared.fatal(), None);
 }
 
-/// It says that the snapshot is to blame, so that it is sent again.
+/// The state machine blames the snapshot, so the leader must send it again.
 #[test]
-fn a_snapshot_that_came_damaged_is_refused_and_stops_nothing() {
-    let world = World::new(Config::default());
-    world.state_machine.with(|state| state.install_fault = Some(Fault::Damage));
-    let _cancel = world.install(eight_bytes(), Some(8));
-    assert_eq!(world.told(), ["installed 7 false"]);
-    assert_eq!(world.shared.fatal(), None);
-    assert_eq!(world.state_machine.with(|state| state.applied.last_applied), LogId::ZERO);
+fn corrupt_incoming_snapshot_is_not_fatal() {
+    let fixture = Fixture::new(Config::default());
+    fixture.state_machine.with(|state| state.install_fault = Some(Fault::Corrupt));
+    let _cancel = fixture.install(eight_bytes(), Some(8));
+    assert_eq!(fixture.reported(), ["installed 7 false"]);
+    assert_eq!(fixture.shared.fatal(), None);
+    assert_eq!(fixture.state_machine.with(|state| state.applied.last_applied), LogId::ZERO);
 }
 
-/// A follower whose disk had no room for a snapshot stopped for good. It was started again, sent all of it again, and
-/// stopped again; and as long as it did that, the cluster had one voter less.
+/// A follower that stopped would be restarted, receive the whole snapshot again and stop again, and the cluster would
+/// lack a voter meanwhile.
 #[test]
-fn a_snapshot_for_which_there_is_no_room_is_refused_and_the_node_goes_on() {
-    let world = World::new(Config::default());
-    world.state_machine.with(|state| state.install_fault = Some(Fault::Full));
-    let _cancel = world.install(eight_bytes(), Some(8));
-    assert_eq!(world.told(), ["installed 7 false"]);
-    assert_eq!(world.shared.fatal(), None);
-    // There is room again.
-    world.state_machine.with(|state| state.install_fault = None);
-    let _cancel = world.install(eight_bytes(), Some(8));
-    assert_eq!(world.told(), ["installed 7 true"]);
-}
-
-#[test]
-fn a_peer_that_takes_no_byte_is_given_up_after_the_progress_timeout() {
-    let world = world_with_snapshot();
-    let _cancel = send(&world);
-    world.runtime.advance(Duration::from_millis(99));
-    world.runtime.run();
-    assert!(world.told().is_empty());
-    world.runtime.advance(Duration::from_millis(1));
-    world.runtime.run();
-    assert_eq!(world.told(), ["sent None"]);
+fn full_disk_during_install_is_not_fatal() {
+    let fixture = Fixture::new(Config::default());
+    fixture.state_machine.with(|state| state.install_fault = Some(Fault::Full));
+    let _cancel = fixture.install(eight_bytes(), Some(8));
+    assert_eq!(fixture.reported(), ["installed 7 false"]);
+    assert_eq!(fixture.shared.fatal(), None);
+    // Space has been freed.
+    fixture.state_machine.with(|state| state.install_fault = None);
+    let _cancel = fixture.install(eight_bytes(), Some(8));
+    assert_eq!(fixture.reported(), ["installed 7 true"]);
 }
 
 #[test]
-fn a_peer_that_installs_has_the_install_timeout() {
-    let world = world_with_snapshot();
-    world.network.with(|state| state.takes_snapshots = true);
-    let _cancel = send(&world);
-    world.runtime.advance(Duration::from_millis(999));
-    world.runtime.run();
-    assert!(world.told().is_empty());
-    world.runtime.advance(Duration::from_millis(1));
-    world.runtime.run();
-    assert_eq!(world.told(), ["sent None"]);
+fn stalled_transfer_fails_after_progress_timeout() {
+    let fixture = fixture_with_snapshot();
+    let _cancel = send(&fixture);
+    fixture.runtime.advance(Duration::from_millis(99));
+    fixture.runtime.run();
+    assert!(fixture.reported().is_empty());
+    fixture.runtime.advance(Duration::from_millis(1));
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["sent None"]);
 }
 
 #[test]
-fn a_transfer_that_is_given_up_ends_and_is_answered() {
-    let world = world_with_snapshot();
-    let cancel = send(&world);
+fn slow_install_fails_after_install_timeout() {
+    let fixture = fixture_with_snapshot();
+    fixture.network.with(|state| state.reads_snapshots = true);
+    let _cancel = send(&fixture);
+    fixture.runtime.advance(Duration::from_millis(999));
+    fixture.runtime.run();
+    assert!(fixture.reported().is_empty());
+    fixture.runtime.advance(Duration::from_millis(1));
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["sent None"]);
+}
+
+#[test]
+fn cancelled_transfer_is_reported() {
+    let fixture = fixture_with_snapshot();
+    let cancel = send(&fixture);
     drop(cancel);
-    world.runtime.run();
-    assert_eq!(world.told(), ["sent None"]);
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["sent None"]);
 }
 
 #[test]
-fn a_snapshot_is_installed_when_others_are_done_however_long_that_takes() {
+fn install_waits_indefinitely_for_permit() {
     let tuning = Tuning { snapshots_max: 1, snapshot_progress_timeout_ms: 100, ..Tuning::default() };
-    let world = World::new(Config { tuning, ..Config::default() });
-    let other = world.shared.traffic.installing.wait(5, tuning).now_or_never();
-    let _cancel = world.install(eight_bytes(), Some(8));
-    world.runtime.advance(Duration::from_secs(9));
-    world.runtime.run();
-    assert!(world.told().is_empty());
+    let fixture = Fixture::new(Config { tuning, ..Config::default() });
+    let other = fixture.shared.throttle.installing.acquire(5, tuning).now_or_never();
+    let _cancel = fixture.install(eight_bytes(), Some(8));
+    fixture.runtime.advance(Duration::from_secs(9));
+    fixture.runtime.run();
+    assert!(fixture.reported().is_empty());
     drop(other);
-    world.runtime.run();
-    assert_eq!(world.told(), ["installed 7 true"]);
+    fixture.runtime.run();
+    assert_eq!(fixture.reported(), ["installed 7 true"]);
 }
