@@ -5,7 +5,7 @@
 mod coordinator;
 
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -19,7 +19,7 @@ use crate::sync::lock;
 use crate::type_config::TypeConfig;
 
 use super::{Replica, earliest};
-use coordinator::{Coordinator, Outgoing};
+use coordinator::{Coordinator, Outgoing, silence_max};
 
 /// A node's comparison state, allocated by its first comparison.
 #[derive(Default)]
@@ -48,11 +48,7 @@ struct Job<C: TypeConfig> {
 impl<C: TypeConfig> Replica<C> {
     /// The state for the current term.
     fn comparisons(&mut self) -> &mut Comparisons<C> {
-        let (term, state) = (self.engine.term(), self.comparisons.get_or_insert_default());
-        if state.term != term {
-            **state = Comparisons { term, calls: std::mem::take(&mut state.calls), ..Comparisons::default() };
-        }
-        state
+        self.comparisons.get_or_insert_default().reset_on_new_term(self.engine.term())
     }
 
     pub(super) fn on_compare_call(&mut self, call: CompareCall<C>) {
@@ -72,39 +68,47 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
+    /// `body` is either a [`Compare`] message or [`Body::COMPARISON_POLL`].
     fn on_compare_body(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
-        let expires = now + Duration::from_millis(self.engine.config().tuning.read_timeout_ms);
-        let message = if let Body::Compare(message) = body { Some(*message) } else { None };
-        let state = self.comparisons();
-        match message {
-            Some(Compare::Status { number, schema, status }) => {
-                let Some(coordinator) = &mut state.coordinator else { return };
-                if let Some(missing) = coordinator.on_status(now, from, (number, schema, status)) {
-                    self.send_compare(now, from, Body::Compare(Box::new(missing)));
+        let Body::Compare(message) = body else { return self.on_poll(now, from) };
+        let latest = self.comparisons().number;
+        match *message {
+            Compare::Status { number, schema, status } => {
+                let Some(coordinator) = &mut self.comparisons().coordinator else { return };
+                if let Some(missed) = coordinator.on_status(now, from, number, schema, status) {
+                    self.send_compare(now, from, Body::Compare(Box::new(missed)));
                 }
-                return;
             }
-            Some(Compare::Request { number, index }) if state.number < number => {
-                let (reply, result) = oneshot::channel();
-                state.number = number;
-                state.job = Some(Job {
-                    leader: from,
-                    index,
-                    status: DigestStatus::Pending,
-                    result: Some(result),
-                    expires,
-                });
-                self.machine.capture(Capture { index, reply });
+            Compare::Request { number, index } if latest < number => {
+                self.start_job(now, from, number, index);
+                self.send_status(now, from);
             }
-            Some(Compare::Verdict { number, has_diverged }) if state.number == number => {
+            Compare::Verdict { number, has_diverged } if latest == number => {
                 self.record_verdict(has_diverged);
+                self.send_status(now, from);
             }
-            // A duplicate, or a message that a later one has overtaken.
-            Some(Compare::Request { .. } | Compare::Verdict { .. }) | None => {
-                state.job.iter_mut().for_each(|job| job.expires = expires);
-            }
+            // A duplicate or overtaken message still shows that the leader is waiting.
+            Compare::Request { .. } | Compare::Verdict { .. } => self.on_poll(now, from),
         }
-        self.send_status(now, from);
+    }
+
+    /// Keeps the current job alive, and reports its status.
+    fn on_poll(&mut self, now: Instant, leader: C::NodeId) {
+        let expires = now + silence_max(self.engine.config());
+        if let Some(job) = &mut self.comparisons().job {
+            job.expires = expires;
+        }
+        self.send_status(now, leader);
+    }
+
+    /// Replaces the current job with one that computes the digest at `index`.
+    fn start_job(&mut self, now: Instant, leader: C::NodeId, number: u64, index: Index) {
+        let expires = now + silence_max(self.engine.config());
+        let (reply, result) = oneshot::channel();
+        let state = self.comparisons();
+        state.number = number;
+        state.job = Some(Job { leader, index, status: DigestStatus::Pending, result: Some(result), expires });
+        self.machine.capture(Capture { index, reply });
     }
 
     fn record_verdict(&mut self, has_diverged: bool) {
@@ -175,8 +179,8 @@ impl<C: TypeConfig> Replica<C> {
     /// Advances the leader's comparison, responds to callers, and returns the messages to send.
     fn coordinate(&mut self, now: Instant) -> Outgoing<C> {
         let mut out = Vec::new();
-        self.comparisons();
-        let (engine, Some(state)) = (&self.engine, self.comparisons.as_deref_mut()) else { return out };
+        let engine = &self.engine;
+        let state = self.comparisons.get_or_insert_default().reset_on_new_term(engine.term());
         if engine.leading_term().is_none() {
             state.fail(&CompareError::NotLeader { leader: engine.leader_hint() });
             return out;
@@ -212,6 +216,14 @@ impl<C: TypeConfig> Replica<C> {
 }
 
 impl<C: TypeConfig> Comparisons<C> {
+    /// Discards the job and the coordinator of any other term. The callers keep waiting.
+    fn reset_on_new_term(&mut self, term: Term) -> &mut Self {
+        if self.term != term {
+            *self = Self { term, calls: std::mem::take(&mut self.calls), ..Self::default() };
+        }
+        self
+    }
+
     fn fail(&mut self, error: &CompareError<C>) {
         self.coordinator = None;
         self.calls.drain(..).for_each(|call| drop(call.reply.send(Err(error.clone()))));

@@ -23,6 +23,11 @@ const ATTEMPTS_MAX: u32 = 5;
 
 pub(super) type Outgoing<C> = Vec<(<C as TypeConfig>::NodeId, Body<C>)>;
 
+/// How long the leader waits for a silent member, and a member for the leader's next poll.
+pub(super) fn silence_max(config: &ValidConfig) -> Duration {
+    Duration::from_millis(config.tuning.read_timeout_ms)
+}
+
 pub(super) struct Coordinator<C: TypeConfig> {
     id: C::NodeId,
     membership: Membership<C>,
@@ -70,16 +75,18 @@ impl<C: TypeConfig> Coordinator<C> {
             first_attempt: now + Duration::from_millis(config.election_timeout_ms_max()),
             next_poll: now,
             poll_interval: Duration::from_millis(config.heartbeat_interval_ms()),
-            silence_max: Duration::from_millis(config.tuning.read_timeout_ms),
+            silence_max: silence_max(config),
         }
     }
 
-    /// Records a member's status. Returns the request or verdict that the member has missed, if any.
+    /// Records a member's [`Compare::Status`]. Returns the request or verdict that the member has missed, if any.
     pub(super) fn on_status(
         &mut self,
         now: Instant,
         from: C::NodeId,
-        (number, schema, status): (u64, u32, DigestStatus),
+        number: u64,
+        schema: u32,
+        status: DigestStatus,
     ) -> Option<Compare> {
         let member = self.members.get_mut(&from)?;
         (member.last_response, member.schema) = (now, Some(schema));
@@ -225,7 +232,7 @@ mod tests {
         let mut coordinator =
             Coordinator::new(now, 1, &membership, &Config::default().validate().unwrap(), 0);
         for id in responsive {
-            assert_eq!(coordinator.on_status(now, *id, (0, 1, DigestStatus::Pending)), None);
+            assert_eq!(coordinator.on_status(now, *id, 0, 1, DigestStatus::Pending), None);
         }
         coordinator
     }
@@ -245,7 +252,7 @@ mod tests {
             let now = now + Duration::from_secs(second);
             receivers.extend(sent(&mut coordinator, now, 7).into_iter().map(|(id, _)| id));
             for id in [1, 2] {
-                coordinator.on_status(now, id, (coordinator.number, 1, done(5)));
+                coordinator.on_status(now, id, coordinator.number, 1, done(5));
             }
         }
         assert_eq!(receivers, [1, 2, 1, 2], "a request and a verdict each");
@@ -266,10 +273,10 @@ mod tests {
         for number in 1..=u64::from(ATTEMPTS_MAX) {
             let request = Compare::Request { number, index: 10 * number };
             assert_eq!(sent(&mut coordinator, now, 10 * number), [1, 2, 3].map(|id| (id, request.clone())));
-            assert_eq!(coordinator.on_status(now, 2, (number - 1, 1, done(99))), Some(request));
-            coordinator.on_status(now, 1, (number, 1, done(number.into())));
-            coordinator.on_status(now, 2, (number, 1, done(number.into())));
-            coordinator.on_status(now, 3, (number, 1, DigestStatus::Missed));
+            assert_eq!(coordinator.on_status(now, 2, number - 1, 1, done(99)), Some(request));
+            coordinator.on_status(now, 1, number, 1, done(number.into()));
+            coordinator.on_status(now, 2, number, 1, done(number.into()));
+            coordinator.on_status(now, 3, number, 1, DigestStatus::Missed);
         }
         assert_eq!(sent(&mut coordinator, now, 99).len(), 2, "two verdicts");
         let result = coordinator.comparison(now);
@@ -283,7 +290,7 @@ mod tests {
         let mut coordinator = coordinator(now, &[1, 2, 3]);
         sent(&mut coordinator, now, 7);
         for (id, schema, digest) in [(1, 1, 5), (2, 2, 5), (3, 2, 6)] {
-            coordinator.on_status(now, id, (1, schema, done(digest)));
+            coordinator.on_status(now, id, 1, schema, done(digest));
         }
         let result = coordinator.comparison(now);
         assert_eq!(result.majority, Some(StateDigest::from_bits(5)));
