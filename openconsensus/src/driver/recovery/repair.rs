@@ -21,6 +21,7 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LatestLog {
     /// Its position in the input.
+    #[doc(alias = "position")]
     pub place: usize,
     /// Its last entry.
     pub last: LogId,
