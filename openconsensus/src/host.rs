@@ -1,5 +1,6 @@
 //! Multi-Raft: many groups in one process.
 
+mod failover;
 mod groups;
 mod heartbeat;
 mod identity;

@@ -11,7 +11,7 @@ use crate::runtime::AsyncRuntime;
 use crate::sync::lock;
 use crate::type_config::{GroupId, TypeConfig};
 
-use super::heartbeat::CONCURRENT_ELECTIONS_MAX;
+use super::failover::CONCURRENT_ELECTIONS_MAX;
 use super::{Host, Inner};
 
 /// Runs until no log is stalled, or the host stops.
