@@ -107,7 +107,7 @@ impl Stream for LeadershipWatch {
 impl fmt::Debug for LeadershipWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LeadershipWatch")
-            .field("told", &self.reported)
+            .field("reported", &self.reported)
             .field("missed", &self.missed())
             .finish()
     }

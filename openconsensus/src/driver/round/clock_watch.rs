@@ -114,7 +114,7 @@ mod tests {
     fn wall_clock_slew_is_not_a_stop() {
         let (mut watch, start) = (watch(), start());
         for step in 0_u64..100_000 {
-            assert!(!jumped(&mut watch, start, 50 * step, 50 * step + step / 40), "turn {step}");
+            assert!(!jumped(&mut watch, start, 50 * step, 50 * step + step / 40), "step {step}");
         }
     }
 }
