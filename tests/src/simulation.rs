@@ -8,39 +8,39 @@
 //! The binary `simulate` runs campaigns: `cargo run --release -p openconsensus-tests --bin simulate -- --seeds 1000`.
 
 mod agenda;
-mod ambush;
-mod answers;
 mod campaign;
+mod clients;
 mod clock;
 mod coverage;
 mod diagram;
 mod event;
+mod failure_report;
 mod faults;
 mod happenings;
-mod letters;
+mod hidden_election;
 mod losses;
+mod messages;
 mod minimise;
+mod observe;
 mod plan;
 mod planner;
 mod priority;
-mod requests;
-mod rest;
+mod quiescence;
 mod run;
 mod sabotage;
 mod snapshots;
 mod stores;
-mod story;
 mod suspend;
 mod trace;
-mod watch;
+mod workload;
 mod world;
 
 pub use campaign::{CAMPAIGN_SEEDS_MIN, Report, campaign};
 pub use coverage::{Count, Coverage};
 pub use event::Event;
+pub use failure_report::{Story, command};
 pub use minimise::{Effort, Minimised, minimise};
 pub use priority::{PRIORITY_SEEDS, failover_times};
 pub use run::{Run, Violation, replay, run};
 pub use sabotage::Sabotage;
-pub use story::{Story, command};
 pub use trace::{Sight, Trace};

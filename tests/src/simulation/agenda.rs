@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::event::Happening;
-use super::letters::Sent;
+use super::messages::Sent;
 
 /// Something that is due at a time.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use std::fmt;
 
 use openconsensus::MembershipChange;
 
-use super::letters::Name;
+use super::messages::Name;
 use crate::engines::{Test, nodes};
 
 /// One thing that happens, and when.

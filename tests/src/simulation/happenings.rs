@@ -4,7 +4,7 @@ use openconsensus::engine::{Apply, Input, LogWrite, SnapshotId};
 use openconsensus::{Body, Index, LogId, Message, Rest};
 
 use super::coverage::Count;
-use super::letters::{Flying, Kind, Name};
+use super::messages::{Flying, Kind, Name};
 use super::sabotage::Sabotage;
 use super::trace::{Sight, describe};
 use super::world::World;

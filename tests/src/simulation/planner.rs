@@ -6,10 +6,10 @@ use fastrand::Rng;
 use openconsensus::Term;
 
 use super::agenda::{Agenda, Due};
-use super::ambush::Sluggish;
 use super::coverage::Count;
 use super::event::{Event, Happening};
-use super::letters::{Kind, Sent};
+use super::hidden_election::Sluggish;
+use super::messages::{Kind, Sent};
 use super::plan::{Beginning, Plan};
 use super::world::World;
 

@@ -10,7 +10,7 @@ use openconsensus::{Body, Message};
 
 use super::agenda::Due;
 use super::event::Happening;
-use super::letters::Sent;
+use super::messages::Sent;
 use super::plan::{Beginning, Plan};
 use super::planner::Planner;
 use super::run::pass;

@@ -9,13 +9,13 @@ use crate::panics::{Caught, catch};
 
 use super::coverage::Coverage;
 use super::event::{Event, Happening};
+use super::observe::Standing;
 use super::plan::Plan;
 use super::planner::Planner;
 use super::priority;
-use super::rest;
+use super::quiescence;
 use super::sabotage::Sabotage;
 use super::trace::Trace;
-use super::watch::Standing;
 use super::world::World;
 
 /// After so many election timeouts of calm a cluster is at rest.
@@ -154,7 +154,7 @@ fn calm(plan: &Plan, world: &mut World) {
     // Where clocks differ without bounds, the term of a leader may end at any time.
     if world.sabotage != Some(Sabotage::SkewClocks) {
         check_recovery(plan, &mut planner, world);
-        rest::check_rest(plan, &mut planner, world);
+        quiescence::check_rest(plan, &mut planner, world);
     }
 }
 

@@ -10,11 +10,11 @@ use openconsensus::{
     Body, ClusterId, Index, Membership, Message, Recipient, RoleName, Term, ValidConfig, VoteKind,
 };
 
-use super::answers::Answers;
+use super::clients::Answers;
 use super::clock::{Clock, RIGHT_PPM};
 use super::coverage::{Count, Coverage};
 use super::event::{Event, Happening};
-use super::letters::{Kind, Letters, Links};
+use super::messages::{Kind, Letters, Links};
 use super::plan::Plan;
 use super::priority::{HandOver, is_priority_request};
 use super::sabotage::Sabotage;

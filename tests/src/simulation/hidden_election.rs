@@ -8,7 +8,7 @@ use super::agenda::Due;
 use super::clock::RIGHT_PPM;
 use super::coverage::Count;
 use super::event::{Happening, Ids};
-use super::letters::Sent;
+use super::messages::Sent;
 use super::planner::Planner;
 use super::world::World;
 
