@@ -1,11 +1,22 @@
-//! Many engines in one world under one seed: a faulty network, faulty disks, clocks that go wrong, crashes, changes of
-//! membership, snapshots, transfers, clients. After every step all oracles are asked.
+//! The engine simulator: seeded, random fault injection into sans-I/O engines.
 //!
-//! A run begins with a storm that its seed decides and ends with calm, in which the cluster must come to rest. What
-//! happens is recorded as a list of [`Event`]s. A run that contradicts an oracle can be repeated by its seed, and
-//! [`minimise`] leaves out of its list whatever the violation does not need.
+//! The seed decides network, disk and clock faults, crashes, membership changes, snapshots, leadership transfers and
+//! client requests. It uses the nodes and the safety oracle of [`engines`](crate::engines), where a test scripts each
+//! step instead. No driver runs here; [`sim_runtime`](crate::sim_runtime) simulates whole nodes.
 //!
-//! The binary `simulate` runs campaigns: `cargo run --release -p openconsensus-tests --bin simulate -- --seeds 1000`.
+//! A run has a *fault phase*, and then a *calm phase* in which every fault is healed. The *planner* turns the seed into
+//! [`Event`]s, and the *world* applies them. The events of the fault phase are recorded, so that [`replay`] can repeat
+//! them and [`minimise`] can drop those that a violation does not need.
+//!
+//! | oracle | checks | when |
+//! | --- | --- | --- |
+//! | [`Oracle`](crate::engines::Oracle) | Raft's safety properties; durability before a promise | every step |
+//! | `clients.rs` | each response is true and comes once; no read is stale | every response |
+//! | `run.rs` | liveness: one leader, equal logs, no pending request | calm phase |
+//! | `quiescence.rs` | an idle group quiesces, and still fails over | calm phase |
+//! | `priority.rs` | leadership settles on the preferred voter, and avoids a faulty one | calm phase |
+//!
+//! To run many seeds: `cargo run --release -p openconsensus-tests --bin simulate -- --seeds 1000`.
 
 mod agenda;
 mod campaign;

@@ -1,4 +1,4 @@
-//! Runs simulations of engines: many seeds with a table of what has happened, or one seed in detail.
+//! Runs the engine simulator: many seeds with a coverage table, or one seed in detail.
 
 use std::io::{IsTerminal, stderr};
 use std::num::NonZero;
@@ -12,20 +12,20 @@ use openconsensus_tests::simulation::{
 };
 
 const USAGE: &str = "\
-Simulates clusters of engines under faults and checks everything that Raft promises.
+Simulates clusters of engines under faults and checks Raft's safety and liveness.
 
-usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out FOLDER] [--minimise-seconds N]
-       simulate --seed SEED [--trace] [--sabotage NAME] [--out FOLDER] [--minimise-seconds N]
+usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out DIR] [--minimise-seconds N]
+       simulate --seed SEED [--trace] [--sabotage NAME] [--out DIR] [--minimise-seconds N]
 
-  --seeds N             run so many seeds (default 200)
-  --from SEED           begin with this one (default 0); seeds from 1000000000 on have election priorities
-  --threads N           on so many threads (default: one for each core)
-  --seed SEED           run one seed and say what has happened in it
+  --seeds N             number of seeds (default 200)
+  --from SEED           first seed (default 0); seeds from 1000000000 on have election priorities
+  --threads N           number of threads (default: one per core)
+  --seed SEED           run one seed and print its coverage and hash
   --trace               print every event and message of that seed
-  --sabotage NAME       break a part on purpose, to see that it is noticed: ack-before-flush, lose-completed-write,
+  --sabotage NAME       inject a bug that the oracles must detect: ack-before-flush, lose-completed-write,
                         forget-vote, steal-votes, skip-command, read-at-once, answer-by-index, stay-cut
-  --out FOLDER          where the story of a violation is written (default target/simulation)
-  --minimise-seconds N  how long to look for a shorter list of events (default 30)";
+  --out DIR             directory for the report of a violation (default target/simulation)
+  --minimise-seconds N  time limit for shrinking a violation (default 30)";
 
 struct Options {
     seeds: u64,
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// `None` when help is asked for.
+/// Returns `None` for `--help`.
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let mut options = Options {
         seeds: 200,
@@ -70,7 +70,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, Stri
     };
     while let Some(name) = args.next() {
         let mut value = || args.next().ok_or_else(|| format!("{name} needs a value"));
-        let number = |value: String| value.parse::<u64>().map_err(|_| format!("{value} is no number"));
+        let number = |value: String| value.parse::<u64>().map_err(|_| format!("{value} is not a number"));
         match name.as_str() {
             "--help" | "-h" => return Ok(None),
             "--seeds" => options.seeds = number(value()?)?,
@@ -81,7 +81,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, Stri
             "--sabotage" => options.sabotage = Some(value()?.parse()?),
             "--out" => options.out = PathBuf::from(value()?),
             "--minimise-seconds" => options.effort.time_max = Duration::from_secs(number(value()?)?),
-            _ => return Err(format!("there is no option {name}")),
+            _ => return Err(format!("unknown option {name}")),
         }
     }
     Ok(Some(options))
@@ -96,30 +96,30 @@ fn run_one(seed: u64, options: &Options) -> ExitCode {
     }
     println!("{}", run.coverage);
     println!("seed {seed}: {} events, {} steps, hash {:016x}", run.events.len(), run.steps, run.hash);
-    if run.violation.is_some() { tell(&run, options) } else { ExitCode::SUCCESS }
+    if run.violation.is_some() { report_violation(&run, options) } else { ExitCode::SUCCESS }
 }
 
 fn run_many(options: &Options) -> ExitCode {
-    let (begin, done, is_watched) = (Instant::now(), AtomicU64::new(0), stderr().is_terminal());
+    let (begin, done, is_terminal) = (Instant::now(), AtomicU64::new(0), stderr().is_terminal());
     let progress = |_steps: u64| {
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
-        if is_watched && done.is_multiple_of(10) {
+        if is_terminal && done.is_multiple_of(10) {
             eprint!("\r{done} of {} seeds", options.seeds);
         }
     };
     let seeds = options.from..options.from.saturating_add(options.seeds);
     let report = campaign(seeds, options.threads, options.sabotage, &progress);
-    if is_watched {
+    if is_terminal {
         eprintln!();
     }
     print_report(&report, begin.elapsed());
     if let Some(run) = report.violations.first() {
-        return tell(run, options);
+        return report_violation(run, options);
     }
     // Seeds with election priorities omit some faults.
     let missing = if options.from < PRIORITY_SEEDS { report.missing() } else { Vec::new() };
     if !missing.is_empty() {
-        eprintln!("the simulation is silent: in all these runs there were no {}", missing.join(", no "));
+        eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -136,12 +136,12 @@ fn print_report(report: &Report, elapsed: Duration) {
         per_second(elapsed.as_secs_f64())
     );
     match cpu_seconds() {
-        Some(seconds) => println!(", {:.0} for each second of a core", per_second(seconds)),
+        Some(seconds) => println!(", {:.0} per CPU second", per_second(seconds)),
         None => println!(),
     }
 }
 
-/// What this process has used so far, where the system tells it: in hundredths of a second.
+/// The CPU time of this process, on systems with `/proc`, which reports it in hundredths of a second.
 fn cpu_seconds() -> Option<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The name of the program, in parentheses, may contain spaces.
@@ -152,14 +152,14 @@ fn cpu_seconds() -> Option<f64> {
     Some((user + system) / 100.0)
 }
 
-/// Tells a violation, and where the story of it is.
-fn tell(run: &Run, options: &Options) -> ExitCode {
-    eprintln!("seed {} contradicts an oracle; looking for a shorter list of events", run.seed);
+/// Shrinks a violation, prints its summary and saves its report.
+fn report_violation(run: &Run, options: &Options) -> ExitCode {
+    eprintln!("seed {} violates an oracle; shrinking its events", run.seed);
     let story = Story::of(run, options.effort);
     eprintln!("{}", story.summary);
     match story.save(&options.out) {
         Ok((text, html)) => eprintln!("trace: {}\ndiagram: {}", text.display(), html.display()),
-        Err(error) => eprintln!("the story could not be written to {}: {error}", options.out.display()),
+        Err(error) => eprintln!("cannot write the report to {}: {error}", options.out.display()),
     }
     ExitCode::FAILURE
 }

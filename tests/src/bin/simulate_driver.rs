@@ -1,4 +1,4 @@
-//! Runs simulations of whole nodes: many seeds with a table of what has happened, or one seed with its trace.
+//! Runs the driver simulator: many seeds with a coverage table, or one seed with its trace.
 
 use std::io::{IsTerminal, stderr};
 use std::num::NonZero;
@@ -19,12 +19,12 @@ Simulates whole clusters, the real driver on simulated disks and links, and chec
 usage: simulate_driver [--seeds N] [--from SEED] [--threads N]
        SEED=N simulate_driver [--trace events|all]
 
-  --seeds N      run so many seeds (default 200)
-  --from SEED    begin with this one (default 1)
-  --threads N    on so many threads (default: one for each core)
-  --trace WHAT   print what happens in the seed: events, or all, which has every decision of the scheduler too
+  --seeds N      number of seeds (default 200)
+  --from SEED    first seed (default 1)
+  --threads N    number of threads (default: one per core)
+  --trace WHAT   print the seed's trace: events, or all, which adds every scheduler decision
 
-The environment variable SEED names one seed to run, SIM_TRACE=all makes the trace of a failure complete.";
+The environment variable SEED selects one seed. SIM_TRACE=all adds scheduler decisions to the trace of a failure.";
 
 const REPEAT: &str = "cargo run --release -p openconsensus-tests --bin simulate_driver";
 
@@ -35,7 +35,7 @@ struct Options {
     trace: Option<TraceText>,
 }
 
-/// What many seeds have come to.
+/// The combined result of many seeds.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         Ok(seed) => match seed.parse() {
             Ok(seed) => run_one(seed, options.trace),
             Err(_) => {
-                eprintln!("SEED is a number, not {seed:?}");
+                eprintln!("SEED must be a number, not {seed:?}");
                 ExitCode::from(2)
             }
         },
@@ -70,13 +70,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// `None` when help is asked for.
+/// Returns `None` for `--help`.
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
     let mut options = Options { seeds: 200, from: 1, threads, trace: None };
     while let Some(name) = args.next() {
         let mut value = || args.next().ok_or_else(|| format!("{name} needs a value"));
-        let number = |value: String| value.parse::<u64>().map_err(|_| format!("{value} is no number"));
+        let number = |value: String| value.parse::<u64>().map_err(|_| format!("{value} is not a number"));
         match name.as_str() {
             "--help" | "-h" => return Ok(None),
             "--seeds" => options.seeds = number(value()?)?,
@@ -86,10 +86,10 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, Stri
                 options.trace = match value()?.as_str() {
                     "events" => Some(TraceText::Events),
                     "all" => Some(TraceText::All),
-                    other => return Err(format!("there is no trace of {other}")),
+                    other => return Err(format!("unknown trace level {other}")),
                 }
             }
-            _ => return Err(format!("there is no option {name}")),
+            _ => return Err(format!("unknown option {name}")),
         }
     }
     Ok(Some(options))
@@ -100,7 +100,7 @@ fn run_one(seed: u64, trace: Option<TraceText>) -> ExitCode {
     println!("{campaign:?}");
     if let Some(text) = trace {
         let sim = Sim::with_trace(seed, text);
-        // A panic is told by the run below, which is the same.
+        // The identical run below reports a panic.
         let _ = catch(|| campaign.run(&sim));
         print!("{}", sim.trace());
     }
@@ -110,7 +110,7 @@ fn run_one(seed: u64, trace: Option<TraceText>) -> ExitCode {
             println!("{:?}\n{run}", lock(&report));
             ExitCode::SUCCESS
         }
-        Err(failure) => tell(&failure),
+        Err(failure) => report_failure(&failure),
     }
 }
 
@@ -125,14 +125,14 @@ fn run_many(options: &Options) -> ExitCode {
         println!("{count:>12} {what}");
     }
     let Counts { returned, absent, unknown } = total.operations;
-    println!("{returned:>12} operations answered, {absent} certainly not done, {unknown} of unknown outcome");
+    println!("{returned:>12} operations returned, {absent} not applied, {unknown} with unknown outcome");
     if let Some(failure) = &total.failure {
-        return tell(failure);
+        return report_failure(failure);
     }
     let missing: Vec<&str> =
         total.coverage.counts().into_iter().filter(|(_, count)| *count == 0).map(|(what, _)| what).collect();
     if !missing.is_empty() && 50 <= options.seeds {
-        eprintln!("the simulation is silent: in all these runs there were no {}", missing.join(", no "));
+        eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -141,11 +141,11 @@ fn run_many(options: &Options) -> ExitCode {
 /// Runs the seeds until one fails.
 fn run_on_threads(options: &Options) -> Total {
     let total = Mutex::new(Total::default());
-    let is_watched = stderr().is_terminal();
-    let (next, is_over) = (AtomicU64::new(options.from), AtomicBool::new(false));
+    let is_terminal = stderr().is_terminal();
+    let (next, has_failed) = (AtomicU64::new(options.from), AtomicBool::new(false));
     let end = options.from.saturating_add(options.seeds);
     let work = || {
-        while !is_over.load(Ordering::SeqCst) {
+        while !has_failed.load(Ordering::SeqCst) {
             let seed = next.fetch_add(1, Ordering::SeqCst);
             if end <= seed {
                 return;
@@ -163,11 +163,11 @@ fn run_on_threads(options: &Options) -> Total {
                 }
                 Err(failure) => {
                     total.failure.get_or_insert(failure);
-                    is_over.store(true, Ordering::SeqCst);
+                    has_failed.store(true, Ordering::SeqCst);
                 }
             }
             total.seeds += 1;
-            if is_watched {
+            if is_terminal {
                 eprint!("\r{} of {} seeds", total.seeds, options.seeds);
             }
         }
@@ -177,7 +177,7 @@ fn run_on_threads(options: &Options) -> Total {
             scope.spawn(work);
         }
     });
-    if is_watched {
+    if is_terminal {
         eprintln!();
     }
     total.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -192,7 +192,7 @@ impl Total {
     }
 }
 
-fn tell(failure: &SeedFailure) -> ExitCode {
+fn report_failure(failure: &SeedFailure) -> ExitCode {
     eprintln!("{}", failure.describe(REPEAT));
     ExitCode::FAILURE
 }

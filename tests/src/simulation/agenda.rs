@@ -1,16 +1,16 @@
-//! What is due, and when.
+//! The planner's queue of scheduled work, ordered by simulated time.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::event::Happening;
+use super::event::EventKind;
 use super::messages::Sent;
 
-/// Something that is due at a time.
+/// Scheduled work. The planner turns it into an event when it is due.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Due {
-    Letter(Sent),
-    /// A letter arrives, and a copy of it stays under way.
+    Deliver(Sent),
+    /// Delivers a message and leaves a duplicate in flight.
     FirstCopy(Sent),
     Loss(Sent),
     Timer(u64),
@@ -22,88 +22,94 @@ pub(super) enum Due {
     Sending(u64),
     Effects(u64),
     Restart(u64),
-    /// A node dies, or is cut off, if it still leads.
-    Strike(u64),
-    Mend(u64, u64),
-    /// What was decided before.
-    Planned(Happening),
-    /// The cluster begins, if it has not yet.
-    Found,
-    /// Somebody is elected behind the back of a leader with a lease.
-    Ambush,
-    /// A node loses its store.
+    /// Crashes or partitions the node, if it is still the leader.
+    FailLeader(u64),
+    Heal(u64, u64),
+    /// An event that was chosen in advance.
+    Planned(EventKind),
+    /// Bootstraps the cluster, unless that has been done.
+    Bootstrap,
+    /// Starts an election that a leader with a lease cannot see.
+    HiddenElection,
+    /// Wipes or swaps the store of a node.
     StoreLoss,
-    /// Members that have lost their stores are removed.
+    /// Removes the members that have lost their stores.
     Replacement,
     Client,
     Admin,
     Fault,
-    Spell,
+    Load,
 }
 
-/// A list of what is due, in the order of time. What a node was to do is void when it has died meanwhile.
+/// A priority queue of [`Due`] items. A crash cancels the work that is scheduled for that node.
 #[derive(Debug)]
 pub(super) struct Agenda {
-    /// When, in which order where times are equal, and where it stands.
+    /// The time, a sequence number that breaks ties, and the slot in `dues`.
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    /// What is due, and in which life of its node.
+    /// Each item, with the incarnation of its node at the time it was scheduled.
     dues: Vec<(Due, u32)>,
-    /// Places that are free.
+    /// The unused slots of `dues`.
     free: Vec<usize>,
     order: u64,
-    /// Counts the lives of each node.
-    lives: Vec<u32>,
+    /// The current incarnation of each node.
+    incarnations: Vec<u32>,
 }
 
 impl Agenda {
     pub(super) fn new(ids: usize) -> Self {
-        Self { queue: BinaryHeap::new(), dues: Vec::new(), free: Vec::new(), order: 0, lives: vec![0; ids] }
+        Self {
+            queue: BinaryHeap::new(),
+            dues: Vec::new(),
+            free: Vec::new(),
+            order: 0,
+            incarnations: vec![0; ids],
+        }
     }
 
     pub(super) fn push(&mut self, at_us: u64, due: Due) {
-        let life = due.node().map_or(0, |node| self.lives[node as usize]);
+        let incarnation = due.node().map_or(0, |node| self.incarnations[node as usize]);
         self.order += 1;
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.dues[place] = (due, life);
-                place
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.dues[slot] = (due, incarnation);
+                slot
             }
             None => {
-                self.dues.push((due, life));
+                self.dues.push((due, incarnation));
                 self.dues.len() - 1
             }
         };
-        self.queue.push(Reverse((at_us, self.order, place)));
+        self.queue.push(Reverse((at_us, self.order, slot)));
     }
 
-    /// The next that is not void.
+    /// Returns the earliest item that has not been cancelled.
     pub(super) fn pop(&mut self) -> (u64, Due) {
         loop {
-            let Reverse((at_us, _, place)) = self.queue.pop().expect("timers run for ever");
-            let (due, life) = self.dues[place];
-            self.free.push(place);
-            if due.node().is_none_or(|node| self.lives[node as usize] == life) {
+            let Reverse((at_us, _, slot)) = self.queue.pop().expect("a timer is always scheduled");
+            let (due, incarnation) = self.dues[slot];
+            self.free.push(slot);
+            if due.node().is_none_or(|node| self.incarnations[node as usize] == incarnation) {
                 return (at_us, due);
             }
         }
     }
 
-    /// A node has died.
-    pub(super) fn forget(&mut self, node: u64) {
-        self.lives[node as usize] += 1;
+    /// Cancels the work of a node that has crashed.
+    pub(super) fn cancel(&mut self, node: u64) {
+        self.incarnations[node as usize] += 1;
     }
 }
 
 impl Due {
-    /// The node that does it.
+    /// The node that must be running, not paused, for this item to happen.
     pub(super) fn acts_on(self) -> Option<u64> {
         match self {
-            Self::Letter(sent) | Self::FirstCopy(sent) => Some(sent.to),
+            Self::Deliver(sent) | Self::FirstCopy(sent) => Some(sent.to),
             due => due.node(),
         }
     }
 
-    /// The node whose work it is: it is void when the node dies.
+    /// The node whose crash cancels this item.
     pub(super) fn node(self) -> Option<u64> {
         match self {
             Self::Timer(node)
@@ -114,21 +120,21 @@ impl Due {
             | Self::Reading(node)
             | Self::Sending(node)
             | Self::Effects(node) => Some(node),
-            Self::Letter(_)
+            Self::Deliver(_)
             | Self::FirstCopy(_)
             | Self::Loss(_)
             | Self::Restart(_)
-            | Self::Strike(_)
-            | Self::Mend(..)
+            | Self::FailLeader(_)
+            | Self::Heal(..)
             | Self::Planned(_)
-            | Self::Found
-            | Self::Ambush
+            | Self::Bootstrap
+            | Self::HiddenElection
             | Self::StoreLoss
             | Self::Replacement
             | Self::Client
             | Self::Admin
             | Self::Fault
-            | Self::Spell => None,
+            | Self::Load => None,
         }
     }
 }

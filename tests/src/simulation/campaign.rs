@@ -1,4 +1,4 @@
-//! Many runs on several threads.
+//! Runs many seeds in parallel.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,25 +8,25 @@ use super::coverage::Coverage;
 use super::run::{Run, run};
 use super::sabotage::Sabotage;
 
-/// So many seeds make a campaign, in which everything that is counted must have happened.
+/// With at least this many seeds, every [`Count`](super::Count) is expected to be nonzero.
 pub const CAMPAIGN_SEEDS_MIN: u64 = 200;
 
-/// What came of many runs.
+/// The combined result of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// How many runs there were.
+    /// The number of runs.
     pub runs: u64,
-    /// Steps of engines in all of them.
+    /// The total number of engine steps.
     pub steps: u64,
-    /// What has happened in all of them.
+    /// The total coverage.
     pub coverage: Coverage,
-    /// Runs that contradicted an oracle, by their seeds. No more runs are begun behind the first.
+    /// The runs that violated an oracle, sorted by seed. No run starts after the first violation.
     pub violations: Vec<Run>,
 }
 
 impl Report {
-    /// What has never happened, if there were enough runs to expect everything: then the simulation is not what it
-    /// should be.
+    /// The labels of the counts that are still zero, which means that the simulator no longer exercises something.
+    /// Empty below [`CAMPAIGN_SEEDS_MIN`] runs.
     pub fn missing(&self) -> Vec<&'static str> {
         if self.runs < CAMPAIGN_SEEDS_MIN { Vec::new() } else { self.coverage.missing() }
     }
@@ -41,8 +41,8 @@ impl Report {
     }
 }
 
-/// Runs all `seeds` on so many threads, until one contradicts an oracle. `progress` is told of each run that has ended:
-/// how many steps it had.
+/// Runs `seeds` on `threads` threads, and stops at the first violation. Calls `progress` after each run with its number
+/// of steps.
 pub fn campaign(
     seeds: Range<u64>,
     threads: usize,

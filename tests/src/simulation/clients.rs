@@ -1,4 +1,10 @@
-//! The clients: what they have asked, what they were told, and whether that is true.
+//! The simulated clients, and the oracle that checks the responses they get.
+//!
+//! - Each request gets exactly one response, unless its node crashes.
+//! - A command that is reported as applied is committed, and only once. One that is reported as rejected or dropped is
+//!   never committed.
+//! - A read sees every entry that was committed before the read was requested.
+//! - A membership change, transfer or snapshot that is reported as done has really happened.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -9,34 +15,33 @@ use openconsensus::{ChangeMembershipError, Index, JoinError, LogId, Payload, Ter
 use super::coverage::{Count, Coverage};
 use crate::engines::{Oracle, Test, number_of, sized_command};
 
-/// What a client knows of its command.
+/// What a client knows about its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    /// Nothing yet.
-    Open,
-    /// It was applied.
+enum Outcome {
+    /// No response yet.
+    Pending,
     Applied,
-    /// It was not appended, and never will be.
-    Refused,
-    /// It was appended, and will never be applied.
+    /// It was never appended.
+    Rejected,
+    /// It was appended, but will never be applied.
     Dropped,
-    /// Nobody can tell.
+    /// It may or may not be applied.
     Unknown,
 }
 
-/// A question that the engine has not answered.
+/// A request that awaits the engine's reply.
 #[derive(Clone, Copy, Debug)]
-enum Asked {
+enum Request {
     Write {
         first: u64,
         count: u64,
     },
-    /// What was committed anywhere when it was asked.
+    /// `floor` is the highest index that was committed anywhere at the time of the request.
     Read {
         floor: Index,
     },
     Change,
-    /// In which term it was asked, and who is to lead.
+    /// `term` is the node's term at the time of the request.
     Transfer {
         term: Term,
         target: Option<u64>,
@@ -47,16 +52,16 @@ enum Asked {
     ForgetLeader,
 }
 
-/// A command that was appended and whose outcome is open.
+/// A command that was appended, and whose outcome is not known yet.
 #[derive(Clone, Copy, Debug)]
 struct Appended {
     id: LogId,
     command: u64,
 }
 
-/// A read whose index is known and not applied yet.
+/// A read that waits for its read index to be applied.
 #[derive(Clone, Copy, Debug)]
-struct Reader {
+struct PendingRead {
     index: Index,
     floor: Index,
     until_us: u64,
@@ -64,38 +69,38 @@ struct Reader {
 
 /// The clients of one node.
 #[derive(Clone, Debug, Default)]
-struct Clients {
+struct NodeClients {
     appended: VecDeque<Appended>,
-    /// Until when commands of an earlier leadership are waited for.
+    /// The deadline for commands that were appended in a term in which this node does not lead, or no longer does.
     orphans_until_us: Option<u64>,
-    readers: Vec<Reader>,
+    readers: Vec<PendingRead>,
 }
 
-/// All clients.
+/// The clients of all nodes.
 #[derive(Debug)]
-pub(super) struct Answers {
-    /// By the number of the command.
-    fates: Vec<Fate>,
-    /// Where each command is committed, by its number.
+pub(super) struct Clients {
+    /// Indexed by command number.
+    outcomes: Vec<Outcome>,
+    /// The log index at which each command was committed, or 0. Indexed by command number.
     committed_at: Vec<Index>,
-    asked: BTreeMap<RequestId, (u64, Asked)>,
-    clients: Vec<Clients>,
+    pending: BTreeMap<RequestId, (u64, Request)>,
+    clients: Vec<NodeClients>,
     last_request: u64,
     outcome_timeout_us: u64,
     read_timeout_us: u64,
-    /// Wrong on purpose: a command counts as applied when anything is applied at its index.
+    /// Sabotage: a command counts as applied when any entry is applied at its index.
     pub(super) by_index_only: bool,
-    /// Wrong on purpose: a read is served without asking anybody.
+    /// Sabotage: reads are served from local state, without confirming leadership.
     pub(super) reads_at_once: bool,
 }
 
-impl Answers {
+impl Clients {
     pub(super) fn new(nodes: usize, outcome_timeout_us: u64, read_timeout_us: u64) -> Self {
         Self {
-            fates: Vec::new(),
+            outcomes: Vec::new(),
             committed_at: Vec::new(),
-            asked: BTreeMap::new(),
-            clients: vec![Clients::default(); nodes + 1],
+            pending: BTreeMap::new(),
+            clients: vec![NodeClients::default(); nodes + 1],
             last_request: 0,
             outcome_timeout_us,
             read_timeout_us,
@@ -104,28 +109,28 @@ impl Answers {
         }
     }
 
-    /// A name for a request that no client waits for.
+    /// Allocates a request id without tracking the request.
     pub(super) fn request(&mut self) -> RequestId {
         self.last_request += 1;
         RequestId(self.last_request)
     }
 
-    fn ask(&mut self, node: u64, asked: Asked) -> RequestId {
+    fn register(&mut self, node: u64, pending: Request) -> RequestId {
         let request = self.request();
-        self.asked.insert(request, (node, asked));
+        self.pending.insert(request, (node, pending));
         request
     }
 
-    /// A client of `node` writes so many commands of up to `bytes_max`. No two commands are equal.
+    /// Starts a write of `count` unique commands, each of up to `bytes_max` bytes.
     pub(super) fn write(&mut self, node: u64, count: u64, bytes_max: u64) -> (RequestId, Vec<u64>) {
-        let first = self.fates.len() as u64;
-        self.fates.resize((first + count) as usize, Fate::Open);
+        let first = self.outcomes.len() as u64;
+        self.outcomes.resize((first + count) as usize, Outcome::Pending);
         self.committed_at.resize((first + count) as usize, 0);
         let command = |number: u64| sized_command(number, number.wrapping_mul(7_919) % bytes_max);
-        (self.ask(node, Asked::Write { first, count }), (first..first + count).map(command).collect())
+        (self.register(node, Request::Write { first, count }), (first..first + count).map(command).collect())
     }
 
-    /// A client of `node` reads, when everything up to `floor` is known to be committed.
+    /// Starts a read. All entries up to `floor` are known to be committed.
     pub(super) fn read(
         &mut self,
         node: u64,
@@ -137,34 +142,34 @@ impl Answers {
             assert_fresh(node, floor, applied);
             coverage.add(Count::ReadsServed);
         }
-        self.ask(node, Asked::Read { floor })
+        self.register(node, Request::Read { floor })
     }
 
     pub(super) fn change(&mut self, node: u64) -> RequestId {
-        self.ask(node, Asked::Change)
+        self.register(node, Request::Change)
     }
 
     pub(super) fn transfer(&mut self, node: u64, term: Term, target: Option<u64>) -> RequestId {
-        self.ask(node, Asked::Transfer { term, target })
+        self.register(node, Request::Transfer { term, target })
     }
 
     pub(super) fn build_snapshot(&mut self, node: u64) -> RequestId {
-        self.ask(node, Asked::Snapshot)
+        self.register(node, Request::Snapshot)
     }
 
     pub(super) fn purge_log(&mut self, node: u64) -> RequestId {
-        self.ask(node, Asked::Purge)
+        self.register(node, Request::Purge)
     }
 
     pub(super) fn initialize(&mut self, node: u64) -> RequestId {
-        self.ask(node, Asked::Initialize)
+        self.register(node, Request::Initialize)
     }
 
     pub(super) fn forget_leader(&mut self, node: u64) -> RequestId {
-        self.ask(node, Asked::ForgetLeader)
+        self.register(node, Request::ForgetLeader)
     }
 
-    /// The engine of `node` answers at `now_us` of its clock.
+    /// Checks an engine's reply. `now_us` is on the clock of that engine's node.
     pub(super) fn on_reply(
         &mut self,
         request: RequestId,
@@ -173,56 +178,62 @@ impl Answers {
         oracle: &Oracle,
         coverage: &mut Coverage,
     ) {
-        let (node, asked) =
-            self.asked.remove(&request).unwrap_or_else(|| panic!("{request:?} is answered twice: {reply:?}"));
-        match (asked, reply) {
-            (Asked::Write { first, count }, reply) => {
+        let (node, pending) = self
+            .pending
+            .remove(&request)
+            .unwrap_or_else(|| panic!("{request:?} got a second reply: {reply:?}"));
+        match (pending, reply) {
+            (Request::Write { first, count }, reply) => {
                 self.on_write_reply(node, first..first + count, reply, coverage);
             }
-            (Asked::Read { floor }, Reply::ReadReady { index }) => {
+            (Request::Read { floor }, Reply::ReadReady { index }) => {
                 assert!(
                     floor <= *index,
                     "a read at {index} on node {node}, but {floor} was committed when it was asked for"
                 );
                 let until_us = now_us + self.read_timeout_us;
-                self.clients[node as usize].readers.push(Reader { index: *index, floor, until_us });
+                self.clients[node as usize].readers.push(PendingRead { index: *index, floor, until_us });
             }
-            (Asked::Read { .. }, Reply::ReadFailed { .. }) => coverage.add(Count::ReadsFailed),
-            (Asked::Change, Reply::MembershipChanged { log_id }) => {
+            (Request::Read { .. }, Reply::ReadFailed { .. }) => coverage.add(Count::ReadsFailed),
+            (Request::Change, Reply::MembershipChanged { log_id }) => {
                 check_changed(*log_id, oracle);
                 coverage.add(Count::ChangesDone);
             }
-            (Asked::Change, Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. })) => {
+            (Request::Change, Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. })) => {
                 coverage.add(Count::ChangesUnknown);
             }
-            (Asked::Change, Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped)) => {
+            (Request::Change, Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped)) => {
                 coverage.add(Count::ChangesDropped);
             }
-            (Asked::Change, Reply::ChangeMembershipFailed(error)) => {
-                coverage.add(count_of(error));
+            (Request::Change, Reply::ChangeMembershipFailed(error)) => {
+                coverage.add(rejection_count(error));
             }
-            (Asked::Transfer { term, target }, Reply::Transferred { leader }) => {
+            (Request::Transfer { term, target }, Reply::Transferred { leader }) => {
                 assert!(
                     target.is_none_or(|target| target == *leader),
-                    "a transfer to {target:?} is done, it is said, but node {leader} leads"
+                    "a transfer to {target:?} is reported as done, but node {leader} is the leader"
                 );
                 let has_led = oracle.latest_leader().is_some_and(|(latest, _)| {
                     (term..=latest).any(|term| oracle.leader_of(term) == Some(*leader))
                 });
-                assert!(has_led, "a transfer of term {term} is done, but node {leader} has not led since");
+                assert!(has_led, "a transfer in term {term} is done, but node {leader} has not led since");
                 coverage.add(Count::TransfersDone);
             }
-            (Asked::Transfer { .. }, Reply::TransferFailed(_)) => coverage.add(Count::TransfersFailed),
-            (Asked::Snapshot, Reply::SnapshotBuilt(meta)) => {
+            (Request::Transfer { .. }, Reply::TransferFailed(_)) => coverage.add(Count::TransfersFailed),
+            (Request::Snapshot, Reply::SnapshotBuilt(meta)) => {
                 let last = meta.last;
-                assert_eq!(oracle.committed_at(last.index), Some(last), "a snapshot ends with {last}");
+                assert_eq!(
+                    oracle.committed_at(last.index),
+                    Some(last),
+                    "a snapshot ends at uncommitted {last}"
+                );
             }
-            (Asked::Purge, Reply::LogPurged { .. } | Reply::PurgeFailed(_))
-            | (Asked::Snapshot, Reply::SnapshotFailed(_))
-            | (Asked::Initialize, Reply::Initialized | Reply::InitializeFailed(_)) => {}
-            (Asked::ForgetLeader, Reply::LeaderForgotten) => coverage.add(Count::LeadersForgotten),
-            (Asked::ForgetLeader, Reply::ForgetLeaderFailed(_)) => coverage.add(Count::LeadersKept),
-            (asked, reply) => panic!("node {node} answers {asked:?} with {reply:?}"),
+            (Request::Purge, Reply::LogPurged { .. } | Reply::PurgeFailed(_))
+            | (Request::Snapshot, Reply::SnapshotFailed(_))
+            | (Request::Initialize, Reply::Initialized | Reply::InitializeFailed(_)) => {}
+            (Request::ForgetLeader, Reply::LeaderForgotten) => coverage.add(Count::LeadersForgotten),
+            (Request::ForgetLeader, Reply::ForgetLeaderFailed(_)) => coverage.add(Count::LeadersKept),
+            (pending, reply) => panic!("node {node} replies to {pending:?} with {reply:?}"),
         }
     }
 
@@ -242,20 +253,20 @@ impl Answers {
             }
             Reply::NotLeader { .. } => {
                 coverage.add_many(Count::WritesRefused, count);
-                commands.for_each(|command| self.never(command, Fate::Refused));
+                commands.for_each(|command| self.not_applied(command, Outcome::Rejected));
             }
             Reply::Busy { bytes, limit } => {
-                assert!(limit <= bytes, "node {node} is busy with {bytes} bytes, {limit} are allowed");
+                assert!(limit <= bytes, "node {node} is busy with {bytes} bytes, below its limit of {limit}");
                 coverage.add_many(Count::WritesBusy, count);
-                commands.for_each(|command| self.never(command, Fate::Refused));
+                commands.for_each(|command| self.not_applied(command, Outcome::Rejected));
             }
-            // Nobody waits for them any more.
+            // The leader did not respond to the forwarded write, so the outcome is unknown.
             Reply::WriteUnanswered => assert!(!commands.any(|command| self.unknown(command, coverage))),
-            reply => panic!("node {node} answers a write with {reply:?}"),
+            reply => panic!("node {node} replies to a write with {reply:?}"),
         }
     }
 
-    /// The state machine of `node` has applied the entries from `first` on, each with whether it carries a command.
+    /// Resolves the writes and reads that wait for the consecutive entries `applied`, which `node` has just applied.
     pub(super) fn on_applied(&mut self, node: u64, applied: &[LogId], coverage: &mut Coverage) {
         let (Some(first), Some(last)) = (applied.first(), applied.last()) else { return };
         let mut open = std::mem::take(&mut self.clients[node as usize].appended);
@@ -264,29 +275,29 @@ impl Answers {
             if last.index < appended.id.index {
                 return true;
             }
-            // The leader's answer has come behind the entry itself.
+            // The entry was applied before the leader's response arrived, so its result is gone.
             if appended.id.index < first.index {
                 return self.unknown(appended.command, coverage);
             }
-            let is_it = applied
+            let is_same_entry = applied
                 .get((appended.id.index - first.index) as usize)
                 .is_some_and(|id| *id == appended.id || self.by_index_only);
-            if is_it {
+            if is_same_entry {
                 self.applied(appended.command);
                 coverage.add(Count::WritesApplied);
             } else {
                 superseded.push(appended.id);
                 coverage.add(Count::WritesDropped);
-                self.never(appended.command, Fate::Dropped);
+                self.not_applied(appended.command, Outcome::Dropped);
             }
             false
         });
-        // What the same leader has put behind an entry that is superseded will never be committed either.
+        // If an entry is superseded, later entries of the same term can never commit either.
         open.retain(|appended| {
             let is_lost = superseded.iter().any(|id| id.term == appended.id.term);
             if is_lost {
                 coverage.add(Count::WritesDropped);
-                self.never(appended.command, Fate::Dropped);
+                self.not_applied(appended.command, Outcome::Dropped);
             }
             !is_lost
         });
@@ -305,14 +316,15 @@ impl Answers {
         });
     }
 
-    /// Readers of `node` whose entry had been applied before their answer came are served.
+    /// Serves the reads whose read index was already applied when it arrived.
     pub(super) fn serve_ready(&mut self, node: u64, applied: Index, coverage: &mut Coverage) {
         if !self.clients[node as usize].readers.is_empty() {
             self.serve(node, applied, coverage);
         }
     }
 
-    /// A snapshot has taken the place of the entries up to `last`: whether it contains a command nobody can tell.
+    /// A snapshot has replaced the entries up to `last`. It does not tell which commands it includes, so their outcome
+    /// is unknown.
     pub(super) fn on_installed(&mut self, node: u64, last: Index, coverage: &mut Coverage) {
         let mut open = std::mem::take(&mut self.clients[node as usize].appended);
         open.retain(|appended| last < appended.id.index || self.unknown(appended.command, coverage));
@@ -320,7 +332,7 @@ impl Answers {
         self.serve(node, last, coverage);
     }
 
-    /// Answers those who have waited long enough, at `now_us` of the node's clock.
+    /// Times out waiting reads and writes. `now_us` is on the node's clock.
     pub(super) fn expire(&mut self, node: u64, now_us: u64, leads_in: Option<Term>, coverage: &mut Coverage) {
         let clients = &mut self.clients[node as usize];
         if !clients.readers.is_empty() {
@@ -347,54 +359,54 @@ impl Answers {
         }
     }
 
-    /// Whoever has asked `node` gets no answer any more.
+    /// Fails every request that is pending on `node`.
     pub(super) fn on_crash(&mut self, node: u64, coverage: &mut Coverage) {
         let clients = std::mem::take(&mut self.clients[node as usize]);
         coverage.add_many(Count::ReadsFailed, clients.readers.len() as u64);
         for appended in clients.appended {
             self.unknown(appended.command, coverage);
         }
-        let lost: Vec<_> = self.asked.extract_if(.., |_, (asked, _)| *asked == node).collect();
-        for (_, (_, asked)) in lost {
-            match asked {
-                Asked::Write { first, count } => {
+        let lost: Vec<_> = self.pending.extract_if(.., |_, (pending, _)| *pending == node).collect();
+        for (_, (_, pending)) in lost {
+            match pending {
+                Request::Write { first, count } => {
                     for command in first..first + count {
                         self.unknown(command, coverage);
                     }
                 }
-                Asked::Read { .. } => coverage.add(Count::ReadsFailed),
-                Asked::Change
-                | Asked::Transfer { .. }
-                | Asked::Snapshot
-                | Asked::Purge
-                | Asked::Initialize
-                | Asked::ForgetLeader => {}
+                Request::Read { .. } => coverage.add(Count::ReadsFailed),
+                Request::Change
+                | Request::Transfer { .. }
+                | Request::Snapshot
+                | Request::Purge
+                | Request::Initialize
+                | Request::ForgetLeader => {}
             }
         }
     }
 
-    /// An entry is committed for the first time anywhere.
+    /// Checks an entry that has just been committed, for the first time on any node.
     pub(super) fn on_committed(&mut self, id: LogId, payload: &Payload<Test>) {
         let Payload::Command(command) = payload else { return };
         let command = number_of(*command);
-        let place = command as usize;
-        let fate = self.fates[place];
+        let slot = command as usize;
+        let outcome = self.outcomes[slot];
         assert!(
-            !matches!(fate, Fate::Refused | Fate::Dropped),
-            "command {command} is committed at {id}, but its client was told {fate:?}"
+            !matches!(outcome, Outcome::Rejected | Outcome::Dropped),
+            "command {command} is committed at {id}, but its client was told {outcome:?}"
         );
-        let before = std::mem::replace(&mut self.committed_at[place], id.index);
+        let before = std::mem::replace(&mut self.committed_at[slot], id.index);
         assert_eq!(before, 0, "command {command} is committed twice, at {id} too");
     }
 
-    /// Whether somebody waits for a cluster to begin, or for another membership.
+    /// Whether a bootstrap or a membership change is pending.
     pub(super) fn is_changing(&self) -> bool {
-        self.asked.values().any(|(_, asked)| matches!(asked, Asked::Change | Asked::Initialize))
+        self.pending.values().any(|(_, pending)| matches!(pending, Request::Change | Request::Initialize))
     }
 
-    /// Who still waits: nobody, when a cluster is at rest.
+    /// Describes all pending requests. A converged cluster has none.
     pub(super) fn waiting(&self) -> Vec<String> {
-        let asked = self.asked.values().map(|(node, asked)| format!("{asked:?} on node {node}"));
+        let pending = self.pending.values().map(|(node, pending)| format!("{pending:?} on node {node}"));
         let clients = (0..).zip(&self.clients).flat_map(|(node, clients)| {
             let appended = clients.appended.iter();
             let readers = clients.readers.iter();
@@ -402,49 +414,53 @@ impl Answers {
                 .map(move |appended| format!("{appended:?} on node {node}"))
                 .chain(readers.map(move |reader| format!("{reader:?} on node {node}")))
         });
-        asked.chain(clients).collect()
+        pending.chain(clients).collect()
     }
 
     fn applied(&mut self, command: u64) {
         let committed_at = self.committed_at[command as usize];
         assert!(0 < committed_at, "a client was told that command {command} is applied; it is not committed");
-        self.decide(command, Fate::Applied);
+        self.decide(command, Outcome::Applied);
     }
 
-    fn never(&mut self, command: u64, fate: Fate) {
+    fn not_applied(&mut self, command: u64, outcome: Outcome) {
         let committed_at = self.committed_at[command as usize];
-        assert_eq!(committed_at, 0, "command {command} is committed, but its client is told {fate:?}");
-        self.decide(command, fate);
+        assert_eq!(committed_at, 0, "command {command} is committed, but its client is told {outcome:?}");
+        self.decide(command, outcome);
     }
 
-    /// Returns false: it is not waited for any more.
+    /// Gives up on a command. Always returns `false`, for use in `retain`.
     fn unknown(&mut self, command: u64, coverage: &mut Coverage) -> bool {
         coverage.add(Count::WritesUnknown);
-        self.decide(command, Fate::Unknown);
+        self.decide(command, Outcome::Unknown);
         false
     }
 
-    fn decide(&mut self, command: u64, fate: Fate) {
-        let before = std::mem::replace(&mut self.fates[command as usize], fate);
-        assert_eq!(before, Fate::Open, "command {command} is answered twice, now {fate:?}");
+    fn decide(&mut self, command: u64, outcome: Outcome) {
+        let before = std::mem::replace(&mut self.outcomes[command as usize], outcome);
+        assert_eq!(before, Outcome::Pending, "command {command} gets a second outcome, {outcome:?}");
     }
 }
 
-/// Linearizability of reads: whatever was committed when one was asked for is seen by it.
-fn count_of(refusal: &ChangeMembershipError<Test>) -> Count {
-    match refusal {
+fn rejection_count(error: &ChangeMembershipError<Test>) -> Count {
+    match error {
         ChangeMembershipError::Join(JoinError::IdUsed { .. }) => Count::IdsRefused,
         _ => Count::ChangesRefused,
     }
 }
 
+/// A linearizable read sees every entry that was committed before it was requested.
 fn assert_fresh(node: u64, floor: Index, applied: Index) {
     assert!(floor <= applied, "a read on node {node} sees {applied}, but {floor} was committed before");
 }
 
 fn check_changed(log_id: LogId, oracle: &Oracle) {
-    assert_eq!(oracle.committed_at(log_id.index), Some(log_id), "a change is answered as done at {log_id}");
+    assert_eq!(
+        oracle.committed_at(log_id.index),
+        Some(log_id),
+        "a completed change is not committed: {log_id}"
+    );
     let is_final =
         matches!(oracle.payload_of(log_id), Some(Payload::Membership(membership)) if !membership.is_joint());
-    assert!(is_final, "a change is answered as done at {log_id}, which is no membership or a joint one");
+    assert!(is_final, "a change is reported as done at {log_id}, which is not a final membership");
 }

@@ -1,10 +1,10 @@
-//! What has happened in runs, so that a simulation in which something never happens is noticed.
+//! Counts what happens in runs, to detect when the simulator stops exercising something.
 
 use std::fmt;
 
 macro_rules! counts {
     ($($name:ident $text:literal,)*) => {
-        /// Something that is counted.
+        /// A kind of occurrence that runs count.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Count {
             $(
@@ -13,36 +13,36 @@ macro_rules! counts {
             )*
         }
 
-        /// All of them with their names, in order.
+        /// Every count with its label, in declaration order.
         const COUNTS: &[(Count, &str)] = &[$((Count::$name, $text),)*];
     };
 }
 
 counts! {
-    GroupsSplitOff "groups that begin with a leader",
+    GroupsSplitOff "groups created by a split",
     ElectionsStarted "elections started",
     ElectionsWon "elections won",
     LeaderChanges "leader changes",
     LeadersReady "leaders that became ready",
     SplitVotes "terms with several candidates",
-    Truncations "truncations of a log",
+    Truncations "log truncations",
     EntriesCommitted "entries committed",
     CommandsCommitted "commands committed",
-    Purges "purges of a log",
+    Purges "log purges",
     CatchUpReads "catch-up reads from the log",
     SnapshotsBuilt "snapshots built",
-    SnapshotsByBytes "snapshots built because of bytes",
-    SnapshotsByAge "snapshots built because of their age",
-    BuildsFailed "snapshots that could not be built",
-    SnapshotsSpoilt "snapshots damaged on a disk",
-    SnapshotsDamaged "snapshots found damaged when they were to be sent",
-    LogsPurged "logs purged by hand",
-    PurgesRefused "purges by hand refused",
-    SnapshotsSent "snapshots sent whole",
+    SnapshotsByBytes "snapshots triggered by log size",
+    SnapshotsByAge "snapshots triggered by age",
+    BuildsFailed "snapshot builds failed",
+    SnapshotsSpoilt "snapshots corrupted on disk",
+    SnapshotsDamaged "corrupt snapshots detected on send",
+    LogsPurged "manual purges done",
+    PurgesRefused "manual purges rejected",
+    SnapshotsSent "snapshots sent completely",
     SnapshotsInstalled "snapshots installed",
-    SnapshotsRefused "snapshots refused or failed",
-    SnapshotsDiscarded "snapshots given up",
-    SnapshotsBroken "streams of snapshots broken off",
+    SnapshotsRefused "snapshots rejected or failed",
+    SnapshotsDiscarded "snapshots discarded",
+    SnapshotsBroken "snapshot streams interrupted",
     MembershipsCommitted "memberships committed",
     JointEntered "joint memberships entered",
     JointLeft "joint memberships left",
@@ -52,31 +52,31 @@ counts! {
     Removals "members removed",
     SevenVoters "memberships of seven voters",
     SingleVoter "memberships of one voter",
-    ChangesDone "changes answered as done",
-    ChangesRefused "changes refused",
-    ChangesOfFollowers "changes answered as done by a node that does not lead",
-    ChangesDropped "changes answered as undone",
-    ChangesUnknown "changes with unknown outcome",
+    ChangesDone "membership changes completed",
+    ChangesRefused "membership changes rejected",
+    ChangesOfFollowers "membership changes completed through a non-leader",
+    ChangesDropped "membership changes dropped",
+    ChangesUnknown "membership changes with unknown outcome",
     TransfersDone "transfers done",
     TransfersFailed "transfers failed",
-    LeaversLead "steps of leaders that have lost their vote and hand over",
-    RemovedByWord "steps of nodes that were told of their removal",
-    CampaignsAsked "campaigns asked for",
+    LeaversLead "steps of non-voting leaders that are transferring leadership",
+    RemovedByWord "steps of nodes that were notified of their removal",
+    CampaignsAsked "forced campaigns",
     ElectionPauses "elections paused",
     HeartbeatPauses "heartbeats paused",
     LeadersForgotten "leaders forgotten",
-    LeadersKept "leaders asked to be forgotten by themselves",
-    WritesApplied "commands answered as applied",
-    WritesDropped "commands answered as dropped",
-    WritesUnknown "commands answered as unknown",
-    WritesRefused "commands not appended",
-    WritesBusy "commands refused because too much is not committed",
+    LeadersKept "requests to forget the leader rejected",
+    WritesApplied "commands reported as applied",
+    WritesDropped "commands reported as dropped",
+    WritesUnknown "commands with unknown outcome",
+    WritesRefused "commands rejected by a non-leader",
+    WritesBusy "commands rejected by the limit on uncommitted bytes",
     ReadsServed "reads served",
     ReadsOfFollowers "reads confirmed for followers",
     ReadsFailed "reads failed",
     ReadsByLease "reads confirmed by a lease",
     ReadsByRound "reads confirmed by a round of heartbeats",
-    CampaignsRefused "campaigns refused because of a promise",
+    CampaignsRefused "campaigns rejected because of a lease promise",
     Crashes "crashes",
     CrashesMidWrite "crashes in the middle of a write",
     CrashesWithWrites "crashes that lost writes",
@@ -84,67 +84,67 @@ counts! {
     Restarts "restarts",
     DiskFailures "disk failures",
     DiskStalls "disk stalls",
-    HandOvers "leaderships handed over by a disk that failed",
-    StoresLost "nodes that come back with an empty disk",
-    StoresCopied "nodes that come back with the folder of another one",
-    IdsRefused "changes refused because an id was used before",
-    Strangers "messages for another store refused",
-    LettersOfLostStores "letters delivered that are older than the store of their sender or receiver",
-    Coalesced "completions that speak for several writes",
-    InputsGathered "inputs gathered before effects were taken",
-    Pauses "pauses of a node",
+    HandOvers "leadership transfers after a disk failure",
+    StoresLost "restarts with an empty disk",
+    StoresCopied "restarts with a copy of another node's disk",
+    IdsRefused "membership changes rejected for reusing an id",
+    Strangers "messages for another store rejected",
+    LettersOfLostStores "messages delivered that predate the store of their sender or receiver",
+    Coalesced "write completions coalesced",
+    InputsGathered "inputs batched before effects were taken",
+    Pauses "node pauses",
     ClockSkews "clocks skewed",
     Suspensions "machines suspended",
-    SuspensionsUnnoticed "machines suspended so shortly that nobody notices",
-    ClockJumps "suspensions that have ended the lease of whoever leads",
+    SuspensionsUnnoticed "suspensions too short to be detected",
+    ClockJumps "suspensions detected by an engine",
     OneWayCuts "links cut one way",
     TwoWayCuts "links cut both ways",
-    BulkCuts "nodes whose appends are lost and heartbeats are not",
+    BulkCuts "nodes that lose appends but not heartbeats",
     Partitions "partitions",
-    Strikes "new leaders struck at once",
-    Ambushes "elections behind the back of a leader with a lease",
-    LettersLost "letters lost",
-    LettersRepeated "letters repeated",
-    LettersReordered "letters that overtook others",
+    Strikes "leaders crashed or partitioned right after their election",
+    Ambushes "elections hidden from a leader with a lease",
+    LettersLost "messages lost",
+    LettersRepeated "messages duplicated",
+    LettersReordered "messages reordered",
     Unreachables "peers reported unreachable",
     Bursts "bursts of writes",
-    QuietSpells "quiet spells",
+    QuietSpells "idle periods",
     PreVotes "pre-vote requests delivered",
-    PreVoteAnswers "pre-vote answers delivered",
+    PreVoteAnswers "pre-vote responses delivered",
     Votes "vote requests delivered",
     TransferVotes "vote requests in a transfer delivered",
-    VoteAnswers "vote answers delivered",
+    VoteAnswers "vote responses delivered",
     Appends "appends delivered",
     Acknowledgements "acknowledgements delivered",
     Conflicts "conflicts delivered",
     StaleTerms "stale terms delivered",
     Heartbeats "heartbeats delivered",
-    HeartbeatAnswers "heartbeat answers delivered",
+    HeartbeatAnswers "heartbeat responses delivered",
     CommitMessages "commits delivered",
     ReadRequests "forwarded reads delivered",
-    ReadAnswers "answers to forwarded reads delivered",
+    ReadAnswers "responses to forwarded reads delivered",
     WriteRequests "forwarded writes delivered",
-    WriteAnswers "answers to forwarded writes delivered",
-    ChangeRequests "forwarded changes of the membership delivered",
-    ChangeAnswers "answers to forwarded changes delivered",
-    TimeoutNows "requests to campaign delivered, or declined",
+    WriteAnswers "responses to forwarded writes delivered",
+    ChangeRequests "forwarded membership changes delivered",
+    ChangeAnswers "responses to forwarded membership changes delivered",
+    TimeoutNows "TimeoutNow requests and rejections delivered",
     TransferRequests "forwarded transfers delivered",
-    TransferAnswers "answers to forwarded transfers delivered",
-    RemovedTold "removed nodes told so",
-    IdentityRequests "questions who a node is delivered",
-    IdentityAnswers "answers to them delivered",
-    Rests "messages about rest delivered",
-    Beats "beats of hosts delivered",
-    NodesAtRest "nodes that came to rest",
+    TransferAnswers "responses to forwarded transfers delivered",
+    RemovedTold "removal notices delivered",
+    IdentityRequests "identity requests delivered",
+    IdentityAnswers "identity responses delivered",
+    Rests "quiescence messages delivered",
+    Beats "host heartbeats delivered",
+    NodesAtRest "nodes quiesced",
     SnapshotStreams "snapshots delivered",
-    SnapshotAnswers "answers to snapshots delivered",
+    SnapshotAnswers "snapshot responses delivered",
 }
 
-/// How often what has happened.
+/// The value of each [`Count`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: Vec<u64>,
-    /// Transfers begun because of an election priority. It is no [`Count`], because most seeds have no priorities.
+    /// Transfers started because of an election priority. Not a [`Count`], because most seeds have no priorities.
     pub priority_transfers: u64,
 }
 
@@ -155,22 +155,22 @@ impl Default for Coverage {
 }
 
 impl Coverage {
-    /// Once more.
+    /// Increments `count`.
     pub fn add(&mut self, count: Count) {
         self.add_many(count, 1);
     }
 
-    /// So many times more.
+    /// Adds `times` to `count`.
     pub fn add_many(&mut self, count: Count, times: u64) {
         self.counts[count as usize] += times;
     }
 
-    /// How often.
+    /// The value of `count`.
     pub fn of(&self, count: Count) -> u64 {
         self.counts[count as usize]
     }
 
-    /// Adds what has happened in other runs.
+    /// Adds all counts of `other`.
     pub fn join(&mut self, other: &Self) {
         for (sum, more) in self.counts.iter_mut().zip(&other.counts) {
             *sum += more;
@@ -178,7 +178,7 @@ impl Coverage {
         self.priority_transfers += other.priority_transfers;
     }
 
-    /// What has never happened.
+    /// The labels of the counts that are zero.
     pub fn missing(&self) -> Vec<&'static str> {
         COUNTS.iter().filter(|(count, _)| self.of(*count) == 0).map(|(_, name)| *name).collect()
     }

@@ -1,10 +1,10 @@
-//! A trace as a sequence diagram: one HTML file that needs nothing else.
+//! Renders a trace as a sequence diagram in a self-contained HTML page.
 
 use std::fmt::Write as _;
 
 use super::trace::{Sight, Trace};
 
-/// The distance between two nodes, and between two sights.
+/// The distance between two nodes, in pixels.
 const LANE: u64 = 210;
 const ROW: u64 = 22;
 const LEFT: u64 = 170;
@@ -17,7 +17,7 @@ svg .name{font-weight:bold;font-size:14px}svg .sent{stroke:#36c;fill:none}svg .l
 stroke-dasharray:4 3;fill:none}svg .on{fill:#fff6d6;stroke:#e0c860}svg .all{fill:#eef}";
 
 impl Trace {
-    /// The diagram of the last `sights_max` sights, under `title`, with `notes` before it.
+    /// Renders the last `sights_max` trace entries as a sequence diagram, below `title` and `notes`.
     pub fn html(&self, title: &str, notes: &str, nodes: u64, sights_max: usize) -> String {
         let skipped = self.sights.len().saturating_sub(sights_max);
         let sights = &self.sights[skipped..];
@@ -31,10 +31,10 @@ impl Trace {
              <style>{STYLE}</style></head><body><h1>{title}</h1><pre>{}</pre>",
             escape(notes)
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
         if 0 < skipped {
-            write!(page, "<p>{skipped} earlier sights are left out here; the text has them.</p>")
-                .expect("a string takes everything");
+            write!(page, "<p>{skipped} earlier entries are omitted; see the text file.</p>")
+                .expect("writing to a String cannot fail");
         }
         write!(
             page,
@@ -42,7 +42,7 @@ impl Trace {
              <defs><marker id=\"a\" viewBox=\"0 0 8 8\" refX=\"8\" refY=\"4\" markerWidth=\"7\" markerHeight=\"7\" \
              orient=\"auto\"><path d=\"M0 0L8 4L0 8z\" fill=\"#36c\"/></marker></defs>"
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
         for node in 1..=nodes {
             let x = x_of(node);
             write!(
@@ -50,7 +50,7 @@ impl Trace {
                 "<line class=\"lane\" x1=\"{x}\" y1=\"{TOP}\" x2=\"{x}\" y2=\"{height}\"/>\
                  <text class=\"name\" x=\"{x}\" y=\"28\" text-anchor=\"middle\">n{node}</text>"
             )
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         }
         for (row, (at_us, sight)) in sights.iter().enumerate() {
             draw(&mut page, sights, row, *at_us, sight, width);
@@ -105,7 +105,7 @@ fn draw(page: &mut String, sights: &[(u64, Sight)], row: usize, at_us: u64, sigh
             )
         }
     }
-    .expect("a string takes everything");
+    .expect("writing to a String cannot fail");
     page.push_str(&svg);
 }
 

@@ -1,106 +1,104 @@
-//! What can happen in a simulation. A run is a list of events, which can be replayed with some of them left out.
+//! The events of a run.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use openconsensus::MembershipChange;
 
-use super::messages::Name;
+use super::messages::MessageRef;
 use crate::engines::{Test, nodes};
 
-/// One thing that happens, and when.
+/// One event of a run, with its time.
 ///
-/// An event names what it is about by what it is, not by what came before it: an event that finds nothing to do does
-/// nothing. That is what lets a list be replayed with events left out.
+/// An event never refers to an earlier event, and does nothing if its target does not exist. A list of events can
+/// therefore be replayed with any of them removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Microseconds since the beginning, on no node's clock.
+    /// Simulated microseconds since the start of the run.
     pub(super) at_us: u64,
-    pub(super) what: Happening,
-    /// The effects of the node that is stepped are not taken yet: more inputs come first.
-    pub(super) waits: bool,
+    pub(super) kind: EventKind,
+    /// Whether the node's effects are left for later, so that further inputs are batched with this one.
+    pub(super) defers_effects: bool,
 }
 
-/// What happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Happening {
-    /// A timer of `node` runs out, or it is woken too early.
+pub(super) enum EventKind {
+    /// A timer of `node` fires, possibly spuriously.
     Timeout { node: u64 },
-    /// A letter arrives. With `keep` it will arrive once more.
-    Deliver { letter: Name, keep: bool },
-    /// A letter does not arrive.
-    Lose { letter: Name },
-    /// The oldest writes are durable, and the engine is told of the last of them.
+    /// A message arrives. With `keep`, a duplicate stays in flight.
+    Deliver { message: MessageRef, keep: bool },
+    /// A message is lost.
+    Lose { message: MessageRef },
+    /// The oldest `count` writes become durable. The engine is notified of the last one only.
     FinishWrites { node: u64, count: usize },
-    /// A write fails, and the node goes down: of its writes so many are on the disk, and so many parts of the next.
+    /// A write fails and the node goes down. `writes` pending writes reach the disk, and `parts` parts of the next one.
     FailDisk { node: u64, writes: usize, parts: usize },
-    /// The state machine does its next piece of work; of entries, so many.
+    /// The state machine runs its next job, and applies at most `entries` entries.
     Work { node: u64, entries: u64 },
-    /// A snapshot that was being written out is durable, or cannot be written.
+    /// A snapshot build completes or fails.
     FinishBuilding { node: u64, succeeds: bool },
-    /// The snapshot on the disk of a node cannot be read any more, or can be read again.
-    DamageSnapshot { node: u64, is_damaged: bool },
-    /// The installation of a snapshot ends.
+    /// The node's stored snapshot becomes corrupt, or readable again.
+    CorruptSnapshot { node: u64, is_corrupt: bool },
+    /// A snapshot installation completes or fails.
     FinishInstalling { node: u64, succeeds: bool },
-    /// Old entries have been read for a peer.
+    /// A catch-up read from the log completes.
     FinishReading { node: u64 },
-    /// The current snapshot begins to leave.
+    /// The node starts to send its current snapshot.
     SendSnapshot { node: u64 },
-    /// What follows from all inputs so far is done.
+    /// The node executes the effects of its batched inputs.
     TakeEffects { node: u64 },
-    /// The node dies. Of its writes so many are on the disk, and so many parts of the next one. With `forgets` its state
-    /// machine has kept nothing but its snapshot.
-    Crash { node: u64, writes: usize, parts: usize, forgets: bool },
-    /// The node starts from what is on its disk.
+    /// The node crashes. `writes` pending writes reach the disk, and `parts` parts of the next one. With `loses_state`, the
+    /// state machine falls back to its snapshot.
+    Crash { node: u64, writes: usize, parts: usize, loses_state: bool },
+    /// The node restarts from its disk.
     Restart { node: u64 },
-    /// The node dies, and will start with an empty disk.
+    /// The node crashes, and will restart with an empty disk.
     Wipe { node: u64 },
-    /// The node dies, and will start with a copy of what another one has.
+    /// The node crashes, and will restart with a copy of another node's store.
     CopyStore { node: u64, from: u64 },
-    /// Everything from one node to another is lost from now on.
+    /// The link drops all messages, in this direction.
     Cut { from: u64, to: u64 },
-    /// Appends from one node to another are lost from now on, and whatever is small arrives.
-    CutBulk { from: u64, to: u64 },
-    /// No more.
-    Mend { from: u64, to: u64 },
-    /// Nothing is cut any more.
-    MendAll,
-    /// The clock of the node goes at another rate (a million is right) and jumps ahead.
+    /// The link drops appends, but delivers all other messages.
+    CutAppends { from: u64, to: u64 },
+    /// The link works again.
+    Heal { from: u64, to: u64 },
+    /// All links work again.
+    HealAll,
+    /// The node's clock changes its rate (1,000,000 is exact) and jumps forward.
     SetClock { node: u64, rate_ppm: u64, jump_us: u64 },
-    /// The machine of the node stands still for so long, and its clock with it.
+    /// The node's machine is suspended, including its clock.
     Suspend { node: u64, for_us: u64 },
-    /// The node is to begin a cluster.
+    /// An operator bootstraps the cluster on this node.
     Initialize { node: u64, voters: Ids },
-    /// A client writes so many commands together.
+    /// A client writes a batch of `count` commands.
     Write { node: u64, count: u64 },
-    /// A client reads, and takes a lease for proof or not.
+    /// A client reads, by lease or by ReadIndex.
     Read { node: u64, by_lease: bool },
-    /// Somebody asks for a change of the membership.
+    /// An operator requests a membership change.
     Change { node: u64, change: Change, ids: Ids },
-    /// Somebody asks for leadership to be transferred.
+    /// An operator requests a leadership transfer.
     Transfer { node: u64, target: Option<u64> },
-    /// Somebody asks for a snapshot.
+    /// An operator requests a snapshot.
     BuildSnapshot { node: u64 },
-    /// Somebody asks for the log to be purged.
+    /// An operator requests a log purge.
     PurgeLog { node: u64, upto: u64 },
-    /// Somebody asks the node to campaign.
+    /// An operator forces a campaign.
     Campaign { node: u64 },
-    /// Somebody wants the node to start no elections, or to start them again.
+    /// An operator pauses or resumes the node's elections.
     PauseElections { node: u64, paused: bool },
-    /// Somebody wants the node to send no heartbeats, or to send them again.
+    /// An operator pauses or resumes the node's heartbeats.
     PauseHeartbeats { node: u64, paused: bool },
-    /// Somebody wants the node to forget its leader.
+    /// An operator makes the node forget its leader.
     ForgetLeader { node: u64 },
     /// The network reports a peer as unreachable.
     Unreachable { node: u64, peer: u64 },
 }
 
-/// A set of small node ids.
+/// A set of node ids below 32.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ids(u32);
 
 impl Ids {
-    /// The ids in order.
     pub(super) fn iter(self) -> impl Iterator<Item = u64> {
         (0..32).filter(move |id| self.contains(*id))
     }
@@ -120,22 +118,22 @@ impl FromIterator<u64> for Ids {
     }
 }
 
-/// The kind of a change of the membership.
+/// The kind of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// Add learners.
     Add,
-    /// Let learners vote.
+    /// Promote learners to voters.
     Promote,
-    /// Make voters learners.
+    /// Demote voters to learners.
     Demote,
     /// Remove members.
     Remove,
     /// Make exactly these members the voters.
     SetVoters,
-    /// Change how members are reached.
+    /// Update the addresses of members.
     Update,
-    /// Make these the voters and everybody else who was one a learner, with node 1 to 3 as members whatever they were.
+    /// Replace the membership: these nodes are the voters, and the rest of nodes 1 to 3 are learners.
     Set,
 }
 
@@ -161,8 +159,8 @@ impl fmt::Display for Ids {
     }
 }
 
-impl Happening {
-    /// On which node it happens, if it is on one.
+impl EventKind {
+    /// The node on which the event happens, if any.
     pub(super) fn node(&self) -> Option<u64> {
         match *self {
             Self::Timeout { node }
@@ -170,7 +168,7 @@ impl Happening {
             | Self::FailDisk { node, .. }
             | Self::Work { node, .. }
             | Self::FinishBuilding { node, .. }
-            | Self::DamageSnapshot { node, .. }
+            | Self::CorruptSnapshot { node, .. }
             | Self::FinishInstalling { node, .. }
             | Self::FinishReading { node }
             | Self::SendSnapshot { node }
@@ -193,36 +191,38 @@ impl Happening {
             | Self::PauseHeartbeats { node, .. }
             | Self::ForgetLeader { node }
             | Self::Unreachable { node, .. } => Some(node),
-            Self::Deliver { letter, .. } => Some(letter.to),
+            Self::Deliver { message, .. } => Some(message.to),
             Self::Lose { .. }
             | Self::Cut { .. }
-            | Self::CutBulk { .. }
-            | Self::Mend { .. }
-            | Self::MendAll => None,
+            | Self::CutAppends { .. }
+            | Self::Heal { .. }
+            | Self::HealAll => None,
         }
     }
 }
 
-impl Happening {
-    /// Whether it is about this node.
+impl EventKind {
+    /// Whether the event involves `node`, also as one end of a link.
     pub(super) fn concerns(&self, node: u64) -> bool {
         match *self {
-            Self::Deliver { letter, .. } | Self::Lose { letter } => letter.from == node || letter.to == node,
-            Self::Cut { from, to } | Self::CutBulk { from, to } | Self::Mend { from, to } => {
+            Self::Deliver { message, .. } | Self::Lose { message } => {
+                message.from == node || message.to == node
+            }
+            Self::Cut { from, to } | Self::CutAppends { from, to } | Self::Heal { from, to } => {
                 from == node || to == node
             }
-            what => what.node() == Some(node),
+            kind => kind.node() == Some(node),
         }
     }
 }
 
-impl fmt::Display for Happening {
+impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout { node } => write!(f, "n{node}: a timer runs out"),
-            Self::Deliver { letter, keep: false } => write!(f, "deliver {letter}"),
-            Self::Deliver { letter, keep: true } => write!(f, "deliver {letter}, and keep a copy"),
-            Self::Lose { letter } => write!(f, "lose {letter}"),
+            Self::Deliver { message, keep: false } => write!(f, "deliver {message}"),
+            Self::Deliver { message, keep: true } => write!(f, "deliver {message}, and keep a copy"),
+            Self::Lose { message } => write!(f, "lose {message}"),
             Self::FinishWrites { node, count } => write!(f, "n{node}: up to {count} writes are durable"),
             Self::FailDisk { node, writes, parts } => {
                 write!(f, "n{node}: the disk fails; {writes} writes and {parts} parts of the next are on it")
@@ -234,8 +234,8 @@ impl fmt::Display for Happening {
             Self::FinishBuilding { node, succeeds: false } => {
                 write!(f, "n{node}: a snapshot cannot be built")
             }
-            Self::DamageSnapshot { node, is_damaged } => {
-                write!(f, "n{node}: the snapshot on its disk is damaged: {is_damaged}")
+            Self::CorruptSnapshot { node, is_corrupt } => {
+                write!(f, "n{node}: the snapshot on its disk is damaged: {is_corrupt}")
             }
             Self::FinishInstalling { node, succeeds: true } => write!(f, "n{node}: a snapshot is installed"),
             Self::FinishInstalling { node, succeeds: false } => {
@@ -244,8 +244,8 @@ impl fmt::Display for Happening {
             Self::FinishReading { node } => write!(f, "n{node}: old entries are read"),
             Self::SendSnapshot { node } => write!(f, "n{node}: the current snapshot begins to leave"),
             Self::TakeEffects { node } => write!(f, "n{node}: effects are taken"),
-            Self::Crash { node, writes, parts, forgets } => {
-                let state = if *forgets { ", the state machine forgets" } else { "" };
+            Self::Crash { node, writes, parts, loses_state } => {
+                let state = if *loses_state { ", the state machine forgets" } else { "" };
                 write!(f, "n{node}: crash; {writes} writes and {parts} parts of the next are on disk{state}")
             }
             Self::Restart { node } => write!(f, "n{node}: restart"),
@@ -254,9 +254,9 @@ impl fmt::Display for Happening {
                 write!(f, "n{node}: crash; it gets a copy of the folder of n{from}")
             }
             Self::Cut { from, to } => write!(f, "cut n{from} -> n{to}"),
-            Self::CutBulk { from, to } => write!(f, "cut appends n{from} -> n{to}"),
-            Self::Mend { from, to } => write!(f, "mend n{from} -> n{to}"),
-            Self::MendAll => f.write_str("mend all links"),
+            Self::CutAppends { from, to } => write!(f, "cut appends n{from} -> n{to}"),
+            Self::Heal { from, to } => write!(f, "mend n{from} -> n{to}"),
+            Self::HealAll => f.write_str("mend all links"),
             Self::SetClock { node, rate_ppm, jump_us } => {
                 write!(f, "n{node}: the clock goes at {rate_ppm} ppm and jumps by {jump_us} us")
             }
@@ -283,7 +283,7 @@ impl fmt::Display for Happening {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let waits = if self.waits { " (more inputs follow)" } else { "" };
-        write!(f, "{:>9.3} ms  {}{waits}", self.at_us as f64 / 1000.0, self.what)
+        let defers_effects = if self.defers_effects { " (more inputs follow)" } else { "" };
+        write!(f, "{:>9.3} ms  {}{defers_effects}", self.at_us as f64 / 1000.0, self.kind)
     }
 }

@@ -1,4 +1,4 @@
-//! What there is to tell of a violation: how to repeat it, the events that it needs, and what was seen.
+//! The failure report for a violation: how to reproduce it, the minimised events, and their trace.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,28 +8,29 @@ use super::minimise::{Effort, Minimised, minimise};
 use super::plan::Plan;
 use super::run::Run;
 
-/// Sights in a diagram at most.
+/// The maximum number of trace entries in a diagram.
 const SIGHTS_MAX: usize = 600;
-/// Events in a summary at most: the last ones. The text that is saved has all.
+/// The summary shows only this many events, the last ones. The saved text has all of them.
 const EVENTS_MAX: usize = 150;
 
-/// A violation, told.
+/// A human-readable report of a violation.
+#[doc(alias = "FailureReport")]
 #[derive(Clone, Debug)]
 pub struct Story {
-    /// The seed, the check, the command that repeats it, and the events that are needed, or the last of them.
+    /// The seed, the failed check, the command that reproduces it, and the last of the minimised events.
     pub summary: String,
-    /// All events that are needed, a line for each.
+    /// All minimised events, one per line.
     pub events: String,
-    /// What was seen with these events, line by line.
+    /// The trace of these events, as text.
     pub trace: String,
-    /// The same as a diagram: an HTML file that needs nothing else.
+    /// The trace as a sequence diagram in a self-contained HTML page.
     pub html: String,
-    /// The shortest list of events that was found, and the run of it.
+    /// The result of shrinking.
     pub minimised: Minimised,
 }
 
 impl Story {
-    /// Tells the violation of `run`.
+    /// Shrinks the violation of `run` and builds its report.
     ///
     /// # Panics
     ///
@@ -37,11 +38,11 @@ impl Story {
     pub fn of(run: &Run, effort: Effort) -> Self {
         let minimised = minimise(run, effort);
         let found = &minimised.run;
-        let violation = found.violation.as_ref().expect("the shortest list still leads to it");
+        let violation = found.violation.as_ref().expect("the minimised run still fails");
         let mut summary = String::new();
-        let when = if violation.in_calm { "in the calm after the storm" } else { "in the storm" };
+        let when = if violation.in_calm { "in the calm phase" } else { "in the fault phase" };
         let lines = [
-            format!("seed {} contradicts an oracle {when}, at {}:", run.seed, violation.place),
+            format!("seed {} violates an oracle {when}, at {}:", run.seed, violation.place),
             violation.message.clone(),
             String::new(),
             format!("repeat with: {}", command(run)),
@@ -53,12 +54,12 @@ impl Story {
             ),
         ];
         for line in lines {
-            writeln!(summary, "{line}").expect("a string takes everything");
+            writeln!(summary, "{line}").expect("writing to a String cannot fail");
         }
         let lines: Vec<String> = found.events.iter().map(|event| format!("{event}\n")).collect();
         let skipped = lines.len().saturating_sub(EVENTS_MAX);
         if 0 < skipped {
-            writeln!(summary, "({skipped} earlier ones)").expect("a string takes everything");
+            writeln!(summary, "({skipped} earlier ones)").expect("writing to a String cannot fail");
         }
         summary.extend(lines[skipped..].iter().map(String::as_str));
         let events = lines.concat();
@@ -68,26 +69,23 @@ impl Story {
         Self { summary, events, trace: trace.text(), html, minimised }
     }
 
-    /// Writes the text and the diagram into `folder`. Returns their paths.
+    /// Writes the text and the diagram into the directory `folder`, and returns their paths.
     ///
     /// # Errors
     ///
-    /// When the folder or a file cannot be written.
+    /// If the directory or a file cannot be written.
     pub fn save(&self, folder: &Path) -> io::Result<(PathBuf, PathBuf)> {
         fs::create_dir_all(folder)?;
         let seed = self.minimised.run.seed;
         let text = folder.join(format!("seed-{seed}.txt"));
         let html = folder.join(format!("seed-{seed}.html"));
-        fs::write(
-            &text,
-            format!("{}\nevents:\n{}\nwhat was seen:\n{}", self.summary, self.events, self.trace),
-        )?;
+        fs::write(&text, format!("{}\nevents:\n{}\ntrace:\n{}", self.summary, self.events, self.trace))?;
         fs::write(&html, &self.html)?;
         Ok((text, html))
     }
 }
 
-/// The one command that repeats a run.
+/// The shell command that reproduces a run.
 pub fn command(run: &Run) -> String {
     let seed = run.seed;
     let sabotage = run.sabotage.map(|sabotage| format!(" --sabotage {sabotage}")).unwrap_or_default();

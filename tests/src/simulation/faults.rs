@@ -1,24 +1,24 @@
-//! What goes wrong, and when: links, crashes, disks, clocks, pauses.
+//! Plans random faults: partitions, crashes, disk failures and stalls, clock drift and pauses.
 
 use super::agenda::Due;
 use super::coverage::Count;
-use super::event::Happening;
+use super::event::EventKind;
 use super::planner::Planner;
 use super::world::World;
 use crate::engines::Disk;
 
 impl Planner {
-    /// Something goes wrong; it does not last for ever.
-    pub(super) fn fault(&mut self, world: &mut World) -> Option<Happening> {
+    /// Injects one random, temporary fault and schedules the next.
+    pub(super) fn fault(&mut self, world: &mut World) -> Option<EventKind> {
         let delay = 1 + self.rng.u64(0..2 * self.plan.fault_us);
         self.push(delay, Due::Fault);
         let node = self.leader_or_any(world, 40);
         match self.rng.u64(0..100) {
-            0..4 => self.cut_bulk(node, world),
+            0..4 => self.cut_appends(node, world),
             4..10 => self.cut_some_links(world),
-            10..18 => self.cut_off(node, world),
-            18..26 => self.divide(world),
-            26..36 => return Some(Happening::MendAll),
+            10..18 => self.isolate(node, world),
+            18..26 => self.partition_randomly(world),
+            26..36 => return Some(EventKind::HealAll),
             36..56 => return self.crash(node, world),
             56..60 => self.crash_all(world),
             60..66 => return self.fail_disk(node, world),
@@ -27,28 +27,28 @@ impl Planner {
             84..88 => return self.suspend(node, world),
             _ => return self.set_clock(node),
         }
-        self.at_once.pop_front()
+        self.immediate.pop_front()
     }
 
-    /// Cuts for a while what goes from one node to another.
+    /// Cuts a link in one direction, for a random time.
     fn cut(&mut self, from: u64, to: u64) {
         if from == to {
             return;
         }
-        self.at_once.push_back(Happening::Cut { from, to });
-        let lasts = self.rng.u64(1..4 * self.plan.election_us);
-        self.push(lasts, Due::Mend(from, to));
+        self.immediate.push_back(EventKind::Cut { from, to });
+        let duration_us = self.rng.u64(1..4 * self.plan.election_us);
+        self.push(duration_us, Due::Heal(from, to));
     }
 
-    /// The appends of a node are lost, and its heartbeats are not. Sometimes a part of the others still gets them.
-    fn cut_bulk(&mut self, node: u64, world: &mut World) {
+    /// Drops a node's appends but not its heartbeats, sometimes only to some of its peers.
+    fn cut_appends(&mut self, node: u64, world: &mut World) {
         world.coverage.add(Count::BulkCuts);
         let share = if self.percent(70) { 100 } else { 50 };
-        let lasts = self.rng.u64(1..20 * self.plan.election_us);
+        let duration_us = self.rng.u64(1..20 * self.plan.election_us);
         for to in (1..=self.plan.nodes).filter(|to| *to != node) {
             if self.percent(share) {
-                self.at_once.push_back(Happening::CutBulk { from: node, to });
-                self.push(lasts, Due::Mend(node, to));
+                self.immediate.push_back(EventKind::CutAppends { from: node, to });
+                self.push(duration_us, Due::Heal(node, to));
             }
         }
     }
@@ -66,22 +66,22 @@ impl Planner {
         }
     }
 
-    /// One node cannot speak, or hear, or neither.
-    fn cut_off(&mut self, node: u64, world: &mut World) {
-        let way = self.rng.u64(0..3);
-        world.coverage.add(if way == 2 { Count::TwoWayCuts } else { Count::OneWayCuts });
+    /// Cuts a node's outgoing links, its incoming links, or both.
+    fn isolate(&mut self, node: u64, world: &mut World) {
+        let direction = self.rng.u64(0..3);
+        world.coverage.add(if direction == 2 { Count::TwoWayCuts } else { Count::OneWayCuts });
         for other in 1..=self.plan.nodes {
-            if way != 0 {
+            if direction != 0 {
                 self.cut(node, other);
             }
-            if way != 1 {
+            if direction != 1 {
                 self.cut(other, node);
             }
         }
     }
 
-    /// Two groups that do not hear each other; sometimes a node is in both.
-    fn divide(&mut self, world: &mut World) {
+    /// Partitions the nodes into two sides. Sometimes one node still reaches both.
+    fn partition_randomly(&mut self, world: &mut World) {
         world.coverage.add(Count::Partitions);
         let groups: Vec<u64> = (0..=self.plan.nodes).map(|_| self.rng.u64(0..2)).collect();
         let bridge = if self.percent(40) { self.any() } else { 0 };
@@ -95,25 +95,25 @@ impl Planner {
         }
     }
 
-    /// How many writes of a node that dies are on its disk, and how many parts of the next.
-    fn remains(&mut self, node: u64, world: &World) -> (usize, usize) {
+    /// Chooses how many pending writes survive a crash, and how many parts of the next one.
+    fn surviving_writes(&mut self, node: u64, world: &World) -> (usize, usize) {
         let waiting = world.nodes[&node].writes.len();
         (self.rng.usize(0..=waiting), self.rng.usize(0..5))
     }
 
-    fn crash(&mut self, node: u64, world: &World) -> Option<Happening> {
+    fn crash(&mut self, node: u64, world: &World) -> Option<EventKind> {
         if !world.is_alive(node) {
             return None;
         }
-        let (writes, parts) = self.remains(node, world);
-        let forgets = self.plan.is_volatile && self.percent(60);
+        let (writes, parts) = self.surviving_writes(node, world);
+        let loses_state = self.plan.is_volatile && self.percent(60);
         let down = self.rng.u64(1..3 * self.plan.election_us);
         self.push(down, Due::Restart(node));
-        Some(Happening::Crash { node, writes, parts, forgets })
+        Some(EventKind::Crash { node, writes, parts, loses_state })
     }
 
-    /// Whoever has just been elected dies or is cut off.
-    pub(super) fn strike(&mut self, node: u64, world: &mut World) -> Option<Happening> {
+    /// Crashes or isolates `node` if it is still the leader.
+    pub(super) fn fail_leader(&mut self, node: u64, world: &mut World) -> Option<EventKind> {
         if world.leader() != Some(node) {
             return None;
         }
@@ -121,12 +121,12 @@ impl Planner {
         if self.percent(60) {
             return self.crash(node, world);
         }
-        self.cut_off(node, world);
-        self.at_once.pop_front()
+        self.isolate(node, world);
+        self.immediate.pop_front()
     }
 
-    /// The node dies in the middle of its oldest write of several parts, if it has one.
-    pub(super) fn tear(&mut self, node: u64, world: &World) -> Option<Happening> {
+    /// Sometimes crashes the node in the middle of its oldest multi-part write.
+    pub(super) fn tear(&mut self, node: u64, world: &World) -> Option<EventKind> {
         if self.is_calm || !self.percent(self.plan.tear_percent) {
             return None;
         }
@@ -135,26 +135,26 @@ impl Planner {
         let parts = self.rng.usize(1..Disk::parts_of(&waiting[writes]));
         let down = self.rng.u64(1..self.plan.election_us);
         self.push(down, Due::Restart(node));
-        let forgets = self.plan.is_volatile && self.percent(60);
-        Some(Happening::Crash { node, writes, parts, forgets })
+        let loses_state = self.plan.is_volatile && self.percent(60);
+        Some(EventKind::Crash { node, writes, parts, loses_state })
     }
 
-    /// The power fails.
+    /// A power failure: crashes most nodes at once.
     fn crash_all(&mut self, world: &World) {
         for node in 1..=self.plan.nodes {
             let crash = if self.percent(80) { self.crash(node, world) } else { None };
-            self.at_once.extend(crash);
+            self.immediate.extend(crash);
         }
     }
 
-    fn fail_disk(&mut self, node: u64, world: &World) -> Option<Happening> {
+    fn fail_disk(&mut self, node: u64, world: &World) -> Option<EventKind> {
         if !world.is_alive(node) {
             return None;
         }
-        let (writes, parts) = self.remains(node, world);
+        let (writes, parts) = self.surviving_writes(node, world);
         let down = self.rng.u64(1..3 * self.plan.election_us);
         self.push(down, Due::Restart(node));
-        Some(Happening::FailDisk { node, writes, parts })
+        Some(EventKind::FailDisk { node, writes, parts })
     }
 
     fn stall_disk(&mut self, node: u64, world: &mut World) {
@@ -162,26 +162,26 @@ impl Planner {
         self.stalled_until[node as usize] = world.now_us + self.rng.u64(1..4 * self.plan.election_us);
     }
 
-    /// The whole process stands still, and its clock goes on.
+    /// Pauses the process while its clock keeps running.
     fn pause(&mut self, node: u64, world: &mut World) {
         world.coverage.add(Count::Pauses);
         self.paused_until[node as usize] = world.now_us + self.rng.u64(1..2 * self.plan.election_us);
     }
 
-    fn set_clock(&mut self, node: u64) -> Option<Happening> {
+    fn set_clock(&mut self, node: u64) -> Option<EventKind> {
         let skew = self.plan.skew_ppm;
         if skew == 0 {
             return None;
         }
-        let (slowest, fastest) = (super::clock::RIGHT_PPM - skew, super::clock::RIGHT_PPM + skew);
+        let (slowest, fastest) = (super::clock::EXACT_PPM - skew, super::clock::EXACT_PPM + skew);
         let rate_ppm = match self.rng.u64(0..4) {
             0 => slowest,
             1 => fastest,
             _ => self.rng.u64(slowest..=fastest),
         };
-        // Leases rest on clocks that do not.
+        // Leases assume that clocks do not jump.
         let jumps = !self.plan.has_leases() && self.percent(20);
         let jump_us = if jumps { self.rng.u64(0..self.plan.election_us) } else { 0 };
-        Some(Happening::SetClock { node, rate_ppm, jump_us })
+        Some(EventKind::SetClock { node, rate_ppm, jump_us })
     }
 }

@@ -1,121 +1,125 @@
-//! Elections that a leader does not see while it serves lease reads.
+//! Tests leases: provokes elections that the leader cannot see, while it serves lease reads.
 
 use std::ops::Range;
 
 use openconsensus::RoleName;
 
 use super::agenda::Due;
-use super::clock::RIGHT_PPM;
+use super::clock::EXACT_PPM;
 use super::coverage::Count;
-use super::event::{Happening, Ids};
+use super::event::{EventKind, Ids};
 use super::messages::Sent;
 use super::planner::Planner;
 use super::world::World;
 
-/// What makes an election possible.
+/// How the planner tries to get another node elected before the lease expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trick {
-    /// A voter that has promised is started anew.
+enum Trigger {
+    /// A voter that has promised the lease restarts.
     Restart,
-    /// A voter that has promised is asked to campaign.
+    /// A voter that has promised the lease is told to campaign.
     Campaign,
-    /// Nothing but time.
+    /// Only time passes.
     Wait,
-    /// The machine of the leader is suspended.
+    /// The leader's machine is suspended.
     Suspend,
-    /// The leader has asked a voter to take over.
+    /// The leader transfers leadership to a voter.
     Transfer,
-    /// What is sent to the leader arrives late, and what it sends does not.
+    /// Messages to the leader are delayed, but its own are not.
     Late,
-    /// A voter that has promised hears of a later term, from somebody whom it had asked before.
+    /// A voter that has promised the lease learns of a higher term, from a late response to one of its own requests.
     LaterTerm,
 }
 
-/// Links that take a long time.
+/// Links that are slow during an interval.
 #[derive(Clone, Debug)]
-pub(super) struct Sluggish {
+pub(super) struct SlowLinks {
     from: Ids,
     to: u64,
     when: Range<u64>,
 }
 
-impl Sluggish {
-    pub(super) fn are_taken_by(&self, sent: Sent, now_us: u64) -> bool {
+impl SlowLinks {
+    pub(super) fn applies_to(&self, sent: Sent, now_us: u64) -> bool {
         self.to == sent.to && self.from.iter().any(|id| id == sent.from) && self.when.contains(&now_us)
     }
 }
 
-const TRICKS: [Trick; 7] = [
-    Trick::Restart,
-    Trick::Campaign,
-    Trick::Wait,
-    Trick::Suspend,
-    Trick::Transfer,
-    Trick::Late,
-    Trick::LaterTerm,
+const TRIGGERS: [Trigger; 7] = [
+    Trigger::Restart,
+    Trigger::Campaign,
+    Trigger::Wait,
+    Trigger::Suspend,
+    Trigger::Transfer,
+    Trigger::Late,
+    Trigger::LaterTerm,
 ];
 
-/// Who takes part.
-pub(super) struct Cast {
+/// The part that each voter plays.
+pub(super) struct Roles {
     pub(super) leader: u64,
-    /// So many that the others are a quorum without them, with or without the leader.
-    pub(super) away: Vec<u64>,
-    /// One of those that the leader needs for its lease.
+    /// Voters that lose contact with the leader first. The rest, including the leader, are a bare quorum.
+    pub(super) partitioned: Vec<u64>,
+    /// A voter whose promise the leader needs for its lease.
     pub(super) voter: u64,
-    /// All but the leader.
+    /// All voters except the leader.
     others: Vec<u64>,
 }
 
 impl Planner {
-    /// Some voters lose the leader, so that it needs the promises of all the others. Later the leader is cut off without
-    /// knowing it, and whoever has lost it wants to be elected. Meanwhile clients read by lease.
-    pub(super) fn ambush(&mut self, world: &mut World) -> Option<Happening> {
+    /// Partitions some voters from the leader, so that its lease needs the promises of all the others. Then isolates
+    /// the leader without telling it, and makes voters campaign while clients send it lease reads.
+    pub(super) fn hidden_election(&mut self, world: &mut World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         let again = self.rng.u64(3 * election_us..5 * election_us);
-        self.push(again, Due::Ambush);
-        let cast = self.cast(world)?;
+        self.push(again, Due::HiddenElection);
+        let roles = self.roles(world)?;
         world.coverage.add(Count::Ambushes);
-        self.skew(&cast);
-        let lasts = self.rng.u64(2 * election_us..3 * election_us);
-        for id in cast.away.clone() {
-            self.part(0, lasts, cast.leader, id);
+        self.skew(&roles);
+        let duration_us = self.rng.u64(2 * election_us..3 * election_us);
+        for id in roles.partitioned.clone() {
+            self.partition(0, duration_us, roles.leader, id);
         }
-        let trick = TRICKS[self.rng.usize(0..TRICKS.len())];
-        // Whoever is away has given up the leader by then, or not yet.
-        let at = match trick {
-            Trick::LaterTerm => 3 * election_us / 2,
+        let trigger = TRIGGERS[self.rng.usize(0..TRIGGERS.len())];
+        // The partitioned voters may or may not have timed out by then.
+        let at = match trigger {
+            Trigger::LaterTerm => 3 * election_us / 2,
             _ => self.rng.u64(election_us / 4..5 * election_us / 4),
         };
-        let asleep = self.play(trick, &cast, at);
-        // Now nobody but itself tells the leader that it leads.
-        let hidden = match trick {
-            Trick::Transfer => at + self.rng.u64(0..election_us / 8),
-            Trick::LaterTerm => at + self.heartbeat_us() * 3 / 2,
+        let suspended_us = self.schedule_trigger(trigger, &roles, at);
+        // From then on the leader is isolated, and only its lease tells it that it still leads.
+        let hidden = match trigger {
+            Trigger::Transfer => at + self.rng.u64(0..election_us / 8),
+            Trigger::LaterTerm => at + self.heartbeat_us() * 3 / 2,
             _ => at,
         };
-        for id in cast.others.clone() {
-            if trick == Trick::Late && !cast.away.contains(&id) {
-                self.push(hidden, Due::Planned(Happening::Cut { from: cast.leader, to: id }));
-                self.push(hidden + election_us, Due::Mend(cast.leader, id));
+        for id in roles.others.clone() {
+            if trigger == Trigger::Late && !roles.partitioned.contains(&id) {
+                self.push(hidden, Due::Planned(EventKind::Cut { from: roles.leader, to: id }));
+                self.push(hidden + election_us, Due::Heal(roles.leader, id));
             } else {
-                self.part(hidden, 3 * election_us / 2, cast.leader, id);
+                self.partition(hidden, 3 * election_us / 2, roles.leader, id);
             }
         }
         for _ in 0..3 {
             let later = at + self.rng.u64(0..election_us);
-            // Those who are away may lack what is committed meanwhile.
-            let is_away = self.percent(40);
-            let node = if is_away { cast.away[self.rng.usize(0..cast.away.len())] } else { cast.voter };
-            self.push(later, Due::Planned(Happening::Campaign { node }));
+            // The partitioned voters may lack entries that were committed meanwhile, so they cannot always win.
+            let is_partitioned = self.percent(40);
+            let node = if is_partitioned {
+                roles.partitioned[self.rng.usize(0..roles.partitioned.len())]
+            } else {
+                roles.voter
+            };
+            self.push(later, Due::Planned(EventKind::Campaign { node }));
         }
         for _ in 0..10 {
-            let later = at + asleep + self.rng.u64(0..election_us);
-            self.push(later, Due::Planned(Happening::Read { node: cast.leader, by_lease: true }));
+            let later = at + suspended_us + self.rng.u64(0..election_us);
+            self.push(later, Due::Planned(EventKind::Read { node: roles.leader, by_lease: true }));
         }
-        self.at_once.pop_front()
+        self.immediate.pop_front()
     }
 
-    pub(super) fn cast(&mut self, world: &World) -> Option<Cast> {
+    pub(super) fn roles(&mut self, world: &World) -> Option<Roles> {
         let leader = world.leader()?;
         let engine = world.nodes[&leader].engine();
         debug_assert_eq!(engine.role(), RoleName::Leader);
@@ -124,80 +128,80 @@ impl Planner {
             return None;
         }
         self.rng.shuffle(&mut others);
-        let away = others[..others.len() / 2].to_vec();
-        Some(Cast { leader, voter: others[others.len() - 1], away, others })
+        let partitioned = others[..others.len() / 2].to_vec();
+        Some(Roles { leader, voter: others[others.len() - 1], partitioned, others })
     }
 
-    /// The leader's clock is the slowest that is allowed, those of the others are the fastest.
-    fn skew(&mut self, cast: &Cast) {
+    /// Gives the leader the slowest clock that the drift bound allows, and the other voters the fastest.
+    fn skew(&mut self, roles: &Roles) {
         let skew = self.plan.skew_ppm;
         if skew == 0 || self.percent(30) {
             return;
         }
-        let set = |node, rate_ppm| Happening::SetClock { node, rate_ppm, jump_us: 0 };
-        self.at_once.push_back(set(cast.leader, RIGHT_PPM - skew));
-        let fast = cast.others.iter().map(|id| set(*id, RIGHT_PPM + skew));
-        self.at_once.extend(fast);
+        let set = |node, rate_ppm| EventKind::SetClock { node, rate_ppm, jump_us: 0 };
+        self.immediate.push_back(set(roles.leader, EXACT_PPM - skew));
+        let fast = roles.others.iter().map(|id| set(*id, EXACT_PPM + skew));
+        self.immediate.extend(fast);
     }
 
-    /// From `at` on, two nodes do not hear each other for a while.
-    fn part(&mut self, at: u64, lasts: u64, one: u64, other: u64) {
+    /// Partitions two nodes from each other, starting after `at`, for `duration_us`.
+    fn partition(&mut self, at: u64, duration_us: u64, one: u64, other: u64) {
         for (from, to) in [(one, other), (other, one)] {
-            self.push(at, Due::Planned(Happening::Cut { from, to }));
-            self.push(at + lasts, Due::Mend(from, to));
+            self.push(at, Due::Planned(EventKind::Cut { from, to }));
+            self.push(at + duration_us, Due::Heal(from, to));
         }
     }
 
-    /// Most of the time in which a lease may last.
+    /// A delay that uses up most of a lease.
     pub(super) fn late(&mut self) -> u64 {
         self.rng.u64(self.plan.election_us / 4..self.plan.election_us / 2)
     }
 
-    /// Returns for how long the leader will be asleep.
-    fn play(&mut self, trick: Trick, cast: &Cast, at: u64) -> u64 {
-        let (node, election_us) = (cast.voter, self.plan.election_us);
-        match trick {
-            Trick::Restart => {
+    /// Schedules the trigger. Returns how long the leader will be suspended.
+    fn schedule_trigger(&mut self, trigger: Trigger, roles: &Roles, at: u64) -> u64 {
+        let (node, election_us) = (roles.voter, self.plan.election_us);
+        match trigger {
+            Trigger::Restart => {
                 self.push(
                     at,
-                    Due::Planned(Happening::Crash { node, writes: 1_000, parts: 0, forgets: false }),
+                    Due::Planned(EventKind::Crash { node, writes: 1_000, parts: 0, loses_state: false }),
                 );
                 let down = self.rng.u64(1..election_us / 8);
                 self.push(at + down, Due::Restart(node));
             }
-            Trick::Campaign => self.push(at, Due::Planned(Happening::Campaign { node })),
-            Trick::Wait => {}
-            Trick::Late => {
-                let from = cast.others.iter().copied().collect();
-                self.slow_down(from, cast.leader, at.saturating_sub(election_us / 4), at + election_us);
+            Trigger::Campaign => self.push(at, Due::Planned(EventKind::Campaign { node })),
+            Trigger::Wait => {}
+            Trigger::Late => {
+                let from = roles.others.iter().copied().collect();
+                self.slow_down(from, roles.leader, at.saturating_sub(election_us / 4), at + election_us);
             }
-            Trick::Suspend => {
+            Trigger::Suspend => {
                 let for_us = self.rng.u64(election_us / 4..2 * election_us);
-                self.push(at, Due::Planned(Happening::Suspend { node: cast.leader, for_us }));
+                self.push(at, Due::Planned(EventKind::Suspend { node: roles.leader, for_us }));
                 return for_us;
             }
-            Trick::LaterTerm => self.tell_of_a_later_term(cast, at),
-            Trick::Transfer => {
-                let transfer = Happening::Transfer { node: cast.leader, target: Some(node) };
+            Trigger::LaterTerm => self.deliver_higher_term(roles, at),
+            Trigger::Transfer => {
+                let transfer = EventKind::Transfer { node: roles.leader, target: Some(node) };
                 self.push(at, Due::Planned(transfer));
             }
         }
         0
     }
 
-    /// The voter loses the leader, asks those who are away, and hears the leader once more before their answers, which
-    /// are of a later term, arrive.
-    fn tell_of_a_later_term(&mut self, cast: &Cast, at: u64) {
-        let (leader, voter, election_us) = (cast.leader, cast.voter, self.plan.election_us);
-        for node in &cast.away {
-            self.push(at - election_us, Due::Planned(Happening::Campaign { node: *node }));
+    /// The voter loses the leader and requests votes from the partitioned voters. It then hears from the leader once
+    /// more, before their responses arrive with a higher term.
+    fn deliver_higher_term(&mut self, roles: &Roles, at: u64) {
+        let (leader, voter, election_us) = (roles.leader, roles.voter, self.plan.election_us);
+        for node in &roles.partitioned {
+            self.push(at - election_us, Due::Planned(EventKind::Campaign { node: *node }));
         }
-        let cut = Due::Planned(Happening::Cut { from: leader, to: voter });
+        let cut = Due::Planned(EventKind::Cut { from: leader, to: voter });
         self.push(at - election_us, cut);
-        self.push(at, Due::Mend(leader, voter));
+        self.push(at, Due::Heal(leader, voter));
         let again = self.heartbeat_us() * 5 / 4;
         self.push(at + again, cut);
-        let from = cast.away.iter().copied().collect();
+        let from = roles.partitioned.iter().copied().collect();
         self.slow_down(from, voter, at - election_us / 2, at);
     }
 
@@ -206,6 +210,6 @@ impl Planner {
     }
 
     fn slow_down(&mut self, from: Ids, to: u64, begin: u64, end: u64) {
-        self.sluggish = Some(Sluggish { from, to, when: self.now_us + begin..self.now_us + end });
+        self.slow_links = Some(SlowLinks { from, to, when: self.now_us + begin..self.now_us + end });
     }
 }

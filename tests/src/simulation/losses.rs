@@ -1,64 +1,65 @@
 //! Nodes that restart with a wiped or wrong disk at critical moments, and the operator's remedies.
 
 use super::agenda::Due;
-use super::event::{Change, Happening};
+use super::event::{Change, EventKind};
 use super::planner::Planner;
 use super::world::World;
 
 impl Planner {
-    /// A voter loses its store when only the leader and it have what is committed, or few others, and the leader dies too: those
-    /// who are left must not elect one that lacks it. Sometimes it is any node at any time.
-    pub(super) fn lose_store(&mut self, world: &World) -> Option<Happening> {
+    /// Tries to lose a committed entry: replicates it to a bare quorum, then destroys one voter's store and crashes the
+    /// leader. The remaining nodes must not elect a leader that lacks the entry. Sometimes it just destroys a random
+    /// node's store.
+    pub(super) fn lose_store(&mut self, world: &World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         let again = self.rng.u64(2 * election_us..4 * election_us);
         self.push(again, Due::StoreLoss);
-        let cast = if self.percent(70) { self.cast(world) } else { None };
-        let Some(cast) = cast else {
+        let roles = if self.percent(70) { self.roles(world) } else { None };
+        let Some(roles) = roles else {
             let (node, other) = (self.leader_or_any(world, 30), self.any());
             self.start_on_wrong_store(0, node, other);
             return None;
         };
         let at = self.rng.u64(election_us / 4..election_us);
-        for away in &cast.away {
-            self.at_once.push_back(Happening::CutBulk { from: cast.leader, to: *away });
-            self.push(at, Due::Mend(cast.leader, *away));
+        for partitioned in &roles.partitioned {
+            self.immediate.push_back(EventKind::CutAppends { from: roles.leader, to: *partitioned });
+            self.push(at, Due::Heal(roles.leader, *partitioned));
         }
-        let write = Happening::Write { node: cast.leader, count: 1 };
+        let write = EventKind::Write { node: roles.leader, count: 1 };
         self.push(at / 2, Due::Planned(write));
-        self.start_on_wrong_store(at, cast.voter, cast.away[0]);
-        let crash = Happening::Crash { node: cast.leader, writes: 1_000, parts: 0, forgets: false };
+        self.start_on_wrong_store(at, roles.voter, roles.partitioned[0]);
+        let crash = EventKind::Crash { node: roles.leader, writes: 1_000, parts: 0, loses_state: false };
         self.push(at, Due::Planned(crash));
         let down = self.rng.u64(election_us..5 * election_us);
-        self.push(at + down, Due::Restart(cast.leader));
-        self.at_once.pop_front()
+        self.push(at + down, Due::Restart(roles.leader));
+        self.immediate.pop_front()
     }
 
-    /// The folder is empty, or that of `other`.
+    /// Restarts `node` with an empty store, or with a copy of the store of `other`.
     fn start_on_wrong_store(&mut self, at: u64, node: u64, other: u64) {
         let is_empty = self.percent(60);
-        let what =
-            if is_empty { Happening::Wipe { node } } else { Happening::CopyStore { node, from: other } };
-        self.push(at, Due::Planned(what));
+        let kind =
+            if is_empty { EventKind::Wipe { node } } else { EventKind::CopyStore { node, from: other } };
+        self.push(at, Due::Planned(kind));
         let down = self.rng.u64(1..self.plan.election_us / 2);
         self.push(at + down, Due::Restart(node));
         if node == 1 {
-            // It is started as it was the first time: it is to begin a cluster.
-            self.push(at + down + 1, Due::Found);
+            // It restarts with its original command line, so it tries to bootstrap the cluster again.
+            self.push(at + down + 1, Due::Bootstrap);
         }
     }
 
-    /// What an operator does when the status shows members that were replaced: removes them. Before everything is calm, somebody
-    /// wants to have them back at once, under their old ids.
-    pub(super) fn replace_members(&mut self, world: &World) -> Option<Happening> {
+    /// Acts as an operator who removes the members that have lost their stores. In the fault phase, the operator also
+    /// tries to add them back immediately under their old ids.
+    pub(super) fn replace_members(&mut self, world: &World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         self.push(election_us / 4, Due::Replacement);
         let ids = world.members_without_store();
         let node = world.leader().filter(|_| !ids.is_empty())?;
         if !self.is_calm {
             for (delay, change) in [(election_us / 8, Change::Add), (election_us / 4, Change::Promote)] {
-                self.push(delay, Due::Planned(Happening::Change { node, change, ids }));
+                self.push(delay, Due::Planned(EventKind::Change { node, change, ids }));
             }
         }
-        Some(Happening::Change { node, change: Change::Remove, ids })
+        Some(EventKind::Change { node, change: Change::Remove, ids })
     }
 }

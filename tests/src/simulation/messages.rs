@@ -8,81 +8,61 @@ use openconsensus::{AppendResult, Body, Message, Rest, VoteKind};
 use super::coverage::Count;
 use crate::engines::{Test, What};
 
-/// More nodes than any simulation has.
+/// An upper bound on node ids.
 const IDS: usize = 9;
 
-/// What a letter is, for its name and for statistics.
+/// The kind of a message, for addressing it in events and for coverage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
-    /// A request for a pre-vote.
+pub(super) enum MessageKind {
     PreVote,
-    /// A request for a vote.
     Vote,
-    /// A request for a vote in a transfer.
+    /// A vote request that is part of a leadership transfer.
     TransferVote,
-    /// A pre-vote, or its refusal.
-    PreVoteAnswer,
-    /// A vote, or its refusal.
-    VoteAnswer,
-    /// Entries, or a probe.
+    PreVoteResponse,
+    VoteResponse,
+    /// An append, or a probe without entries.
     Append,
-    /// Entries match and are durable.
+    /// A successful append response.
     Matched,
-    /// Entries do not fit.
+    /// An append response that reports a log mismatch.
     Conflict,
-    /// The term of the sender is over.
+    /// An append response that reports a higher term.
     StaleTerm,
-    /// The leader lives.
     Heartbeat,
-    /// So does the follower.
-    HeartbeatAnswer,
-    /// News of a commit.
+    HeartbeatResponse,
     Commit,
-    /// A read that is forwarded.
     ReadRequest,
-    /// Where it may be served.
-    ReadAnswer,
-    /// Commands that are forwarded.
+    ReadResponse,
     WriteRequest,
-    /// Whether they were appended.
-    WriteAnswer,
-    /// A change of the membership that is forwarded.
+    WriteResponse,
     ChangeRequest,
-    /// Whether it was begun.
-    ChangeAnswer,
-    /// The receiver is to campaign.
+    ChangeResponse,
     TimeoutNow,
-    /// It cannot.
+    /// The rejection of a `TimeoutNow`.
     Declined,
-    /// A transfer that is asked for through another node.
     TransferRequest,
-    /// What the leader says to that.
-    TransferAnswer,
-    /// The receiver is no member.
+    TransferResponse,
+    /// Tells the receiver that it is no longer a member.
     Removed,
-    /// The receiver is asked who it is.
     IdentityRequest,
-    /// Who the sender is.
-    IdentityAnswer,
-    /// A node rests, or rests no more.
-    Rest,
-    /// A host lives.
-    Beat,
-    /// A snapshot with its bytes.
+    IdentityResponse,
+    /// A request to quiesce, its acknowledgement, or a wake-up.
+    Quiesce,
+    /// A host heartbeat.
+    HostHeartbeat,
+    /// A snapshot with its data.
     Snapshot,
-    /// What became of it.
-    SnapshotAnswer,
+    SnapshotResponse,
 }
 
-/// How many kinds there are.
-const KINDS: usize = Kind::SnapshotAnswer as usize + 1;
+const KINDS: usize = MessageKind::SnapshotResponse as usize + 1;
 
-impl Kind {
+impl MessageKind {
     pub(super) fn of(what: &What) -> Self {
         match what {
             What::Message(message) => Self::of_message(message),
             What::Snapshot { .. } => Self::Snapshot,
-            What::SnapshotAnswer { .. } => Self::SnapshotAnswer,
+            What::SnapshotAnswer { .. } => Self::SnapshotResponse,
         }
     }
 
@@ -91,179 +71,181 @@ impl Kind {
             Body::VoteRequest { kind: VoteKind::Pre, .. } => Self::PreVote,
             Body::VoteRequest { kind: VoteKind::Normal, .. } => Self::Vote,
             Body::VoteRequest { kind: VoteKind::Transfer, .. } => Self::TransferVote,
-            Body::VoteResponse { kind: VoteKind::Pre, .. } => Self::PreVoteAnswer,
-            Body::VoteResponse { kind: VoteKind::Normal | VoteKind::Transfer, .. } => Self::VoteAnswer,
+            Body::VoteResponse { kind: VoteKind::Pre, .. } => Self::PreVoteResponse,
+            Body::VoteResponse { kind: VoteKind::Normal | VoteKind::Transfer, .. } => Self::VoteResponse,
             Body::Append { .. } => Self::Append,
             Body::AppendResponse { result: AppendResult::Matched { .. } } => Self::Matched,
             Body::AppendResponse { result: AppendResult::Conflict { .. } } => Self::Conflict,
             Body::AppendResponse { result: AppendResult::StaleTerm } => Self::StaleTerm,
             Body::Heartbeat { .. } => Self::Heartbeat,
-            Body::HeartbeatResponse { .. } => Self::HeartbeatAnswer,
+            Body::HeartbeatResponse { .. } => Self::HeartbeatResponse,
             Body::Commit { .. } => Self::Commit,
             Body::ReadRequest { .. } => Self::ReadRequest,
-            Body::ReadResponse { .. } => Self::ReadAnswer,
+            Body::ReadResponse { .. } => Self::ReadResponse,
             Body::WriteRequest { .. } => Self::WriteRequest,
-            Body::WriteResponse { .. } => Self::WriteAnswer,
+            Body::WriteResponse { .. } => Self::WriteResponse,
             Body::ChangeRequest { .. } => Self::ChangeRequest,
-            Body::ChangeResponse { .. } => Self::ChangeAnswer,
+            Body::ChangeResponse { .. } => Self::ChangeResponse,
             Body::TimeoutNow => Self::TimeoutNow,
             Body::TimeoutNowDeclined => Self::Declined,
             Body::TransferRequest { .. } => Self::TransferRequest,
-            Body::TransferResponse { .. } => Self::TransferAnswer,
+            Body::TransferResponse { .. } => Self::TransferResponse,
             Body::Removed { .. } => Self::Removed,
             Body::IdentityRequest { .. } => Self::IdentityRequest,
-            Body::IdentityResponse { .. } => Self::IdentityAnswer,
-            Body::Rest(Rest::Beat { .. }) => Self::Beat,
-            Body::Rest(_) => Self::Rest,
-            body => panic!("the simulation does not know {body:?}"),
+            Body::IdentityResponse { .. } => Self::IdentityResponse,
+            Body::Rest(Rest::Beat { .. }) => Self::HostHeartbeat,
+            Body::Rest(_) => Self::Quiesce,
+            body => panic!("the simulator does not support {body:?}"),
         }
     }
 
-    /// What its arrival counts as.
+    /// The coverage count for delivering this kind.
     pub(super) fn count(self) -> Count {
         match self {
             Self::PreVote => Count::PreVotes,
             Self::Vote => Count::Votes,
             Self::TransferVote => Count::TransferVotes,
-            Self::PreVoteAnswer => Count::PreVoteAnswers,
-            Self::VoteAnswer => Count::VoteAnswers,
+            Self::PreVoteResponse => Count::PreVoteAnswers,
+            Self::VoteResponse => Count::VoteAnswers,
             Self::Append => Count::Appends,
             Self::Matched => Count::Acknowledgements,
             Self::Conflict => Count::Conflicts,
             Self::StaleTerm => Count::StaleTerms,
             Self::Heartbeat => Count::Heartbeats,
-            Self::HeartbeatAnswer => Count::HeartbeatAnswers,
+            Self::HeartbeatResponse => Count::HeartbeatAnswers,
             Self::Commit => Count::CommitMessages,
             Self::ReadRequest => Count::ReadRequests,
-            Self::ReadAnswer => Count::ReadAnswers,
+            Self::ReadResponse => Count::ReadAnswers,
             Self::WriteRequest => Count::WriteRequests,
-            Self::WriteAnswer => Count::WriteAnswers,
+            Self::WriteResponse => Count::WriteAnswers,
             Self::ChangeRequest => Count::ChangeRequests,
-            Self::ChangeAnswer => Count::ChangeAnswers,
+            Self::ChangeResponse => Count::ChangeAnswers,
             Self::TimeoutNow => Count::TimeoutNows,
-            // What makes a target that has everything decline is too rare to count on.
+            // An up-to-date target declines too rarely to have a count of its own.
             Self::Declined => Count::TimeoutNows,
             Self::TransferRequest => Count::TransferRequests,
-            Self::TransferAnswer => Count::TransferAnswers,
+            Self::TransferResponse => Count::TransferAnswers,
             Self::Removed => Count::RemovedTold,
             Self::IdentityRequest => Count::IdentityRequests,
-            Self::IdentityAnswer => Count::IdentityAnswers,
-            Self::Rest => Count::Rests,
-            Self::Beat => Count::Beats,
+            Self::IdentityResponse => Count::IdentityAnswers,
+            Self::Quiesce => Count::Rests,
+            Self::HostHeartbeat => Count::Beats,
             Self::Snapshot => Count::SnapshotStreams,
-            Self::SnapshotAnswer => Count::SnapshotAnswers,
+            Self::SnapshotResponse => Count::SnapshotAnswers,
         }
     }
 }
 
-/// Names a letter under way: on which link, of which kind, and how many older ones of that kind are under way there.
+/// Identifies a message in flight by its link, its kind, and its position among the messages of that link and kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Name {
-    /// Who sent it.
+pub(super) struct MessageRef {
     pub(super) from: u64,
-    /// Who is to get it.
     pub(super) to: u64,
-    /// What it is.
-    pub(super) kind: Kind,
-    /// How many older ones there are.
-    pub(super) place: usize,
+    pub(super) kind: MessageKind,
+    /// The number of older messages in flight with the same link and kind.
+    pub(super) position: usize,
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for MessageRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} n{} -> n{}", self.kind, self.from, self.to)?;
-        if self.place > 0 { write!(f, " past {} older ones", self.place) } else { Ok(()) }
+        if self.position > 0 { write!(f, " past {} older ones", self.position) } else { Ok(()) }
     }
 }
 
-/// A letter under way.
+/// A message in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Flying {
+pub(super) struct Envelope {
     pub(super) id: u64,
     pub(super) sent_us: u64,
     pub(super) what: What,
 }
 
-/// A letter that was sent and whose fate is to be decided.
+/// A message that was just sent, whose delivery or loss the planner has yet to schedule.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     pub(super) from: u64,
     pub(super) to: u64,
-    pub(super) kind: Kind,
+    pub(super) kind: MessageKind,
     pub(super) id: u64,
-    /// It tells a sender what its own driver has found out, so it always arrives.
-    pub(super) is_certain: bool,
+    /// Set for a failure that the sender's own driver reports, which cannot be lost.
+    pub(super) is_reliable: bool,
 }
 
-/// Everything that is under way.
+/// All messages in flight.
 #[derive(Debug)]
-pub(super) struct Letters {
-    queues: Vec<VecDeque<Flying>>,
+pub(super) struct Messages {
+    queues: Vec<VecDeque<Envelope>>,
     last_id: u64,
-    /// Sent since this was last looked at.
+    /// The messages sent since the planner last drained this list.
     pub(super) sent: Vec<Sent>,
 }
 
-impl Letters {
+impl Messages {
     pub(super) fn new() -> Self {
         let queues = (0..IDS * IDS * KINDS).map(|_| VecDeque::new()).collect();
         Self { queues, last_id: 0, sent: Vec::new() }
     }
 
-    fn queue(&mut self, from: u64, to: u64, kind: Kind) -> &mut VecDeque<Flying> {
-        let place = (from as usize * IDS + to as usize) * KINDS + kind as usize;
-        &mut self.queues[place]
+    fn queue(&mut self, from: u64, to: u64, kind: MessageKind) -> &mut VecDeque<Envelope> {
+        let position = (from as usize * IDS + to as usize) * KINDS + kind as usize;
+        &mut self.queues[position]
     }
 
     pub(super) fn push(&mut self, from: u64, to: u64, what: What, now_us: u64) {
         self.last_id += 1;
-        let (id, kind) = (self.last_id, Kind::of(&what));
-        let is_certain = matches!(what, What::SnapshotAnswer { response: None, .. });
-        self.queue(from, to, kind).push_back(Flying { id, sent_us: now_us, what });
-        self.sent.push(Sent { from, to, kind, id, is_certain });
+        let (id, kind) = (self.last_id, MessageKind::of(&what));
+        let is_reliable = matches!(what, What::SnapshotAnswer { response: None, .. });
+        self.queue(from, to, kind).push_back(Envelope { id, sent_us: now_us, what });
+        self.sent.push(Sent { from, to, kind, id, is_reliable });
     }
 
-    pub(super) fn name_of(&mut self, sent: Sent) -> Option<Name> {
+    pub(super) fn locate(&mut self, sent: Sent) -> Option<MessageRef> {
         let Sent { from, to, kind, id, .. } = sent;
-        let place = self.queue(from, to, kind).iter().position(|flying| flying.id == id)?;
-        Some(Name { from, to, kind, place })
+        let position = self.queue(from, to, kind).iter().position(|envelope| envelope.id == id)?;
+        Some(MessageRef { from, to, kind, position })
     }
 
-    pub(super) fn take(&mut self, name: Name) -> Option<Flying> {
-        self.queue(name.from, name.to, name.kind).remove(name.place)
+    pub(super) fn take(&mut self, target: MessageRef) -> Option<Envelope> {
+        self.queue(target.from, target.to, target.kind).remove(target.position)
     }
 
-    pub(super) fn copy(&mut self, name: Name) -> Option<Flying> {
-        self.queue(name.from, name.to, name.kind).get(name.place).cloned()
+    pub(super) fn copy(&mut self, target: MessageRef) -> Option<Envelope> {
+        self.queue(target.from, target.to, target.kind).get(target.position).cloned()
     }
 
-    /// Takes out the snapshots from `from` that fit.
-    pub(super) fn take_snapshots(&mut self, from: u64, fits: impl Fn(&What) -> bool) -> Vec<(u64, Flying)> {
+    /// Removes the snapshots sent by `from` that satisfy `matches`, and returns them with their recipients.
+    pub(super) fn take_snapshots(
+        &mut self,
+        from: u64,
+        matches: impl Fn(&What) -> bool,
+    ) -> Vec<(u64, Envelope)> {
         let mut taken = Vec::new();
         for to in 1..IDS as u64 {
-            let queue = self.queue(from, to, Kind::Snapshot);
-            while let Some(place) = queue.iter().position(|flying| fits(&flying.what)) {
-                taken.extend(queue.remove(place).map(|flying| (to, flying)));
+            let queue = self.queue(from, to, MessageKind::Snapshot);
+            while let Some(position) = queue.iter().position(|envelope| matches(&envelope.what)) {
+                taken.extend(queue.remove(position).map(|envelope| (to, envelope)));
             }
         }
         taken
     }
 
-    /// Whether anything of this kind is under way.
-    pub(super) fn has(&self, kind: Kind) -> bool {
+    /// Whether a message of this kind is in flight.
+    pub(super) fn has(&self, kind: MessageKind) -> bool {
         self.queues.iter().skip(kind as usize).step_by(KINDS).any(|queue| !queue.is_empty())
     }
 
-    /// All that is under way, as if it had just been sent.
+    /// Marks every message in flight as just sent, so that a new planner schedules it.
     pub(super) fn resend(&mut self) {
         self.sent.clear();
         for from in 1..IDS as u64 {
             for to in 1..IDS as u64 {
-                let place = (from as usize * IDS + to as usize) * KINDS;
-                for queue in &self.queues[place..place + KINDS] {
-                    self.sent.extend(queue.iter().map(|flying| {
-                        let is_certain = matches!(flying.what, What::SnapshotAnswer { response: None, .. });
-                        Sent { from, to, kind: Kind::of(&flying.what), id: flying.id, is_certain }
+                let position = (from as usize * IDS + to as usize) * KINDS;
+                for queue in &self.queues[position..position + KINDS] {
+                    self.sent.extend(queue.iter().map(|envelope| {
+                        let is_reliable =
+                            matches!(envelope.what, What::SnapshotAnswer { response: None, .. });
+                        Sent { from, to, kind: MessageKind::of(&envelope.what), id: envelope.id, is_reliable }
                     }));
                 }
             }
@@ -271,44 +253,44 @@ impl Letters {
     }
 }
 
-/// Links that lose what is sent: bit `to` of number `from`.
+/// The links that drop messages. Bit `to` of element `from` stands for one link.
 #[derive(Debug)]
 pub(super) struct Links {
     cut: Vec<u32>,
-    /// Links that lose appends and nothing else.
-    cut_bulk: Vec<u32>,
+    /// The links that drop only appends.
+    cut_appends: Vec<u32>,
 }
 
 impl Links {
     pub(super) fn new(nodes: usize) -> Self {
-        Self { cut: vec![0; nodes + 1], cut_bulk: vec![0; nodes + 1] }
+        Self { cut: vec![0; nodes + 1], cut_appends: vec![0; nodes + 1] }
     }
 
     pub(super) fn cut(&mut self, from: u64, to: u64) {
         self.cut[from as usize] |= 1 << to;
     }
 
-    pub(super) fn cut_bulk(&mut self, from: u64, to: u64) {
-        self.cut_bulk[from as usize] |= 1 << to;
+    pub(super) fn cut_appends(&mut self, from: u64, to: u64) {
+        self.cut_appends[from as usize] |= 1 << to;
     }
 
-    pub(super) fn mend(&mut self, from: u64, to: u64) {
+    pub(super) fn heal(&mut self, from: u64, to: u64) {
         self.cut[from as usize] &= !(1 << to);
-        self.cut_bulk[from as usize] &= !(1 << to);
+        self.cut_appends[from as usize] &= !(1 << to);
     }
 
-    /// All links are whole, but those of node 1 if it `stays_cut`.
-    pub(super) fn mend_all(&mut self, stays_cut: bool) {
+    /// Heals all links. With `stays_cut`, a sabotage, node 1 is isolated instead.
+    pub(super) fn heal_all(&mut self, stays_cut: bool) {
         self.cut.fill(0);
-        self.cut_bulk.fill(0);
+        self.cut_appends.fill(0);
         if stays_cut {
             self.cut[1] = !0;
             self.cut.iter_mut().for_each(|cut| *cut |= 1 << 1);
         }
     }
 
-    pub(super) fn loses(&self, from: u64, to: u64, kind: Kind) -> bool {
-        let bulk = if kind == Kind::Append { self.cut_bulk[from as usize] } else { 0 };
+    pub(super) fn loses(&self, from: u64, to: u64, kind: MessageKind) -> bool {
+        let bulk = if kind == MessageKind::Append { self.cut_appends[from as usize] } else { 0 };
         (self.cut[from as usize] | bulk) >> to & 1 == 1
     }
 }

@@ -1,16 +1,16 @@
-//! Leaves out of a list of events whatever a violation does not need (delta debugging).
+//! Shrinks a failing list of events by delta debugging.
 
 use std::time::{Duration, Instant};
 
-use super::event::{Event, Happening};
+use super::event::{Event, EventKind};
 use super::run::{Run, Violation, replay};
 
-/// How much may be spent on finding a shorter list.
+/// The budget for shrinking.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// So many replays.
+    /// The maximum number of replays.
     pub replays_max: usize,
-    /// So long.
+    /// The maximum real time.
     pub time_max: Duration,
 }
 
@@ -20,26 +20,27 @@ impl Default for Effort {
     }
 }
 
-/// The shortest list that was found.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Minimised {
-    /// The last replay, with what was seen in it.
+    /// A traced replay of the shortest list that was found.
     pub run: Run,
-    /// How many events there were at first.
+    /// The number of events before shrinking.
     pub events_before: usize,
-    /// How many lists were tried.
+    /// The number of lists that were tried.
     pub replays: usize,
 }
 
-/// Finds a short list of events that leads to the violation of `run`, at the same check.
+/// Finds a short list of events that fails the same check as `run`.
 ///
 /// # Panics
 ///
-/// When `run` has no violation, or when its events do not lead to it again: then the simulation does not repeat itself.
+/// If `run` has no violation, or if replaying its events does not reproduce it, which means that the simulator is not
+/// deterministic.
 pub fn minimise(run: &Run, effort: Effort) -> Minimised {
-    let violation = run.violation.clone().expect("only a violation is minimised");
+    let violation = run.violation.clone().expect("the run has a violation");
     let mut search = Search {
-        of: run,
+        original: run,
         violation,
         events: run.events.clone(),
         replays: 0,
@@ -47,17 +48,17 @@ pub fn minimise(run: &Run, effort: Effort) -> Minimised {
         end: Instant::now() + effort.time_max,
     };
     let repeats = search.take_if_it_fails(run.events.clone());
-    assert!(repeats, "the events of seed {} do not lead to the violation again", run.seed);
-    search.gather_nothing();
-    search.leave_out_kinds();
-    search.leave_out_chunks();
+    assert!(repeats, "replaying seed {} does not reproduce the violation", run.seed);
+    search.disable_batching();
+    search.drop_kinds();
+    search.drop_chunks();
     let Search { events, violation, replays, .. } = search;
     let run = replay(run.seed, run.sabotage, &events, violation.in_calm, true);
-    Minimised { run, events_before: search.of.events.len(), replays }
+    Minimised { run, events_before: search.original.events.len(), replays }
 }
 
 struct Search<'a> {
-    of: &'a Run,
+    original: &'a Run,
     violation: Violation,
     /// The shortest list so far.
     events: Vec<Event>,
@@ -67,14 +68,14 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn is_over(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.replays_max <= self.replays || self.end <= Instant::now()
     }
 
-    /// Whether `events` lead to the violation too. Then they, as far as they are needed for it, are the shortest list.
+    /// Replays `events`. If they reproduce the violation, keeps those up to the violation as the new shortest list.
     fn take_if_it_fails(&mut self, events: Vec<Event>) -> bool {
         self.replays += 1;
-        let run = replay(self.of.seed, self.of.sabotage, &events, self.violation.in_calm, false);
+        let run = replay(self.original.seed, self.original.sabotage, &events, self.violation.in_calm, false);
         let fails = run.violation.is_some_and(|violation| {
             violation.place == self.violation.place && violation.in_calm <= self.violation.in_calm
         });
@@ -84,74 +85,75 @@ impl Search<'_> {
         fails
     }
 
-    fn try_without(&mut self, is_left_out: impl Fn(usize, &Event) -> bool) -> bool {
+    fn try_without(&mut self, is_dropped: impl Fn(usize, &Event) -> bool) -> bool {
         let kept: Vec<Event> = self
             .events
             .iter()
             .enumerate()
-            .filter(|(place, event)| !is_left_out(*place, event))
+            .filter(|(position, event)| !is_dropped(*position, event))
             .map(|(_, event)| *event)
             .collect();
-        kept.len() < self.events.len() && !self.is_over() && self.take_if_it_fails(kept)
+        kept.len() < self.events.len() && !self.is_exhausted() && self.take_if_it_fails(kept)
     }
 
-    /// Everything of one kind at once, and everything of one node: most lists need few of them.
-    fn leave_out_kinds(&mut self) {
-        let kinds: [fn(&Happening) -> bool; 9] = [
-            |what| matches!(what, Happening::Read { .. }),
-            |what| matches!(what, Happening::Transfer { .. } | Happening::Campaign { .. }),
-            |what| matches!(what, Happening::Change { .. }),
-            |what| {
+    /// Tries to drop all events of one kind, and all events of one node. Most violations need only a few kinds and
+    /// nodes.
+    fn drop_kinds(&mut self) {
+        let kinds: [fn(&EventKind) -> bool; 9] = [
+            |kind| matches!(kind, EventKind::Read { .. }),
+            |kind| matches!(kind, EventKind::Transfer { .. } | EventKind::Campaign { .. }),
+            |kind| matches!(kind, EventKind::Change { .. }),
+            |kind| {
                 matches!(
-                    what,
-                    Happening::SetClock { .. } | Happening::Suspend { .. } | Happening::Unreachable { .. }
+                    kind,
+                    EventKind::SetClock { .. } | EventKind::Suspend { .. } | EventKind::Unreachable { .. }
                 )
             },
-            |what| {
+            |kind| {
                 matches!(
-                    what,
-                    Happening::BuildSnapshot { .. }
-                        | Happening::FinishBuilding { .. }
-                        | Happening::DamageSnapshot { .. }
-                        | Happening::PurgeLog { .. }
+                    kind,
+                    EventKind::BuildSnapshot { .. }
+                        | EventKind::FinishBuilding { .. }
+                        | EventKind::CorruptSnapshot { .. }
+                        | EventKind::PurgeLog { .. }
                 )
             },
-            |what| {
+            |kind| {
                 matches!(
-                    what,
-                    Happening::Cut { .. }
-                        | Happening::CutBulk { .. }
-                        | Happening::Mend { .. }
-                        | Happening::MendAll
+                    kind,
+                    EventKind::Cut { .. }
+                        | EventKind::CutAppends { .. }
+                        | EventKind::Heal { .. }
+                        | EventKind::HealAll
                 )
             },
-            |what| {
+            |kind| {
                 matches!(
-                    what,
-                    Happening::Crash { .. } | Happening::FailDisk { .. } | Happening::Restart { .. }
+                    kind,
+                    EventKind::Crash { .. } | EventKind::FailDisk { .. } | EventKind::Restart { .. }
                 )
             },
-            |what| matches!(what, Happening::Lose { .. }),
-            |what| matches!(what, Happening::Write { .. }),
+            |kind| matches!(kind, EventKind::Lose { .. }),
+            |kind| matches!(kind, EventKind::Write { .. }),
         ];
         for is_of_kind in kinds {
-            self.try_without(|_, event| is_of_kind(&event.what));
+            self.try_without(|_, event| is_of_kind(&event.kind));
         }
         for node in 1..9 {
-            self.try_without(|_, event| event.what.concerns(node));
+            self.try_without(|_, event| event.kind.concerns(node));
         }
     }
 
-    /// Parts of the list, smaller and smaller ones, until no single event can be left out.
-    fn leave_out_chunks(&mut self) {
+    /// Tries to drop ever smaller chunks, until no single event can be dropped.
+    fn drop_chunks(&mut self) {
         let mut chunk = self.events.len().div_ceil(2);
-        while 0 < chunk && !self.is_over() {
+        while 0 < chunk && !self.is_exhausted() {
             let mut has_helped = false;
-            // From the end: what is late depends on what is early, not the other way round.
+            // Start at the end, because later events depend on earlier ones.
             let mut end = self.events.len();
-            while 0 < end && !self.is_over() {
+            while 0 < end && !self.is_exhausted() {
                 let start = end.saturating_sub(chunk);
-                has_helped |= self.try_without(|place, _| start <= place && place < end);
+                has_helped |= self.try_without(|position, _| start <= position && position < end);
                 end = start.min(self.events.len());
             }
             if chunk == 1 && !has_helped {
@@ -164,11 +166,11 @@ impl Search<'_> {
         }
     }
 
-    /// Effects are taken after every input, if that does not matter.
-    fn gather_nothing(&mut self) {
+    /// Tries to take effects after every input, which makes the list easier to read.
+    fn disable_batching(&mut self) {
         let mut events = self.events.clone();
-        events.iter_mut().for_each(|event| event.waits = false);
-        if events != self.events && !self.is_over() {
+        events.iter_mut().for_each(|event| event.defers_effects = false);
+        if events != self.events && !self.is_exhausted() {
             self.take_if_it_fails(events);
         }
     }

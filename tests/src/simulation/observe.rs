@@ -1,4 +1,4 @@
-//! Looks at what has changed in a world: tells clients what is committed, and counts.
+//! Observes the world after each step, to check newly committed entries and to count coverage.
 
 use openconsensus::{Counters, Index, LogId, Membership, Payload, RoleName, Term};
 
@@ -7,8 +7,8 @@ use super::world::World;
 use crate::engines::Test;
 
 impl World {
-    /// Looks at what the latest step of node `id` has changed.
-    pub(super) fn look(&mut self, id: u64) {
+    /// Records what the latest step of node `id` has changed.
+    pub(super) fn observe(&mut self, id: u64) {
         if let Some(engine) = &self.nodes[&id].engine
             && engine.role() == RoleName::Leader
         {
@@ -22,22 +22,22 @@ impl World {
             self.coverage.add_many(Count::LeaversLead, u64::from(is_leaving));
         }
         if let Some(engine) = &self.nodes[&id].engine {
-            let believes =
+            let was_notified =
                 engine.standing() == openconsensus::Standing::Removed && engine.membership().is_member(id);
-            self.coverage.add_many(Count::RemovedByWord, u64::from(believes));
+            self.coverage.add_many(Count::RemovedByWord, u64::from(was_notified));
         }
         let committed = self.oracle.committed();
         for index in self.seen_committed + 1..=committed {
-            self.look_at_entry(index);
+            self.observe_commit(index);
         }
         self.seen_committed = committed;
     }
 
-    fn look_at_entry(&mut self, index: Index) {
-        let id = self.oracle.committed_at(index).expect("what is committed is known");
-        let payload = self.oracle.payload_of(id).expect("what is committed has stood in a log");
+    fn observe_commit(&mut self, index: Index) {
+        let id = self.oracle.committed_at(index).expect("the oracle knows every committed index");
+        let payload = self.oracle.payload_of(id).expect("the oracle knows every committed entry");
         self.coverage.add(Count::EntriesCommitted);
-        self.answers.on_committed(id, payload);
+        self.clients.on_committed(id, payload);
         match payload {
             Payload::Blank => {}
             Payload::Command(_) | Payload::InSession(_) => self.coverage.add(Count::CommandsCommitted),
@@ -49,26 +49,26 @@ impl World {
         self.mix(id.term << 32 | id.index);
     }
 
-    /// Somebody asks for votes in `term`.
+    /// Records a vote request, to count split votes.
     pub(super) fn saw_candidate(&mut self, term: Term, id: u64) {
         let (latest, candidate) = self.seen_candidate;
         if latest == term && candidate != id && candidate != 0 {
             self.coverage.add(Count::SplitVotes);
-            // Once for a term.
+            // Count each term only once.
             self.seen_candidate.1 = 0;
         } else if latest < term {
             self.seen_candidate = (term, id);
         }
     }
 
-    /// The counters of the engines that still run.
+    /// Adds the counters of the running engines to the coverage.
     pub(super) fn count_engines(&mut self) {
         for engine in self.nodes.values().filter_map(|node| node.engine.as_ref()) {
             self.coverage.add_counters(engine.counters());
         }
     }
 
-    /// Where all logs end and what is committed, for messages of failures.
+    /// Describes every node, for failure messages.
     pub(super) fn describe(&self) -> String {
         let lines = self.nodes.values().map(|node| match &node.engine {
             None => format!("node {}: down, disk {:?} to {}\n", node.id, node.disk.hard_state, node.disk.last()),
@@ -139,9 +139,9 @@ impl Coverage {
     }
 }
 
-/// Where a node stands, for the oracle of liveness.
+/// The state of a node that the convergence check compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct NodeStatus {
     pub(super) leader: Option<u64>,
     pub(super) term: Term,
     pub(super) last: LogId,

@@ -1,84 +1,84 @@
-//! What a seed decides before anything happens: how many nodes, their configuration, and how bad the world is.
+//! The parameters that a seed fixes before a run starts: cluster size, configuration and fault rates.
 
 use fastrand::Rng;
 use openconsensus::{Config, Tuning};
 
-use super::priority::{PRIORITY_SEEDS, Sickness};
+use super::priority::{Defect, PRIORITY_SEEDS};
 
-/// How the cluster begins.
+/// How the cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Beginning {
-    /// Node 1 is told to begin it.
-    Founded,
-    /// The voters have the first membership from the beginning.
-    Placed,
-    /// The voters begin with a part of the state of another group, and with node 1 as their leader.
+pub(super) enum Bootstrap {
+    /// Node 1 is asked to initialize it.
+    Initialized,
+    /// The voters start with the first membership already in their logs.
+    Preloaded,
+    /// The group is split off from another one, with node 1 as its leader.
     SplitOff,
 }
 
-impl Beginning {
+impl Bootstrap {
     fn of(rng: &mut Rng, seed: u64) -> Self {
         match rng.u64(0..3) {
-            0 => Self::Founded,
-            // Not drawn, so that the plans of all other seeds stay what they were.
+            0 => Self::Initialized,
+            // Derived from the seed without a random draw, which would change the plans of all other seeds.
             _ if seed % 5 == 1 => Self::SplitOff,
-            _ => Self::Placed,
+            _ => Self::Preloaded,
         }
     }
 }
 
-/// The decisions.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) config: Config,
-    /// Nodes 1 to so many.
+    /// The nodes are `1..=nodes`.
     pub(super) nodes: u64,
-    /// Nodes 1 to so many vote at first.
+    /// The initial voters are `1..=voters`.
     pub(super) voters: u64,
-    pub(super) beginning: Beginning,
+    pub(super) bootstrap: Bootstrap,
     pub(super) keeps_commit_hint: bool,
-    /// Nodes come back without their folders, or with those of others.
+    /// Whether nodes restart with an empty store, or with another node's.
     pub(super) loses_stores: bool,
-    /// Events until everything heals.
+    /// The number of events in the fault phase.
     pub(super) events: usize,
-    /// The longest election timeout.
+    /// The maximum election timeout.
     pub(super) election_us: u64,
     pub(super) net: Net,
     pub(super) disk: Latency,
     pub(super) machine: Latency,
-    /// Of a hundred completions of writes so many speak for several.
+    /// The percentage of write completions that may cover several writes.
     pub(super) coalesce_percent: u64,
-    /// Of a hundred inputs so many wait for others before effects are taken.
-    pub(super) gather_percent: u64,
-    /// Of a hundred snapshots so many break off.
-    pub(super) break_percent: u64,
+    /// The percentage of inputs whose effects are deferred, to batch them with later inputs.
+    pub(super) batch_percent: u64,
+    /// The percentage of snapshot builds and installations that fail.
+    pub(super) snapshot_failure_percent: u64,
     pub(super) is_volatile: bool,
-    /// Commands have up to so many bytes.
+    /// The maximum size of a command.
     pub(super) command_bytes_max: u64,
-    /// Of a hundred nodes that have just been elected so many die at once.
-    pub(super) strike_percent: u64,
-    /// Of a hundred writes of several parts so many are torn by a crash.
+    /// The percentage of new leaders that are crashed or isolated right away.
+    pub(super) leader_fault_percent: u64,
+    /// The percentage of multi-part writes that a crash tears.
     pub(super) tear_percent: u64,
-    /// The mean time between faults, between requests of clients, and between administrative requests.
+    /// The mean time between faults. The next two fields are the same for client and operator requests.
     pub(super) fault_us: u64,
     pub(super) client_us: u64,
     pub(super) admin_us: u64,
-    /// Clocks go wrong by up to so much.
+    /// The maximum clock drift.
     pub(super) skew_ppm: u64,
-    /// Nodes are on hosts that watch each other, and may rest.
-    pub(super) may_rest: bool,
+    /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
+    pub(super) may_quiesce: bool,
     /// Election priorities by node id, or empty.
     pub(super) priorities: Vec<u32>,
-    pub(super) sickness: Option<Sickness>,
+    pub(super) defect: Option<Defect>,
 }
 
-/// How letters travel.
+/// The delays and fault rates of the network.
 #[derive(Clone, Debug)]
 pub(super) struct Net {
     pub(super) delay_us: u64,
     pub(super) loss_percent: u64,
-    pub(super) repeat_percent: u64,
+    pub(super) duplicate_percent: u64,
     pub(super) slow_percent: u64,
     pub(super) slow_us: u64,
 }
@@ -88,14 +88,14 @@ impl Net {
         Self {
             delay_us: one_of(rng, &[100, 500, 2_000, election_us / 20]),
             loss_percent: one_of(rng, &[0, 1, 5, 20]),
-            repeat_percent: one_of(rng, &[0, 2, 10]),
+            duplicate_percent: one_of(rng, &[0, 2, 10]),
             slow_percent: one_of(rng, &[0, 2, 15]),
             slow_us: one_of(rng, &[election_us / 4, election_us, 4 * election_us]),
         }
     }
 }
 
-/// How long something takes: mostly the first, sometimes the second.
+/// A latency distribution: up to `usual_us`, or in `slow_percent` of the cases up to `slow_us`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Latency {
     pub(super) usual_us: u64,
@@ -106,8 +106,8 @@ pub(super) struct Latency {
 impl Latency {
     pub(super) fn draw(&self, rng: &mut Rng) -> u64 {
         let is_slow = rng.u64(0..100) < self.slow_percent;
-        let most = if is_slow { self.slow_us } else { self.usual_us };
-        1 + rng.u64(0..most.max(1))
+        let max_us = if is_slow { self.slow_us } else { self.usual_us };
+        1 + rng.u64(0..max_us.max(1))
     }
 }
 
@@ -121,17 +121,17 @@ impl Plan {
         let mut rng = Rng::with_seed(seed);
         let rng = &mut rng;
         let mut config = config(rng);
-        // Of a generator of their own, so that leases leave everything else as it is.
-        let own = &mut Rng::with_seed(seed ^ 0x1EA5_E000);
+        // These come from a separate generator, so that they do not shift the other draws.
+        let extra_rng = &mut Rng::with_seed(seed ^ 0x1EA5_E000);
         config.lease_clock_drift_ppm_max =
-            one_of(own, &[None, None, None, Some(1_000), Some(50_000), Some(500_000)]);
-        config.snapshot_after_bytes = one_of(own, &[None, None, Some(1_000), Some(6_000)]);
-        config.tuning.snapshot_after_ms = one_of(own, &[None, None, Some(50), Some(1_000)]);
-        config.tuning.snapshot_jitter_percent = one_of(own, &[0, 10, 50]);
-        config.tuning.log_keep_bytes = one_of(own, &[u64::MAX, 0, 500]);
-        let is_steady = own.u64(0..4) == 0;
-        let is_about_leases = config.lease_clock_drift_ppm_max.is_some() && own.bool();
-        // Not drawn, so that the plans of all other seeds stay what they were.
+            one_of(extra_rng, &[None, None, None, Some(1_000), Some(50_000), Some(500_000)]);
+        config.snapshot_after_bytes = one_of(extra_rng, &[None, None, Some(1_000), Some(6_000)]);
+        config.tuning.snapshot_after_ms = one_of(extra_rng, &[None, None, Some(50), Some(1_000)]);
+        config.tuning.snapshot_jitter_percent = one_of(extra_rng, &[0, 10, 50]);
+        config.tuning.log_keep_bytes = one_of(extra_rng, &[u64::MAX, 0, 500]);
+        let is_steady = extra_rng.u64(0..4) == 0;
+        let tests_leases = config.lease_clock_drift_ppm_max.is_some() && extra_rng.bool();
+        // Derived from the seed without a random draw, which would change the plans of all other seeds.
         if seed % 4 == 3 {
             (config.uncommitted_bytes_max, config.command_bytes_max) = (2048, 2048);
         }
@@ -143,19 +143,19 @@ impl Plan {
             slow_us: one_of(rng, &[2_000, election_us / 3, 2 * election_us]),
             slow_percent: one_of(rng, &[0, 3, 20]),
         };
-        let skew_ppm = one_of(own, &[0, 1_000, 30_000, 150_000]);
+        let skew_ppm = one_of(extra_rng, &[0, 1_000, 30_000, 150_000]);
         let skew_ppm = match config.lease_clock_drift_ppm_max {
             None => skew_ppm,
             Some(_) if is_steady => 0,
-            // The fastest clock is then exactly so much faster than the slowest one.
+            // The fastest clock then exceeds the slowest by exactly the allowed drift.
             Some(drift) => drift * 1_000_000 / (2_000_000 + drift),
         };
-        let loses_stores = !is_about_leases && own.u64(0..5) < 2;
+        let loses_stores = !tests_leases && extra_rng.u64(0..5) < 2;
         let plan = Self {
             seed,
             nodes: (voters + rng.u64(0..=3)).clamp(2, 8),
             voters,
-            beginning: Beginning::of(rng, seed),
+            bootstrap: Bootstrap::of(rng, seed),
             loses_stores,
             keeps_commit_hint: rng.bool(),
             events: rng.usize(1_500..6_000),
@@ -164,37 +164,37 @@ impl Plan {
             disk: latency(rng),
             machine: latency(rng),
             coalesce_percent: one_of(rng, &[0, 30, 80]),
-            gather_percent: one_of(rng, &[0, 10, 50]),
-            break_percent: one_of(rng, &[0, 10, 40]),
+            batch_percent: one_of(rng, &[0, 10, 50]),
+            snapshot_failure_percent: one_of(rng, &[0, 10, 40]),
             is_volatile: rng.bool(),
             command_bytes_max: one_of(rng, &[8, 300, 1_500]),
-            strike_percent: one_of(rng, &[0, 0, 15, 50, 95]),
+            leader_fault_percent: one_of(rng, &[0, 0, 15, 50, 95]),
             tear_percent: one_of(rng, &[0, 2, 20]),
             fault_us: one_of(rng, &[election_us / 4, election_us, 5 * election_us]),
             client_us: one_of(rng, &[300, 2_000, 10_000]),
             admin_us: one_of(rng, &[election_us / 4, election_us, 4 * election_us]),
             skew_ppm,
-            // Not drawn either.
-            may_rest: seed % 4 == 1,
+            // Also derived without a random draw.
+            may_quiesce: seed % 4 == 1,
             priorities: Vec::new(),
-            sickness: None,
+            defect: None,
             config,
         };
-        match (is_about_leases, loses_stores) {
-            (true, _) => plan.about_leases(),
-            (false, true) => plan.about_stores(),
+        match (tests_leases, loses_stores) {
+            (true, _) => plan.for_leases(),
+            (false, true) => plan.for_store_losses(),
             (false, false) => plan,
         }
     }
 
-    /// A world in which little goes wrong by chance, so that leaders have leases when they are ambushed.
-    fn about_leases(self) -> Self {
+    /// Makes random faults rare, so that leaders hold a lease when a hidden election starts.
+    fn for_leases(self) -> Self {
         let latency = Latency { usual_us: 200, slow_us: 2_000, slow_percent: 1 };
         Self {
             net: Net { delay_us: 500, loss_percent: 0, slow_percent: 2, ..self.net },
             disk: latency,
             machine: latency,
-            strike_percent: 0,
+            leader_fault_percent: 0,
             tear_percent: 0,
             fault_us: 20 * self.election_us,
             client_us: self.election_us / 4,
@@ -203,16 +203,16 @@ impl Plan {
         }
     }
 
-    /// A cluster that can spare a voter, and that seldom changes: a node that was removed cannot come back, so they would soon run
-    /// out.
-    fn about_stores(self) -> Self {
+    /// Makes the cluster large enough to lose a voter. Membership changes are rare, because a removed node cannot
+    /// rejoin and the run would soon be out of nodes.
+    fn for_store_losses(self) -> Self {
         let voters = self.voters.clamp(3, 5);
         Self {
             voters,
             nodes: voters.max(self.nodes),
-            // Only a cluster that was begun by its nodes knows their stores.
-            beginning: Beginning::Founded,
-            strike_percent: 0,
+            // Only a cluster that was bootstrapped through `initialize` records the store ids of its members.
+            bootstrap: Bootstrap::Initialized,
+            leader_fault_percent: 0,
             fault_us: 5 * self.election_us,
             admin_us: 10 * self.election_us,
             ..self
@@ -236,7 +236,7 @@ fn config(rng: &mut Rng) -> Config {
         tuning: Tuning {
             heartbeat_interval_ms: Some(election_timeout_ms / rng.u64(3..7)),
             pre_vote,
-            // Without either of them a removed node can go on disturbing the others (thesis 4.2.3).
+            // With neither pre-vote nor check-quorum, a removed node can disrupt the cluster forever (thesis 4.2.3).
             check_quorum: !pre_vote || rng.u64(0..4) > 0,
             write_stall_timeout_ms: one_of(rng, &[10, 40, 5_000]),
             append_bytes_max: one_of(rng, &[1_024, 4_096, 1 << 20]),

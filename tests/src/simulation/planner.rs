@@ -7,15 +7,15 @@ use openconsensus::Term;
 
 use super::agenda::{Agenda, Due};
 use super::coverage::Count;
-use super::event::{Event, Happening};
-use super::hidden_election::Sluggish;
-use super::messages::{Kind, Sent};
-use super::plan::{Beginning, Plan};
+use super::event::{Event, EventKind};
+use super::hidden_election::SlowLinks;
+use super::messages::{MessageKind, Sent};
+use super::plan::{Bootstrap, Plan};
 use super::world::World;
 
-/// Work of a node that has been put on the list, so that it stands there once. A crash makes it void.
+/// Which work of a node is already on the agenda, so that it is scheduled only once. A crash resets it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Listed {
+struct Scheduled {
     timer_at: Option<u64>,
     disk: bool,
     machine: bool,
@@ -26,51 +26,50 @@ struct Listed {
     effects: bool,
 }
 
-/// How much clients ask for at present.
+/// The current client load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Spell {
+pub(super) enum Load {
     Quiet,
-    Usual,
+    Normal,
     Burst,
 }
 
-/// What is due, and the chance that decides it.
+/// Generates the events of one phase of a run.
 pub(super) struct Planner {
     pub(super) rng: Rng,
     pub(super) plan: Plan,
     agenda: Agenda,
-    listed: Vec<Listed>,
-    /// The node does nothing until then.
+    scheduled: Vec<Scheduled>,
+    /// The time until which each node is paused.
     pub(super) paused_until: Vec<u64>,
-    /// Its disk does nothing until then.
+    /// The time until which each node's disk is stalled.
     pub(super) stalled_until: Vec<u64>,
-    /// The node whose state machine does nothing any more.
+    /// The node whose state machine is stalled for good.
     pub(super) stalled_machine: Option<u64>,
-    /// What takes a long time to arrive.
-    pub(super) sluggish: Option<Sluggish>,
-    pub(super) spell: Spell,
-    /// Happen at once, one after the other.
-    pub(super) at_once: VecDeque<Happening>,
-    /// Nothing goes wrong any more.
+    pub(super) slow_links: Option<SlowLinks>,
+    pub(super) load: Load,
+    /// Events that happen now, in order, before anything on the agenda.
+    pub(super) immediate: VecDeque<EventKind>,
+    /// Set in the calm phase, which has no faults.
     pub(super) is_calm: bool,
     pub(super) now_us: u64,
-    /// The latest leader, with its term, as far as it was looked at here.
+    /// The latest leader that the planner has reacted to, with its term.
     seen_leader: Option<(Term, u64)>,
 }
 
 impl Planner {
-    /// Everything that may go wrong does.
-    pub(super) fn stormy(plan: &Plan, world: &mut World) -> Self {
+    /// The planner for the fault phase.
+    pub(super) fn fault_phase(plan: &Plan, world: &mut World) -> Self {
         let mut planner = Self::new(plan, false);
-        planner.follow(world);
-        if plan.beginning == Beginning::Founded {
-            planner.push(0, Due::Found);
+        planner.schedule_effects(world);
+        if plan.bootstrap == Bootstrap::Initialized {
+            planner.push(0, Due::Bootstrap);
         }
-        for due in [Due::Client, Due::Admin, Due::Fault, Due::Spell] {
+        for due in [Due::Client, Due::Admin, Due::Fault, Due::Load] {
             planner.push(1, due);
         }
         if plan.has_leases() {
-            planner.push(2 * plan.election_us, Due::Ambush);
+            planner.push(2 * plan.election_us, Due::HiddenElection);
         }
         if plan.loses_stores {
             planner.push(2 * plan.election_us, Due::StoreLoss);
@@ -79,30 +78,30 @@ impl Planner {
         planner
     }
 
-    /// Nothing goes wrong, and nobody asks for anything; everything that is under way arrives.
-    pub(super) fn calm(plan: &Plan, world: &mut World) -> Self {
+    /// The planner for the calm phase. It heals every fault, delivers every message, and generates no client load.
+    pub(super) fn calm_phase(plan: &Plan, world: &mut World) -> Self {
         let mut planner = Self::new(plan, true);
-        // A machine that is suspended would miss that it is to campaign again.
+        // Wait until all machines have resumed, because a suspended one would miss the events below.
         let resumed_us = (1..=plan.nodes).map(|id| world.suspended_until(id));
         planner.now_us = resumed_us.fold(world.now_us, u64::max);
         world.touched = u32::MAX;
-        world.letters.resend();
-        planner.follow(world);
-        planner.at_once.push_back(Happening::MendAll);
-        planner.push(1, Due::Found);
+        world.messages.resend();
+        planner.schedule_effects(world);
+        planner.immediate.push_back(EventKind::HealAll);
+        planner.push(1, Due::Bootstrap);
         planner.push(plan.election_us, Due::Replacement);
         for id in 1..=plan.nodes {
-            planner.at_once.push_back(Happening::SetClock {
+            planner.immediate.push_back(EventKind::SetClock {
                 node: id,
-                rate_ppm: super::clock::RIGHT_PPM,
+                rate_ppm: super::clock::EXACT_PPM,
                 jump_us: 0,
             });
-            planner.at_once.push_back(Happening::DamageSnapshot { node: id, is_damaged: false });
-            planner.at_once.push_back(Happening::Restart { node: id });
-            // What has failed again and again would wait for longer than calm lasts.
-            planner.at_once.push_back(Happening::BuildSnapshot { node: id });
-            planner.at_once.push_back(Happening::PauseElections { node: id, paused: false });
-            planner.at_once.push_back(Happening::PauseHeartbeats { node: id, paused: false });
+            planner.immediate.push_back(EventKind::CorruptSnapshot { node: id, is_corrupt: false });
+            planner.immediate.push_back(EventKind::Restart { node: id });
+            // After repeated failures, the backoff of automatic snapshots could outlast the calm phase.
+            planner.immediate.push_back(EventKind::BuildSnapshot { node: id });
+            planner.immediate.push_back(EventKind::PauseElections { node: id, paused: false });
+            planner.immediate.push_back(EventKind::PauseHeartbeats { node: id, paused: false });
         }
         planner
     }
@@ -113,24 +112,24 @@ impl Planner {
             rng: Rng::with_seed(plan.seed ^ if is_calm { 0x5EED_0002 } else { 0x5EED_0001 }),
             plan: plan.clone(),
             agenda: Agenda::new(ids),
-            listed: vec![Listed::default(); ids],
+            scheduled: vec![Scheduled::default(); ids],
             paused_until: vec![0; ids],
             stalled_until: vec![0; ids],
             stalled_machine: None,
-            sluggish: None,
-            spell: Spell::Usual,
-            at_once: VecDeque::new(),
+            slow_links: None,
+            load: Load::Normal,
+            immediate: VecDeque::new(),
             is_calm,
             now_us: 0,
             seen_leader: None,
         }
     }
 
-    /// The next event. There is always one: timers run for ever.
+    /// The next event. There always is one, because timers never stop.
     pub(super) fn next(&mut self, world: &mut World) -> Event {
         loop {
-            if let Some(what) = self.at_once.pop_front() {
-                return Event { at_us: world.now_us.max(self.now_us), what, waits: false };
+            if let Some(kind) = self.immediate.pop_front() {
+                return Event { at_us: world.now_us.max(self.now_us), kind, defers_effects: false };
             }
             let (at_us, due) = self.agenda.pop();
             let at_us = at_us.max(world.now_us);
@@ -140,118 +139,118 @@ impl Planner {
             }
             world.now_us = at_us;
             self.now_us = at_us;
-            if let Some(what) = self.happen(due, world) {
-                return self.event(at_us, what);
+            if let Some(kind) = self.resolve(due, world) {
+                return self.event(at_us, kind);
             }
         }
     }
 
-    fn event(&mut self, at_us: u64, what: Happening) -> Event {
-        let may_wait = match what {
-            Happening::Timeout { .. }
-            | Happening::Deliver { .. }
-            | Happening::FinishWrites { .. }
-            | Happening::Work { .. }
-            | Happening::FinishBuilding { .. }
-            | Happening::FinishInstalling { .. }
-            | Happening::FinishReading { .. }
-            | Happening::Write { .. }
-            | Happening::Read { .. }
-            | Happening::Change { .. }
-            | Happening::Transfer { .. }
-            | Happening::BuildSnapshot { .. }
-            | Happening::PurgeLog { .. }
-            | Happening::Campaign { .. }
-            | Happening::PauseElections { .. }
-            | Happening::PauseHeartbeats { .. }
-            | Happening::ForgetLeader { .. }
-            | Happening::Unreachable { .. } => !self.is_calm,
-            Happening::Lose { .. }
-            | Happening::FailDisk { .. }
-            | Happening::SendSnapshot { .. }
-            | Happening::DamageSnapshot { .. }
-            | Happening::TakeEffects { .. }
-            | Happening::Crash { .. }
-            | Happening::Restart { .. }
-            | Happening::Wipe { .. }
-            | Happening::CopyStore { .. }
-            | Happening::Cut { .. }
-            | Happening::CutBulk { .. }
-            | Happening::Mend { .. }
-            | Happening::MendAll
-            | Happening::SetClock { .. }
-            | Happening::Suspend { .. }
-            | Happening::Initialize { .. } => false,
+    fn event(&mut self, at_us: u64, kind: EventKind) -> Event {
+        let may_defer = match kind {
+            EventKind::Timeout { .. }
+            | EventKind::Deliver { .. }
+            | EventKind::FinishWrites { .. }
+            | EventKind::Work { .. }
+            | EventKind::FinishBuilding { .. }
+            | EventKind::FinishInstalling { .. }
+            | EventKind::FinishReading { .. }
+            | EventKind::Write { .. }
+            | EventKind::Read { .. }
+            | EventKind::Change { .. }
+            | EventKind::Transfer { .. }
+            | EventKind::BuildSnapshot { .. }
+            | EventKind::PurgeLog { .. }
+            | EventKind::Campaign { .. }
+            | EventKind::PauseElections { .. }
+            | EventKind::PauseHeartbeats { .. }
+            | EventKind::ForgetLeader { .. }
+            | EventKind::Unreachable { .. } => !self.is_calm,
+            EventKind::Lose { .. }
+            | EventKind::FailDisk { .. }
+            | EventKind::SendSnapshot { .. }
+            | EventKind::CorruptSnapshot { .. }
+            | EventKind::TakeEffects { .. }
+            | EventKind::Crash { .. }
+            | EventKind::Restart { .. }
+            | EventKind::Wipe { .. }
+            | EventKind::CopyStore { .. }
+            | EventKind::Cut { .. }
+            | EventKind::CutAppends { .. }
+            | EventKind::Heal { .. }
+            | EventKind::HealAll
+            | EventKind::SetClock { .. }
+            | EventKind::Suspend { .. }
+            | EventKind::Initialize { .. } => false,
         };
-        let waits = may_wait && self.percent(self.plan.gather_percent);
-        Event { at_us, what, waits }
+        let defers_effects = may_defer && self.percent(self.plan.batch_percent);
+        Event { at_us, kind, defers_effects }
     }
 
-    /// What a due thing comes to now; nothing if there is nothing to do any more.
-    fn happen(&mut self, due: Due, world: &mut World) -> Option<Happening> {
+    /// Turns a due item into an event, or into `None` if it has become obsolete.
+    fn resolve(&mut self, due: Due, world: &mut World) -> Option<EventKind> {
         match due {
-            Due::Letter(sent) => {
-                world.letters.name_of(sent).map(|letter| Happening::Deliver { letter, keep: false })
+            Due::Deliver(sent) => {
+                world.messages.locate(sent).map(|message| EventKind::Deliver { message, keep: false })
             }
             Due::FirstCopy(sent) => {
-                world.letters.name_of(sent).map(|letter| Happening::Deliver { letter, keep: true })
+                world.messages.locate(sent).map(|message| EventKind::Deliver { message, keep: true })
             }
-            Due::Loss(sent) => world.letters.name_of(sent).map(|letter| Happening::Lose { letter }),
+            Due::Loss(sent) => world.messages.locate(sent).map(|message| EventKind::Lose { message }),
             Due::Timer(node) => self.timer(node, world),
             Due::Disk(node) => self.disk(node, world),
             Due::Machine(node) if self.stalled_machine == Some(node) => None,
             Due::Machine(node) => {
-                self.listed[node as usize].machine = false;
+                self.scheduled[node as usize].machine = false;
                 let entries = if self.percent(70) { u64::MAX } else { self.rng.u64(1..5) };
-                Some(Happening::Work { node, entries: entries.min(1 << 20) })
+                Some(EventKind::Work { node, entries: entries.min(1 << 20) })
             }
             Due::Building(node) => {
-                self.listed[node as usize].building = false;
-                let succeeds = self.is_calm || !self.percent(self.plan.break_percent);
-                Some(Happening::FinishBuilding { node, succeeds })
+                self.scheduled[node as usize].building = false;
+                let succeeds = self.is_calm || !self.percent(self.plan.snapshot_failure_percent);
+                Some(EventKind::FinishBuilding { node, succeeds })
             }
             Due::Installing(node) => {
-                self.listed[node as usize].installing = false;
-                let succeeds = self.is_calm || !self.percent(self.plan.break_percent);
-                Some(Happening::FinishInstalling { node, succeeds })
+                self.scheduled[node as usize].installing = false;
+                let succeeds = self.is_calm || !self.percent(self.plan.snapshot_failure_percent);
+                Some(EventKind::FinishInstalling { node, succeeds })
             }
             Due::Reading(node) => {
-                self.listed[node as usize].reading = false;
-                Some(Happening::FinishReading { node })
+                self.scheduled[node as usize].reading = false;
+                Some(EventKind::FinishReading { node })
             }
             Due::Sending(node) => {
-                self.listed[node as usize].sending = false;
-                Some(Happening::SendSnapshot { node })
+                self.scheduled[node as usize].sending = false;
+                Some(EventKind::SendSnapshot { node })
             }
             Due::Effects(node) => {
-                self.listed[node as usize].effects = false;
-                world.sides[node as usize].has_effects.then_some(Happening::TakeEffects { node })
+                self.scheduled[node as usize].effects = false;
+                world.envs[node as usize].has_effects.then_some(EventKind::TakeEffects { node })
             }
-            Due::Restart(node) => (!world.is_alive(node)).then_some(Happening::Restart { node }),
-            Due::Strike(node) => self.strike(node, world),
-            Due::Mend(from, to) => {
-                world.links.loses(from, to, Kind::Append).then_some(Happening::Mend { from, to })
+            Due::Restart(node) => (!world.is_alive(node)).then_some(EventKind::Restart { node }),
+            Due::FailLeader(node) => self.fail_leader(node, world),
+            Due::Heal(from, to) => {
+                world.links.loses(from, to, MessageKind::Append).then_some(EventKind::Heal { from, to })
             }
-            Due::Planned(what) => Some(self.planned(what, world)),
-            Due::Ambush => self.ambush(world),
+            Due::Planned(kind) => Some(self.planned(kind, world)),
+            Due::HiddenElection => self.hidden_election(world),
             Due::StoreLoss => self.lose_store(world),
             Due::Replacement => self.replace_members(world),
-            // The nodes that are asked may not be there, or not hear of it.
-            Due::Found => (!world.is_founded()).then(|| {
-                self.push(2 * self.plan.election_us, Due::Found);
-                Happening::Initialize { node: 1, voters: (1..=self.plan.voters).collect() }
+            // Retry later, because the nodes may be down or unreachable.
+            Due::Bootstrap => (!world.is_bootstrapped()).then(|| {
+                self.push(2 * self.plan.election_us, Due::Bootstrap);
+                EventKind::Initialize { node: 1, voters: (1..=self.plan.voters).collect() }
             }),
             Due::Client => self.client(world),
             Due::Admin => self.admin(world),
             Due::Fault => self.fault(world),
-            Due::Spell => {
-                self.change_spell(world);
+            Due::Load => {
+                self.change_load(world);
                 None
             }
         }
     }
 
-    fn disk(&mut self, node: u64, world: &mut World) -> Option<Happening> {
+    fn disk(&mut self, node: u64, world: &mut World) -> Option<EventKind> {
         if let Some(tear) = self.tear(node, world) {
             return Some(tear);
         }
@@ -260,150 +259,153 @@ impl Planner {
             self.push(stalled_until - world.now_us, Due::Disk(node));
             return None;
         }
-        self.listed[node as usize].disk = false;
+        self.scheduled[node as usize].disk = false;
         let waiting = world.nodes[&node].writes.len().max(1);
         let several = self.percent(self.plan.coalesce_percent);
-        Some(Happening::FinishWrites { node, count: if several { self.rng.usize(1..=waiting) } else { 1 } })
+        Some(EventKind::FinishWrites { node, count: if several { self.rng.usize(1..=waiting) } else { 1 } })
     }
 
-    fn planned(&mut self, what: Happening, world: &World) -> Happening {
-        if let Happening::Suspend { node, for_us } = what {
+    fn planned(&mut self, kind: EventKind, world: &World) -> EventKind {
+        if let EventKind::Suspend { node, for_us } = kind {
             let until_us = &mut self.paused_until[node as usize];
             *until_us = (*until_us).max(world.now_us + for_us);
         }
-        what
+        kind
     }
 
-    fn timer(&mut self, node: u64, world: &mut World) -> Option<Happening> {
-        let listed = &mut self.listed[node as usize];
-        let is_latest = listed.timer_at.is_some_and(|at| at <= world.now_us);
+    fn timer(&mut self, node: u64, world: &mut World) -> Option<EventKind> {
+        let scheduled = &mut self.scheduled[node as usize];
+        let is_latest = scheduled.timer_at.is_some_and(|at| at <= world.now_us);
         if !is_latest {
             return None;
         }
-        listed.timer_at = None;
+        scheduled.timer_at = None;
         let is_due = world.deadline_of(node).is_some_and(|at| at <= world.now_us);
-        // The deadline may have moved: then this one is listed anew.
-        self.follow_timer(node, world);
-        is_due.then_some(Happening::Timeout { node })
+        // The deadline may have moved, in which case the timer is scheduled again.
+        self.schedule_timer(node, world);
+        is_due.then_some(EventKind::Timeout { node })
     }
 
-    fn change_spell(&mut self, world: &mut World) {
-        self.spell = match self.rng.u64(0..4) {
+    fn change_load(&mut self, world: &mut World) {
+        self.load = match self.rng.u64(0..4) {
             0 => {
                 world.coverage.add(Count::QuietSpells);
-                Spell::Quiet
+                Load::Quiet
             }
             1 => {
                 world.coverage.add(Count::Bursts);
-                Spell::Burst
+                Load::Burst
             }
-            _ => Spell::Usual,
+            _ => Load::Normal,
         };
-        let lasts = self.rng.u64(1..4 * self.plan.election_us);
-        self.push(lasts, Due::Spell);
+        let duration_us = self.rng.u64(1..4 * self.plan.election_us);
+        self.push(duration_us, Due::Load);
     }
 
-    // ---- what follows from an event
+    // ---- reacting to events
 
-    /// Puts on the list what the latest event has begun.
-    pub(super) fn follow(&mut self, world: &mut World) {
-        let mut sent = std::mem::take(&mut world.letters.sent);
-        for letter in sent.drain(..) {
-            self.follow_letter(letter);
-            if letter.kind == Kind::TransferRequest && !self.is_calm && !self.plan.priorities.is_empty() {
-                self.disturb_hand_over(letter, world);
+    /// Schedules the messages and the work that the latest event has started.
+    pub(super) fn schedule_effects(&mut self, world: &mut World) {
+        let mut sent = std::mem::take(&mut world.messages.sent);
+        for message in sent.drain(..) {
+            self.schedule_message(message);
+            if message.kind == MessageKind::TransferRequest
+                && !self.is_calm
+                && !self.plan.priorities.is_empty()
+            {
+                self.disrupt_transfer(message, world);
             }
         }
-        world.letters.sent = sent;
+        world.messages.sent = sent;
         if self.seen_leader != world.seen_leader {
             self.seen_leader = world.seen_leader;
-            self.follow_leader(world);
+            self.on_new_leader(world);
         }
         let touched = std::mem::take(&mut world.touched);
         for node in (1..=self.plan.nodes).filter(|node| touched >> node & 1 == 1) {
-            self.follow_node(node, world);
+            self.schedule_node_work(node, world);
         }
     }
 
-    /// Somebody was elected. The time until its first entry is committed is the one in which most can go wrong.
-    fn follow_leader(&mut self, world: &World) {
-        let strikes = !self.is_calm && self.percent(self.plan.strike_percent);
-        if let Some((_, leader)) = self.seen_leader.filter(|_| strikes) {
+    /// Reacts to a new leader. It is most vulnerable until its first entry commits, so faults aim at that window.
+    fn on_new_leader(&mut self, world: &World) {
+        let fails = !self.is_calm && self.percent(self.plan.leader_fault_percent);
+        if let Some((_, leader)) = self.seen_leader.filter(|_| fails) {
             let delay = 1 + self.rng.u64(0..4 * self.plan.net.delay_us + 1_000);
-            self.push(delay, Due::Strike(leader));
-            // Too early to be allowed.
+            self.push(delay, Due::FailLeader(leader));
+            // The leader must not start a membership change this early.
             let change = if self.percent(40) { self.change(leader, world) } else { None };
-            self.at_once.extend(change);
+            self.immediate.extend(change);
         }
     }
 
-    fn follow_letter(&mut self, sent: Sent) {
+    fn schedule_message(&mut self, sent: Sent) {
         if self.is_calm {
             let delay = self.rng.u64(20..300);
-            return self.push(delay, Due::Letter(sent));
+            return self.push(delay, Due::Deliver(sent));
         }
         let net = self.plan.net.clone();
-        let is_late = self.sluggish.as_ref().is_some_and(|links| links.are_taken_by(sent, self.now_us));
+        let is_late = self.slow_links.as_ref().is_some_and(|links| links.applies_to(sent, self.now_us));
         let delay = if is_late { self.late() } else { self.delay() };
-        if !sent.is_certain && self.percent(net.loss_percent) {
+        if !sent.is_reliable && self.percent(net.loss_percent) {
             return self.push(delay, Due::Loss(sent));
         }
-        let is_message = !matches!(sent.kind, Kind::Snapshot | Kind::SnapshotAnswer);
-        if is_message && self.percent(net.repeat_percent) {
+        let is_message = !matches!(sent.kind, MessageKind::Snapshot | MessageKind::SnapshotResponse);
+        if is_message && self.percent(net.duplicate_percent) {
             self.push(delay, Due::FirstCopy(sent));
             let delay = delay + self.delay();
-            return self.push(delay, Due::Letter(sent));
+            return self.push(delay, Due::Deliver(sent));
         }
-        self.push(delay, Due::Letter(sent));
+        self.push(delay, Due::Deliver(sent));
     }
 
     fn delay(&mut self) -> u64 {
         let Plan { net, .. } = &self.plan;
-        let most = if self.rng.u64(0..100) < net.slow_percent { net.slow_us } else { net.delay_us };
-        1 + self.rng.u64(0..most)
+        let max_us = if self.rng.u64(0..100) < net.slow_percent { net.slow_us } else { net.delay_us };
+        1 + self.rng.u64(0..max_us)
     }
 
-    fn follow_node(&mut self, id: u64, world: &World) {
-        let place = id as usize;
+    fn schedule_node_work(&mut self, id: u64, world: &World) {
+        let slot = id as usize;
         let node = &world.nodes[&id];
         if !node.is_alive() {
-            self.agenda.forget(id);
-            self.listed[place] = Listed::default();
-            self.stalled_until[place] = 0;
+            self.agenda.cancel(id);
+            self.scheduled[slot] = Scheduled::default();
+            self.stalled_until[slot] = 0;
             return;
         }
-        self.follow_timer(id, world);
-        let side = &world.sides[place];
+        self.schedule_timer(id, world);
+        let env = &world.envs[slot];
         let busy = [
             (!node.writes.is_empty(), Due::Disk(id)),
             (!node.to_do.is_empty() && node.installing.is_none(), Due::Machine(id)),
             (!node.to_build.is_empty(), Due::Building(id)),
             (node.installing.is_some(), Due::Installing(id)),
-            (!side.to_read.is_empty(), Due::Reading(id)),
-            (!side.to_send.is_empty(), Due::Sending(id)),
-            (side.has_effects, Due::Effects(id)),
+            (!env.to_read.is_empty(), Due::Reading(id)),
+            (!env.to_send.is_empty(), Due::Sending(id)),
+            (env.has_effects, Due::Effects(id)),
         ];
         for (_, due) in busy.into_iter().filter(|(is_busy, _)| *is_busy) {
-            let listed = self.listed_mut(due);
-            if !std::mem::replace(listed, true) {
+            let scheduled = self.scheduled_mut(due);
+            if !std::mem::replace(scheduled, true) {
                 let delay = self.latency(due);
                 self.push(delay, due);
             }
         }
     }
 
-    fn listed_mut(&mut self, due: Due) -> &mut bool {
-        let node = due.node().expect("only work of nodes is listed");
-        let listed = &mut self.listed[node as usize];
+    fn scheduled_mut(&mut self, due: Due) -> &mut bool {
+        let node = due.node().expect("only a node's own work is tracked");
+        let scheduled = &mut self.scheduled[node as usize];
         match due {
-            Due::Disk(_) => &mut listed.disk,
-            Due::Machine(_) => &mut listed.machine,
-            Due::Building(_) => &mut listed.building,
-            Due::Installing(_) => &mut listed.installing,
-            Due::Reading(_) => &mut listed.reading,
-            Due::Sending(_) => &mut listed.sending,
-            Due::Effects(_) => &mut listed.effects,
-            due => panic!("{due:?} is not listed"),
+            Due::Disk(_) => &mut scheduled.disk,
+            Due::Machine(_) => &mut scheduled.machine,
+            Due::Building(_) => &mut scheduled.building,
+            Due::Installing(_) => &mut scheduled.installing,
+            Due::Reading(_) => &mut scheduled.reading,
+            Due::Sending(_) => &mut scheduled.sending,
+            Due::Effects(_) => &mut scheduled.effects,
+            due => panic!("{due:?} is not tracked"),
         }
     }
 
@@ -418,21 +420,21 @@ impl Planner {
         }
     }
 
-    fn follow_timer(&mut self, node: u64, world: &World) {
+    fn schedule_timer(&mut self, node: u64, world: &World) {
         let Some(deadline) = world.deadline_of(node) else { return };
-        let listed = &mut self.listed[node as usize];
-        if listed.timer_at.is_none_or(|at| deadline < at) {
-            // A driver is never early, but it may be a little late.
+        let scheduled = &mut self.scheduled[node as usize];
+        if scheduled.timer_at.is_none_or(|at| deadline < at) {
+            // A driver's timer never fires early, but it may be slightly late.
             let late = if self.is_calm { 0 } else { self.rng.u64(0..200) };
             let at = deadline + late;
-            self.listed[node as usize].timer_at = Some(at);
+            self.scheduled[node as usize].timer_at = Some(at);
             self.push(at.saturating_sub(world.now_us), Due::Timer(node));
         }
     }
 
-    // ---- the list
+    // ---- helpers
 
-    /// Puts something on the list, to happen after `delay_us`.
+    /// Schedules `due` to happen after `delay_us`.
     pub(super) fn push(&mut self, delay_us: u64, due: Due) {
         self.agenda.push(self.now_us + delay_us, due);
     }

@@ -1,27 +1,27 @@
-//! Hosts that watch each other while their nodes rest.
+//! Simulated host heartbeats, and the oracle for quiescence.
 
 use openconsensus::RoleName;
 
 use super::coverage::Count;
-use super::event::Happening;
+use super::event::EventKind;
 use super::plan::Plan;
 use super::planner::Planner;
-use super::run::pass;
+use super::run::advance;
 use super::world::World;
 use crate::engines::What;
 
 impl World {
-    /// When the next timer of a living node, or of its host, runs out.
+    /// The next deadline of a running node or its host, in simulated time.
     pub(super) fn deadline_of(&self, id: u64) -> Option<u64> {
         let node = &self.nodes[&id];
         let host = node.host.as_ref().map(|host| host.ticks_at);
         let deadline = node.engine.as_ref()?.next_deadline().into_iter().chain(host).min()?;
-        // Rounded up: a timer that runs out too early would have to be waited for again.
-        let shown_us = (deadline - self.start).as_nanos().div_ceil(1000) as u64;
-        Some(self.sides[id as usize].clock.true_at(shown_us).max(self.now_us))
+        // Round up, because a timer that fires early would have to be scheduled again.
+        let local_us = (deadline - self.start).as_nanos().div_ceil(1000) as u64;
+        Some(self.envs[id as usize].clock.true_at(local_us).max(self.now_us))
     }
 
-    /// Sends the beats of a host, if they are due.
+    /// Sends the host's heartbeats, if they are due.
     pub(super) fn tick_host(&mut self, id: u64) {
         let now = self.clock_of(id);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
@@ -29,68 +29,69 @@ impl World {
         let (others, inputs) = host.tick(now);
         let beat = host.beat();
         for other in others {
-            self.letters.push(id, other, What::Message(beat.clone()), self.now_us);
+            self.messages.push(id, other, What::Message(beat.clone()), self.now_us);
         }
         self.touched |= 1 << id;
         inputs.into_iter().for_each(|input| self.step(id, input, false));
     }
 
-    /// Tells the host of a node whether the node rests.
-    pub(super) fn tell_host(&mut self, id: u64) {
+    /// Tells the node's host whether the node is quiesced.
+    pub(super) fn update_host(&mut self, id: u64) {
         let now = self.clock_of(id);
-        let node = self.nodes.get_mut(&id).expect("the node lives");
+        let node = self.nodes.get_mut(&id).expect("the node is running");
         if node.tell_host(now) {
             self.coverage.add(Count::NodesAtRest);
         }
     }
 }
 
-/// With nothing to do all members rest, and when the host of their leader dies, they have another one within two election timeouts.
-pub(super) fn check_rest(plan: &Plan, planner: &mut Planner, world: &mut World) {
-    let Some(leader) = world.leader().filter(|_| plan.may_rest) else { return };
-    pass(planner, world, world.now_us + 4 * plan.election_us);
+/// Checks that all members of an idle group quiesce, and that they elect a new leader within two election timeouts
+/// after the leader's host dies.
+pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut World) {
+    let Some(leader) = world.leader().filter(|_| plan.may_quiesce) else { return };
+    advance(planner, world, world.now_us + 4 * plan.election_us);
     let membership = world.nodes[&leader].engine().membership().clone();
-    let rests = |id: &u64| world.nodes[id].engine().is_resting();
-    assert!(membership.nodes().keys().all(rests), "there is nothing to do:\n{}", world.describe());
+    let is_quiesced = |id: &u64| world.nodes[id].engine().is_resting();
+    assert!(
+        membership.nodes().keys().all(is_quiesced),
+        "an idle group has not quiesced:\n{}",
+        world.describe()
+    );
     if membership.voters().len() < 3 {
         return;
     }
     let follower = *membership.voters().iter().find(|id| **id != leader).expect("there are three voters");
     check_lagging_follower(plan, planner, world, leader, follower);
-    planner.at_once.push_back(Happening::Crash { node: leader, writes: 0, parts: 0, forgets: false });
-    pass(planner, world, world.now_us + 2 * plan.election_us + plan.election_us / 2);
+    planner.immediate.push_back(EventKind::Crash { node: leader, writes: 0, parts: 0, loses_state: false });
+    advance(planner, world, world.now_us + 2 * plan.election_us + plan.election_us / 2);
     let leads = |node: &crate::engines::node::Node| {
         node.engine.as_ref().is_some_and(|engine| engine.role() == RoleName::Leader)
     };
-    assert!(
-        world.nodes.values().any(leads),
-        "nobody leads after two election timeouts:\n{}",
-        world.describe()
-    );
+    assert!(world.nodes.values().any(leads), "no leader after two election timeouts:\n{}", world.describe());
 }
 
 /// A follower of a long-quiesced group misses entries that the leader then purges, while its host stays reachable. It catches up without
 /// any further request, and the group quiesces again.
 fn check_lagging_follower(plan: &Plan, planner: &mut Planner, world: &mut World, leader: u64, follower: u64) {
     let upto = world.nodes[&leader].engine().last().index + 2;
-    planner.at_once.extend([
-        Happening::CutBulk { from: leader, to: follower },
-        Happening::Write { node: leader, count: 2 },
+    planner.immediate.extend([
+        EventKind::CutAppends { from: leader, to: follower },
+        EventKind::Write { node: leader, count: 2 },
     ]);
     // Before the requests below wake the leader: it must have checked on the follower by itself.
-    pass(planner, world, world.now_us + 2 * plan.election_us);
+    advance(planner, world, world.now_us + 2 * plan.election_us);
     let contact_ms = world.nodes[&leader].metrics(world.clock_of(leader)).peers[&follower].contact_ms;
     let is_fresh = contact_ms.is_some_and(|ms| 1000 * ms < plan.election_us);
     assert!(is_fresh, "the leader has lost touch with lagging node {follower}:\n{}", world.describe());
     for next in [
-        Happening::BuildSnapshot { node: leader },
-        Happening::PurgeLog { node: leader, upto },
-        Happening::MendAll,
+        EventKind::BuildSnapshot { node: leader },
+        EventKind::PurgeLog { node: leader, upto },
+        EventKind::HealAll,
     ] {
-        pass(planner, world, world.now_us + plan.election_us / 2);
-        planner.at_once.push_back(next);
+        advance(planner, world, world.now_us + plan.election_us / 2);
+        planner.immediate.push_back(next);
     }
-    pass(planner, world, world.now_us + 5 * plan.election_us);
+    advance(planner, world, world.now_us + 5 * plan.election_us);
     let engine = world.nodes[&follower].engine();
     let has_healed = upto <= engine.applied().index && engine.is_resting();
     assert!(has_healed, "node {follower} has not caught up and quiesced:\n{}", world.describe());

@@ -1,5 +1,4 @@
-//! One run: a storm that a seed decides, then calm, in which the cluster must come to rest; and the same again from a
-//! list of events.
+//! Runs or replays one seed, and checks liveness in its calm phase.
 use std::cell::{Cell, RefCell};
 
 use openconsensus::RoleName;
@@ -8,8 +7,8 @@ use crate::engines::Priorities;
 use crate::panics::{Caught, catch};
 
 use super::coverage::Coverage;
-use super::event::{Event, Happening};
-use super::observe::Standing;
+use super::event::{Event, EventKind};
+use super::observe::NodeStatus;
 use super::plan::Plan;
 use super::planner::Planner;
 use super::priority;
@@ -18,60 +17,59 @@ use super::sabotage::Sabotage;
 use super::trace::Trace;
 use super::world::World;
 
-/// After so many election timeouts of calm a cluster is at rest.
+/// The cluster must converge within this many election timeouts of the calm phase.
 const CALM_TIMEOUTS: u64 = 20;
-/// Beyond that so many more, as long as there still is something to send or to apply.
+/// It gets up to this many more, as long as it is still working off a backlog.
 const BACKLOG_TIMEOUTS_MAX: u64 = 500;
 
-/// What contradicted the oracles.
+/// A failed oracle check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What was seen.
+    /// The panic message.
     pub message: String,
-    /// Where in the code the check stands: two failures of one check are taken for one failure.
+    /// The source location of the check. Shrinking treats two failures at one location as the same violation.
     pub place: String,
-    /// Whether it was seen in the calm after the storm.
+    /// Whether it occurred in the calm phase, not the fault phase.
     pub in_calm: bool,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Run {
-    /// The seed that decided it.
+    /// The seed.
     pub seed: u64,
-    /// What is wrong on purpose, if anything is.
+    /// The deliberate bug, if any.
     pub sabotage: Option<Sabotage>,
-    /// What happened in the storm. After a violation in the storm, up to it.
+    /// The events of the fault phase, up to the violation if there was one.
     pub events: Vec<Event>,
-    /// Steps of engines.
+    /// The number of engine steps.
     pub steps: u64,
-    /// A hash of everything that has happened. Two runs of one seed have the same.
+    /// A hash of the whole run. The same seed always gives the same hash.
     pub hash: u64,
-    /// What has happened, and how often.
+    /// What the run exercised.
     pub coverage: Coverage,
-    /// What contradicted the oracles, if anything did.
+    /// The failed check, if any.
     pub violation: Option<Violation>,
-    /// What was seen, if that was asked for.
+    /// The trace, if one was requested.
     pub trace: Option<Trace>,
 }
 
-/// Runs what `seed` decides.
+/// Runs both phases for `seed`.
 pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Run {
     let plan = Plan::of(seed);
-    go(&plan, sabotage, None, |world, events| {
-        let mut planner = Planner::stormy(&plan, world);
+    run_phases(&plan, sabotage, None, |world, events| {
+        let mut planner = Planner::fault_phase(&plan, world);
         while events.borrow().len() < plan.events {
             let event = planner.next(world);
             events.borrow_mut().push(event);
             world.apply(&event);
-            planner.follow(world);
+            planner.schedule_effects(world);
         }
         true
     })
 }
 
-/// Runs the world of `seed` with these events instead of those that the seed decides; with calm behind them only if
-/// `until_calm`.
+/// Runs the plan of `seed` with `events` as its fault phase. The calm phase follows only if `until_calm` is set.
 pub fn replay(
     seed: u64,
     sabotage: Option<Sabotage>,
@@ -80,22 +78,22 @@ pub fn replay(
     traced: bool,
 ) -> Run {
     let plan = Plan::of(seed);
-    go(&plan, sabotage, traced.then(Trace::default), |world, replayed| {
+    run_phases(&plan, sabotage, traced.then(Trace::default), |world, replayed| {
         for event in events {
             replayed.borrow_mut().push(*event);
             world.apply(event);
-            world.letters.sent.clear();
+            world.messages.sent.clear();
         }
         until_calm
     })
 }
 
-/// A storm, and calm if the storm says so.
-fn go(
+/// Runs `fault_phase`, and then the calm phase if it returns `true`.
+fn run_phases(
     plan: &Plan,
     sabotage: Option<Sabotage>,
     trace: Option<Trace>,
-    storm: impl FnOnce(&mut World, &RefCell<Vec<Event>>) -> bool,
+    fault_phase: impl FnOnce(&mut World, &RefCell<Vec<Event>>) -> bool,
 ) -> Run {
     let events = RefCell::new(Vec::with_capacity(plan.events));
     let in_calm = Cell::new(false);
@@ -103,9 +101,9 @@ fn go(
     let mut world = World::new(plan, sabotage);
     world.trace = trace;
     let result = catch(|| {
-        if storm(&mut world, &events) {
+        if fault_phase(&mut world, &events) {
             in_calm.set(true);
-            calm(plan, &mut world);
+            run_calm_phase(plan, &mut world);
         }
     });
     world.count_engines();
@@ -125,101 +123,101 @@ fn go(
     }
 }
 
-/// Everything works and nobody asks for anything: the cluster must come to rest.
-fn calm(plan: &Plan, world: &mut World) {
-    let mut planner = Planner::calm(plan, world);
+/// Heals all faults and checks the liveness oracles.
+fn run_calm_phase(plan: &Plan, world: &mut World) {
+    let mut planner = Planner::calm_phase(plan, world);
     if !plan.priorities.is_empty() {
         priority::check_settling(plan, &mut planner, world);
     }
-    if let Some(sickness) = plan.sickness {
-        return priority::check_sickness(plan, &mut planner, world, sickness);
+    if let Some(defect) = plan.defect {
+        return priority::check_defect(plan, &mut planner, world, defect);
     }
     let start = world.now_us;
-    let mut pass = |world: &mut World, until_us: u64| pass(&mut planner, world, until_us);
-    pass(world, start + CALM_TIMEOUTS * plan.election_us / 2);
-    let terms: Vec<_> = standings(world).into_iter().map(|(id, standing)| (id, standing.term)).collect();
-    pass(world, start + CALM_TIMEOUTS * plan.election_us);
-    // A long backlog takes its time, but only as long as it becomes shorter.
-    let mut before = done_by_all(world);
+    let mut advance = |world: &mut World, until_us: u64| advance(&mut planner, world, until_us);
+    advance(world, start + CALM_TIMEOUTS * plan.election_us / 2);
+    let terms: Vec<_> = statuses(world).into_iter().map(|(id, status)| (id, status.term)).collect();
+    advance(world, start + CALM_TIMEOUTS * plan.election_us);
+    // A long backlog gets extra time, but only while the nodes make progress.
+    let mut before = total_progress(world);
     for _ in 0..BACKLOG_TIMEOUTS_MAX {
         let until_us = world.now_us + plan.election_us;
-        pass(world, until_us);
-        let done = done_by_all(world);
+        advance(world, until_us);
+        let done = total_progress(world);
         if done == before {
             break;
         }
         before = done;
     }
-    check_rest(world, &terms);
-    // Where clocks differ without bounds, the term of a leader may end at any time.
+    check_convergence(world, &terms);
+    // With unbounded clock drift, a leader may be deposed at any time.
     if world.sabotage != Some(Sabotage::SkewClocks) {
         check_recovery(plan, &mut planner, world);
-        quiescence::check_rest(plan, &mut planner, world);
+        quiescence::check_quiescence(plan, &mut planner, world);
     }
 }
 
-pub(super) fn pass(planner: &mut Planner, world: &mut World, until_us: u64) {
+pub(super) fn advance(planner: &mut Planner, world: &mut World, until_us: u64) {
     while world.now_us < until_us {
         let event = planner.next(world);
         world.apply(&event);
-        planner.follow(world);
+        planner.schedule_effects(world);
     }
 }
 
-/// The appends of a leader are lost for a while, which its network reports, and then no more: whatever it has tried meanwhile,
-/// what was written is committed two heartbeats later. Beside the first one it asks every peer about its log, and entries
-/// follow the answer; the second leaves room for the clock of the leader and for a disk.
+/// Drops the leader's appends for a while and reports its peers as unreachable. However far the leader has backed off,
+/// a pending write must commit within two heartbeat intervals after the links heal. It probes every peer with the first
+/// heartbeat and sends entries on the response. The second interval allows for clock drift and disk latency.
 fn check_recovery(plan: &Plan, planner: &mut Planner, world: &mut World) {
-    // Not so long that it would give way to another.
+    // Keep the outage short enough that the leader does not step down.
     let interval_us = 1_000 * plan.config.heartbeat_interval_ms();
-    let patience_us = 1_000 * plan.config.tuning.write_stall_timeout_ms;
-    let longest_us = patience_us.saturating_sub(4 * interval_us).min(20 * plan.election_us);
+    let stall_timeout_us = 1_000 * plan.config.tuning.write_stall_timeout_ms;
+    let longest_us = stall_timeout_us.saturating_sub(4 * interval_us).min(20 * plan.election_us);
     let Some(leader) = world.leader().filter(|_| 1 < longest_us) else { return };
     let term = world.nodes[&leader].engine().term();
     for peer in (1..=plan.nodes).filter(|peer| *peer != leader) {
-        planner.at_once.push_back(Happening::CutBulk { from: leader, to: peer });
+        planner.immediate.push_back(EventKind::CutAppends { from: leader, to: peer });
     }
-    planner.at_once.push_back(Happening::Write { node: leader, count: 1 });
+    planner.immediate.push_back(EventKind::Write { node: leader, count: 1 });
     for peer in (1..=plan.nodes).filter(|peer| *peer != leader) {
-        planner.at_once.push_back(Happening::Unreachable { node: leader, peer });
+        planner.immediate.push_back(EventKind::Unreachable { node: leader, peer });
     }
     let until_us = world.now_us + planner.rng.u64(1..longest_us);
-    pass(planner, world, until_us);
-    planner.at_once.push_back(Happening::MendAll);
+    advance(planner, world, until_us);
+    planner.immediate.push_back(EventKind::HealAll);
     let until_us = world.now_us + 2 * interval_us;
-    pass(planner, world, until_us);
+    advance(planner, world, until_us);
     let engine = world.nodes[&leader].engine();
     let is_committed = engine.term() == term && engine.committed() == engine.last().index;
     assert!(
         is_committed,
-        "a write still waits two heartbeats after the network is whole:\n{}",
+        "a write is still uncommitted two heartbeats after the links healed:\n{}",
         world.describe()
     );
 }
 
-/// How much is in all logs and state machines.
-fn done_by_all(world: &World) -> u64 {
+/// The sum of all last and applied indexes.
+fn total_progress(world: &World) -> u64 {
     world.nodes.values().map(|node| node.machine.applied.last_applied.index + node.disk.last().index).sum()
 }
 
-fn standings(world: &World) -> Vec<(u64, Standing)> {
-    let standing = |node: &crate::engines::node::Node| {
+fn statuses(world: &World) -> Vec<(u64, NodeStatus)> {
+    let status = |node: &crate::engines::node::Node| {
         let engine = node.engine.as_ref()?;
-        let standing = Standing {
+        let status = NodeStatus {
             leader: engine.leader(),
             term: engine.term(),
             last: engine.last(),
             committed: engine.committed(),
             applied: engine.applied(),
         };
-        Some((node.id, standing))
+        Some((node.id, status))
     };
-    world.nodes.values().filter_map(standing).collect()
+    world.nodes.values().filter_map(status).collect()
 }
 
-/// One leader whom all members follow, in a term that has stopped growing; equal logs, all of them committed and
-/// applied; nobody waits, and no snapshot is on its way.
-fn check_rest(world: &mut World, terms: &[(u64, u64)]) {
+/// Checks convergence: all members follow one leader in a term that has not changed since `terms` was sampled. Their
+/// logs are equal, committed and applied. No request is pending, and no snapshot is in flight.
+fn check_convergence(world: &mut World, terms: &[(u64, u64)]) {
     let leaders: Vec<u64> = world
         .nodes
         .values()
@@ -228,7 +226,7 @@ fn check_rest(world: &mut World, terms: &[(u64, u64)]) {
         .collect();
     let [leader] = leaders[..] else {
         panic!(
-            "after {CALM_TIMEOUTS} election timeouts of calm the leaders are {leaders:?}:\n{}",
+            "the leaders are {leaders:?} after {CALM_TIMEOUTS} election timeouts without faults:\n{}",
             world.describe()
         );
     };
@@ -237,16 +235,16 @@ fn check_rest(world: &mut World, terms: &[(u64, u64)]) {
     assert!(!membership.is_joint(), "a joint membership is never left:\n{}", world.describe());
     let last = engine.last();
     let expected =
-        Standing { leader: Some(leader), term: engine.term(), last, committed: last.index, applied: last };
-    for (id, standing) in standings(world) {
+        NodeStatus { leader: Some(leader), term: engine.term(), last, committed: last.index, applied: last };
+    for (id, status) in statuses(world) {
         if membership.is_member(id) {
             let view = world.describe();
-            assert_eq!(standing, expected, "node {id} is not at rest with leader {leader}:\n{view}");
+            assert_eq!(status, expected, "node {id} has not converged with leader {leader}:\n{view}");
             let before = terms.iter().find(|(node, _)| *node == id).map(|(_, term)| *term);
-            assert_eq!(before, Some(standing.term), "the term of node {id} goes on growing:\n{view}");
+            assert_eq!(before, Some(status.term), "the term of node {id} keeps growing:\n{view}");
         }
     }
-    let waiting = world.answers.waiting();
-    assert!(waiting.is_empty(), "these are never answered: {waiting:?}:\n{}", world.describe());
-    assert!(!world.has_snapshots_under_way(), "snapshots are sent without end:\n{}", world.describe());
+    let waiting = world.clients.waiting();
+    assert!(waiting.is_empty(), "requests never complete: {waiting:?}:\n{}", world.describe());
+    assert!(!world.has_snapshots_in_flight(), "snapshot transfers never end:\n{}", world.describe());
 }

@@ -1,35 +1,35 @@
-//! Parts of a simulation that are wrong on purpose, to show that the oracles see it.
+//! Deliberate bugs in the simulated environment, which prove that the oracles detect them.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// What is wrong.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
-    /// The disk says that a write is durable before it is: what was written last is lost in a crash.
+    /// The disk acknowledges writes before they are durable, so a crash loses the latest ones.
     AckBeforeFlush,
-    /// A crash takes back the last write that was durable.
+    /// A crash undoes the last durable write.
     LoseCompletedWrite,
-    /// A node that restarts has forgotten its vote.
+    /// A node forgets its vote when it restarts.
     ForgetVote,
-    /// A vote arrives a second time, as if another node had given it.
+    /// Each granted vote is delivered a second time, as if from another node.
     StealVotes,
-    /// The state machine of one node leaves out a command now and then.
+    /// One node's state machine occasionally skips a command.
     SkipCommand,
-    /// A read is served at once from whatever has been applied.
+    /// Reads are served from local state, without confirming leadership.
     ReadAtOnce,
     /// A client is told that its command is applied when any entry is applied at its index.
     AnswerByIndex,
-    /// One link stays cut in both directions when everything else is healed.
+    /// Node 1 stays partitioned when all other faults are healed.
     StayCut,
-    /// Clocks differ in speed by more than leases allow for.
+    /// Clocks drift by more than the lease configuration allows.
     SkewClocks,
-    /// Nobody notices that a machine was suspended.
+    /// The driver does not detect that its machine was suspended.
     MissSuspensions,
 }
 
 impl Sabotage {
-    /// All of them.
+    /// Every variant.
     pub const ALL: &[Self] = &[
         Self::AckBeforeFlush,
         Self::LoseCompletedWrite,
@@ -43,7 +43,7 @@ impl Sabotage {
         Self::MissSuspensions,
     ];
 
-    /// Its name on a command line.
+    /// The value for `simulate --sabotage`.
     pub fn name(self) -> &'static str {
         match self {
             Self::AckBeforeFlush => "ack-before-flush",
@@ -73,7 +73,7 @@ impl FromStr for Sabotage {
         let known = Self::ALL.iter().copied().find(|sabotage| sabotage.name() == name);
         known.ok_or_else(|| {
             let names: Vec<_> = Self::ALL.iter().map(|sabotage| sabotage.name()).collect();
-            format!("there is no sabotage {name}; there are {}", names.join(", "))
+            format!("unknown sabotage {name}; expected one of {}", names.join(", "))
         })
     }
 }

@@ -8,45 +8,45 @@ use super::world::World;
 use crate::engines::What;
 
 impl World {
-    pub(super) fn finish_building(&mut self, id: u64, succeeds: bool, waits: bool) {
+    pub(super) fn finish_building(&mut self, id: u64, succeeds: bool, defers_effects: bool) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
         let Some((snapshot, image)) = node.to_build.pop_front() else { return };
         if !succeeds {
             let error = AnyError::error("no space left on the device");
-            return self.step(id, Input::SnapshotBuildFailed { id: snapshot, error }, waits);
+            return self.step(id, Input::SnapshotBuildFailed { id: snapshot, error }, defers_effects);
         }
         let meta = image.meta();
-        // A later one may have been installed meanwhile.
+        // A newer snapshot may have been installed meanwhile.
         if node.snapshot_index() <= meta.last.index {
             node.replace_snapshot(image);
         }
-        self.step(id, Input::SnapshotBuilt { id: snapshot, meta }, waits);
+        self.step(id, Input::SnapshotBuilt { id: snapshot, meta }, defers_effects);
     }
 
-    /// A driver opens the current snapshot when it begins to send it: it may be a later one by then, or damaged.
+    /// Like a driver, opens the snapshot only when sending starts. By then it may be a newer one, or corrupt.
     pub(super) fn send_snapshot(&mut self, id: u64) {
         let Some(node) = self.nodes.get(&id).filter(|node| node.is_alive()) else { return };
-        let Some((snapshot, peer, term, recipient)) = self.sides[id as usize].to_send.pop_front() else {
+        let Some((snapshot, peer, term, recipient)) = self.envs[id as usize].to_send.pop_front() else {
             return;
         };
-        let image = Box::new(node.snapshot.clone().expect("a snapshot is sent only where there is one"));
+        let image = Box::new(node.snapshot.clone().expect("the sender has a snapshot"));
         if node.is_snapshot_damaged {
             let last = Some(image.applied.last_applied);
             return self.step(id, Input::SnapshotUnreadable { id: snapshot, last }, false);
         }
         let request =
             InstallSnapshot { recipient, term, leader: id, meta: image.meta(), part: Default::default() };
-        self.letters.push(id, peer, What::Snapshot { id: snapshot, request, image }, self.now_us);
+        self.messages.push(id, peer, What::Snapshot { id: snapshot, request, image }, self.now_us);
     }
 
-    /// The snapshot on the disk of a node is damaged, or whole again.
-    pub(super) fn damage_snapshot(&mut self, id: u64, is_damaged: bool) {
+    /// Corrupts or repairs the node's stored snapshot.
+    pub(super) fn corrupt_snapshot(&mut self, id: u64, is_corrupt: bool) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.snapshot.is_some()) else { return };
-        node.is_snapshot_damaged = is_damaged;
-        self.coverage.add_many(Count::SnapshotsSpoilt, u64::from(is_damaged));
+        node.is_snapshot_damaged = is_corrupt;
+        self.coverage.add_many(Count::SnapshotsSpoilt, u64::from(is_corrupt));
     }
 
-    /// Counts why a snapshot is built, as far as that can be seen from outside.
+    /// Counts what triggered a snapshot build, as far as the metrics reveal it.
     pub(super) fn count_build(&mut self, id: u64) {
         let config = &self.config;
         let metrics = self.nodes[&id].engine().metrics(self.clock_of(id));

@@ -4,41 +4,41 @@ use openconsensus::engine::Input;
 
 use super::agenda::Due;
 use super::coverage::Count;
-use super::event::{Event, Happening};
+use super::event::{Event, EventKind};
 use super::planner::Planner;
 use super::sabotage::Sabotage;
 use super::world::World;
 
-/// What a node does not know of its clock.
+/// The suspension state of one machine.
 #[derive(Debug, Default)]
 pub(super) struct Suspended {
-    /// It stands still until then.
+    /// The machine is suspended until this time.
     pub(super) until_us: u64,
-    /// It has stood still, as its driver will see before it does anything else.
-    is_noticed: bool,
-    /// It has stood still for so long at these times, and its driver has not seen it.
-    unnoticed: Vec<(u64, u64)>,
+    /// Whether the driver will detect a suspension before its next step.
+    is_detected: bool,
+    /// Recent suspensions that were too short to detect: when each began, and the local time it lost.
+    undetected: Vec<(u64, u64)>,
 }
 
 impl World {
-    /// Whether the event is for a machine that is suspended, so that it does not happen.
-    pub(super) fn is_asleep(&self, event: &Event) -> bool {
+    /// Whether the event is skipped because its node's machine is suspended.
+    pub(super) fn is_suspended(&self, event: &Event) -> bool {
         let is_of_machine = matches!(
-            event.what,
-            Happening::Crash { .. }
-                | Happening::Restart { .. }
-                | Happening::SetClock { .. }
-                | Happening::Suspend { .. }
+            event.kind,
+            EventKind::Crash { .. }
+                | EventKind::Restart { .. }
+                | EventKind::SetClock { .. }
+                | EventKind::Suspend { .. }
         );
-        !is_of_machine && event.what.node().is_some_and(|node| self.now_us < self.suspended_until(node))
+        !is_of_machine && event.kind.node().is_some_and(|node| self.now_us < self.suspended_until(node))
     }
 
     pub(super) fn suspended_until(&self, id: u64) -> u64 {
-        self.sides[id as usize].suspended.until_us
+        self.envs[id as usize].suspended.until_us
     }
 
-    /// A driver compares the clock with the time of day. It notices what comes to more than a sixteenth of the shortest
-    /// election timeout, within twice that timeout.
+    /// Suspends a machine. A driver compares its monotonic clock with the wall clock, and detects a loss of more than a
+    /// sixteenth of the minimum election timeout within twice that timeout.
     pub(super) fn suspend(&mut self, id: u64, for_us: u64) {
         if !self.is_alive(id) {
             return;
@@ -46,35 +46,35 @@ impl World {
         self.coverage.add(Count::Suspensions);
         let timeout_us = 1000 * self.config.election_timeout_ms;
         let now_us = self.now_us;
-        let side = &mut self.sides[id as usize];
-        let lost_us = side.clock.stop(now_us, for_us);
-        let suspended = &mut side.suspended;
+        let env = &mut self.envs[id as usize];
+        let lost_us = env.clock.stop(now_us, for_us);
+        let suspended = &mut env.suspended;
         suspended.until_us = suspended.until_us.max(now_us + for_us);
-        // The clock may go at half its speed.
-        suspended.unnoticed.retain(|(at, _)| now_us < at + 4 * timeout_us);
-        let unnoticed: u64 = suspended.unnoticed.iter().map(|(_, lost)| lost).sum();
-        if timeout_us / 16 < unnoticed + lost_us {
-            suspended.is_noticed = true;
-            suspended.unnoticed.clear();
+        // The window is doubled, because the clock may run at half speed.
+        suspended.undetected.retain(|(at, _)| now_us < at + 4 * timeout_us);
+        let undetected: u64 = suspended.undetected.iter().map(|(_, lost)| lost).sum();
+        if timeout_us / 16 < undetected + lost_us {
+            suspended.is_detected = true;
+            suspended.undetected.clear();
         } else {
-            suspended.unnoticed.push((now_us, lost_us));
+            suspended.undetected.push((now_us, lost_us));
             self.coverage.add(Count::SuspensionsUnnoticed);
         }
         self.touched |= 1 << id;
     }
 
-    /// A machine that dies is not suspended any more, and its driver forgets what it has seen.
-    pub(super) fn wake_up(&mut self, id: u64) {
+    /// A crash ends the suspension and resets the driver's detection.
+    pub(super) fn end_suspension(&mut self, id: u64) {
         let now_us = self.now_us;
-        let side = &mut self.sides[id as usize];
-        side.clock.go_on(now_us);
-        side.suspended = Suspended::default();
+        let env = &mut self.envs[id as usize];
+        env.clock.resume(now_us);
+        env.suspended = Suspended::default();
     }
 
-    /// The driver looks at the clocks first.
-    pub(super) fn look_at_clock(&mut self, id: u64) {
+    /// Reports a detected suspension to the engine, as the driver does before any other input.
+    pub(super) fn check_clock(&mut self, id: u64) {
         let now = self.clock_of(id);
-        if !std::mem::take(&mut self.sides[id as usize].suspended.is_noticed)
+        if !std::mem::take(&mut self.envs[id as usize].suspended.is_detected)
             || self.sabotage == Some(Sabotage::MissSuspensions)
         {
             return;
@@ -86,14 +86,14 @@ impl World {
 }
 
 impl Planner {
-    /// The machine will be suspended: mostly long enough for an election, sometimes so shortly that nobody notices.
-    pub(super) fn suspend(&mut self, node: u64, world: &World) -> Option<Happening> {
+    /// Plans a suspension: usually long enough for an election, sometimes too short to detect.
+    pub(super) fn suspend(&mut self, node: u64, world: &World) -> Option<EventKind> {
         if !world.is_alive(node) {
             return None;
         }
-        let most_us = if self.percent(30) { self.plan.election_us / 32 } else { 3 * self.plan.election_us };
-        let for_us = self.rng.u64(1..most_us.max(2));
-        self.push(0, Due::Planned(Happening::Suspend { node, for_us }));
+        let max_us = if self.percent(30) { self.plan.election_us / 32 } else { 3 * self.plan.election_us };
+        let for_us = self.rng.u64(1..max_us.max(2));
+        self.push(0, Due::Planned(EventKind::Suspend { node, for_us }));
         None
     }
 }

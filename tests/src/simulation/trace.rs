@@ -1,4 +1,4 @@
-//! What has happened in a run, for people: lines of text, and a diagram of who sent what to whom.
+//! The human-readable trace of a run.
 
 use std::fmt::Write as _;
 
@@ -6,45 +6,47 @@ use openconsensus::{AppendResult, Body, Message};
 
 use crate::engines::{Test, What};
 
-/// One thing to be seen.
+/// One entry of a [`Trace`].
+#[doc(alias = "TraceEntry")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// Something on one node.
+    /// An event on one node.
     On {
         /// The node.
         node: u64,
-        /// What.
+        /// A description.
         text: String,
     },
-    /// Something that arrived from another node, or did not.
+    /// A message that was delivered or lost.
+    #[doc(alias = "Message")]
     Letter {
-        /// Who sent it.
+        /// The sender.
         from: u64,
-        /// Who was to get it.
+        /// The recipient.
         to: u64,
         /// When it was sent, in microseconds.
         sent_us: u64,
         /// Whether it arrived.
         arrives: bool,
-        /// What.
+        /// A description.
         text: String,
     },
-    /// Something of no node.
+    /// An event that belongs to no single node.
     All {
-        /// What.
+        /// A description.
         text: String,
     },
 }
 
-/// A run as a sequence of sights, each with its time in microseconds.
+/// The trace of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
-    /// In the order in which they happened.
+    /// The entries in order, each with its simulated time in microseconds.
     pub sights: Vec<(u64, Sight)>,
 }
 
 impl Trace {
-    /// One line for each sight.
+    /// Formats the trace with one line per entry.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for (at_us, sight) in &self.sights {
@@ -56,13 +58,14 @@ impl Trace {
                 }
                 Sight::All { text } => text.clone(),
             };
-            writeln!(text, "{:>10.3} ms  {line}", *at_us as f64 / 1000.0).expect("a string takes everything");
+            writeln!(text, "{:>10.3} ms  {line}", *at_us as f64 / 1000.0)
+                .expect("writing to a String cannot fail");
         }
         text
     }
 }
 
-/// What a letter says, in a few words.
+/// Describes a message briefly.
 pub(super) fn describe(what: &What) -> String {
     match what {
         What::Message(message) => describe_message(message),

@@ -1,56 +1,55 @@
-//! What clients and administrators ask for, and when.
+//! Plans the requests of clients and operators.
 
 use openconsensus::Membership;
 
 use super::agenda::Due;
-use super::event::{Change, Happening, Ids};
-use super::planner::{Planner, Spell};
+use super::event::{Change, EventKind, Ids};
+use super::planner::{Load, Planner};
 use super::world::World;
 use crate::engines::Test;
 
-/// Entries that a node may have and no quorum before clients only read.
+/// Clients only read from a node that has this many uncommitted entries.
 const BACKLOG_MAX: u64 = 200;
-/// Voters at most.
 const VOTERS_MAX: usize = 7;
 
 impl Planner {
-    /// A client asks, mostly the leader.
-    pub(super) fn client(&mut self, world: &World) -> Option<Happening> {
-        let mean = match self.spell {
-            Spell::Quiet => 0,
-            Spell::Usual => self.plan.client_us,
-            Spell::Burst => 1 + self.plan.client_us / 10,
+    /// Plans one client request, usually to the leader, and schedules the next.
+    pub(super) fn client(&mut self, world: &World) -> Option<EventKind> {
+        let mean = match self.load {
+            Load::Quiet => 0,
+            Load::Normal => self.plan.client_us,
+            Load::Burst => 1 + self.plan.client_us / 10,
         };
         if mean == 0 {
             let later = 1 + self.plan.election_us / 4;
             self.push(later, Due::Client);
             return None;
         }
-        // While nobody leads, most requests would only be refused.
+        // Slow down while there is no leader, because most requests would just be rejected.
         let mean = if world.leader().is_some() { mean } else { 4 * mean + 1_000 };
         let delay = 1 + self.rng.u64(0..2 * mean);
         self.push(delay, Due::Client);
         let stale = if self.percent(20) { world.oldest_leader() } else { None };
         let node = stale.unwrap_or_else(|| self.leader_or_any(world, 90));
-        // What no quorum takes is enough at some point: a longer backlog shows nothing that a shorter one does not.
+        // Bound the uncommitted backlog. A longer one exercises nothing new.
         let backlog = world.nodes[&node].view.last().index.saturating_sub(world.oracle.committed());
         match self.rng.u64(0..100) {
-            0..75 if backlog < BACKLOG_MAX => Some(Happening::Write { node, count: self.some() }),
+            0..75 if backlog < BACKLOG_MAX => Some(EventKind::Write { node, count: self.batch_size() }),
             _ => {
                 let by_lease = self.percent(if self.plan.has_leases() { 75 } else { 5 });
-                // A lease is worth most to a leader that may not be one any more.
-                let asked = if self.percent(if by_lease { 80 } else { 50 }) { node } else { self.any() };
-                Some(Happening::Read { node: asked, by_lease })
+                // Lease reads are most likely to be stale on a leader that may have been deposed.
+                let target = if self.percent(if by_lease { 80 } else { 50 }) { node } else { self.any() };
+                Some(EventKind::Read { node: target, by_lease })
             }
         }
     }
 
-    fn some(&mut self) -> u64 {
+    fn batch_size(&mut self) -> u64 {
         if self.percent(80) { 1 } else { self.rng.u64(1..9) }
     }
 
-    /// Somebody changes something, mostly at the leader.
-    pub(super) fn admin(&mut self, world: &World) -> Option<Happening> {
+    /// Plans one operator request, usually to the leader, and schedules the next.
+    pub(super) fn admin(&mut self, world: &World) -> Option<EventKind> {
         let delay = 1 + self.rng.u64(0..2 * self.plan.admin_us);
         self.push(delay, Due::Admin);
         let node = self.leader_or_any(world, 90);
@@ -62,39 +61,40 @@ impl Planner {
             62..76 => {
                 let target = self.percent(70).then(|| self.any());
                 let node = if self.percent(40) { self.any() } else { node };
-                Some(Happening::Transfer { node, target })
+                Some(EventKind::Transfer { node, target })
             }
-            76..80 => Some(Happening::BuildSnapshot { node: self.any() }),
+            76..80 => Some(EventKind::BuildSnapshot { node: self.any() }),
             80..84 => Some(self.purge_log(world)),
             84..88 => {
                 let node = self.leader_or_any(world, 70);
-                Some(Happening::DamageSnapshot { node, is_damaged: true })
+                Some(EventKind::CorruptSnapshot { node, is_corrupt: true })
             }
-            88..91 => Some(Happening::Campaign { node: self.any() }),
+            88..91 => Some(EventKind::Campaign { node: self.any() }),
             91..94 => Some(self.pause_or_forget(node)),
-            _ => Some(Happening::Unreachable { node, peer: self.any() }),
+            _ => Some(EventKind::Unreachable { node, peer: self.any() }),
         }
     }
 
-    /// Somewhere around the snapshot of a node, mostly of the leader: some of it is refused.
-    fn purge_log(&mut self, world: &World) -> Happening {
+    /// Purges to a random index near a node's snapshot, so that some purges are rejected.
+    fn purge_log(&mut self, world: &World) -> EventKind {
         let node = self.leader_or_any(world, 60);
         let (purged, snapshot) = (world.nodes[&node].view.purged.index, world.nodes[&node].snapshot_index());
-        Happening::PurgeLog { node, upto: self.rng.u64(purged..=snapshot.max(purged) + 2) }
+        EventKind::PurgeLog { node, upto: self.rng.u64(purged..=snapshot.max(purged) + 2) }
     }
 
-    /// What an operator may do to elections. More pauses end than begin, so that there are elections to look at.
-    fn pause_or_forget(&mut self, node: u64) -> Happening {
+    /// Pauses or resumes elections or heartbeats, or makes a node forget its leader. Resuming is more likely than
+    /// pausing, so that elections still happen.
+    fn pause_or_forget(&mut self, node: u64) -> EventKind {
         let paused = self.percent(40);
         match self.rng.u64(0..3) {
-            0 => Happening::PauseElections { node: self.any(), paused },
-            1 => Happening::PauseHeartbeats { node, paused },
-            _ => Happening::ForgetLeader { node: self.any() },
+            0 => EventKind::PauseElections { node: self.any(), paused },
+            1 => EventKind::PauseHeartbeats { node, paused },
+            _ => EventKind::ForgetLeader { node: self.any() },
         }
     }
 
-    /// A change that makes sense for the membership that the node has, mostly.
-    pub(super) fn change(&mut self, node: u64, world: &World) -> Option<Happening> {
+    /// Plans a membership change, usually one that is valid for the node's membership.
+    pub(super) fn change(&mut self, node: u64, world: &World) -> Option<EventKind> {
         if !world.is_alive(node) {
             return None;
         }
@@ -104,7 +104,7 @@ impl Planner {
         } else {
             self.sensible_change(membership)
         };
-        Some(Happening::Change { node, change, ids })
+        Some(EventKind::Change { node, change, ids })
     }
 
     fn any_change(&mut self) -> Change {
@@ -146,7 +146,7 @@ impl Planner {
         }
     }
 
-    /// `count` of `from`, which has as many.
+    /// Picks `count` random ids of `from`.
     pub(super) fn choose(&mut self, from: &[u64], count: usize) -> Ids {
         let mut from = from.to_vec();
         self.rng.shuffle(&mut from);

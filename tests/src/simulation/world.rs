@@ -10,74 +10,74 @@ use openconsensus::{
     Body, ClusterId, Index, Membership, Message, Recipient, RoleName, Term, ValidConfig, VoteKind,
 };
 
-use super::clients::Answers;
-use super::clock::{Clock, RIGHT_PPM};
+use super::clients::Clients;
+use super::clock::{Clock, EXACT_PPM};
 use super::coverage::{Count, Coverage};
-use super::event::{Event, Happening};
-use super::messages::{Kind, Letters, Links};
+use super::event::{Event, EventKind};
+use super::messages::{Links, MessageKind, Messages};
 use super::plan::Plan;
-use super::priority::{HandOver, is_priority_request};
+use super::priority::{PriorityTransfer, is_priority_request};
 use super::sabotage::Sabotage;
 use super::suspend::Suspended;
 use super::trace::{Sight, Trace};
 use crate::engines::node::{Installation, Node, Work};
 use crate::engines::{Disk, Oracle, Test, What};
 
-/// Everything, at one moment.
+/// The complete state of a simulation.
 pub(super) struct World {
     pub(super) nodes: BTreeMap<u64, Node>,
-    /// What belongs to a node beside its engine, disk and state machine, by id.
-    pub(super) sides: Vec<Side>,
+    /// The environment of each node, indexed by id.
+    pub(super) envs: Vec<NodeEnv>,
     pub(super) now_us: u64,
     pub(super) start: Instant,
     pub(super) config: ValidConfig,
     pub(super) seed: u64,
     pub(super) oracle: Oracle,
-    pub(super) answers: Answers,
-    pub(super) letters: Letters,
+    pub(super) clients: Clients,
+    pub(super) messages: Messages,
     pub(super) links: Links,
     pub(super) coverage: Coverage,
     pub(super) sabotage: Option<Sabotage>,
     pub(super) trace: Option<Trace>,
-    /// Steps of engines.
+    /// The number of engine steps so far.
     pub(super) steps: u64,
-    /// Of everything that has happened.
+    /// A running hash of the run.
     pub(super) hash: u64,
-    /// Nodes that have changed since this was last looked at, as bits.
+    /// A bit for each node that has changed since the planner last checked.
     pub(super) touched: u32,
-    /// What is committed, as far as it was looked at here, and the latest membership there.
+    /// The highest committed index that has been observed. `seen_membership` is the membership at that index.
     pub(super) seen_committed: Index,
     pub(super) seen_membership: Membership<Test>,
-    /// The latest term that somebody has led, as far as it was looked at here.
+    /// The leader of the highest term that has been observed.
     pub(super) seen_leader: Option<(Term, u64)>,
-    /// The latest term that anybody has asked votes for, and who.
+    /// The highest term with a vote request, and its first candidate, or 0 once it has several.
     pub(super) seen_candidate: (Term, u64),
     command_bytes_max: u64,
-    /// Disks keep the hint of the commit index that rides along with entries.
+    /// Whether disks store the commit hint that accompanies an append.
     pub(super) keeps_commit_hint: bool,
-    /// Nodes are on hosts that watch each other.
-    pub(super) may_rest: bool,
-    pub(super) hand_overs: Vec<HandOver>,
+    /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
+    pub(super) may_quiesce: bool,
+    pub(super) priority_transfers: Vec<PriorityTransfer>,
 }
 
-/// What belongs to a node beside the node itself.
+/// The simulated environment of a node: its clock, pending I/O and sabotaged disk state.
 #[derive(Debug)]
-pub(super) struct Side {
+pub(super) struct NodeEnv {
     pub(super) clock: Clock,
     pub(super) suspended: Suspended,
-    /// Reads of old entries that are under way.
+    /// Catch-up reads in flight.
     pub(super) to_read: VecDeque<LogRead>,
-    /// Snapshots that are to be sent.
+    /// Snapshots that wait to be sent.
     pub(super) to_send: VecDeque<(SnapshotId, u64, Term, Recipient)>,
-    /// Inputs were stepped whose effects were not taken.
+    /// Whether there are inputs whose effects have not been taken.
     pub(super) has_effects: bool,
-    /// Said to be durable, and not on the disk: only where the disk lies on purpose.
+    /// For [`Sabotage::AckBeforeFlush`]: writes that were acknowledged but are not on disk.
     pub(super) unflushed: VecDeque<LogWrite<Test>>,
-    /// The disk before the last write, where a crash takes it back on purpose.
+    /// For [`Sabotage::LoseCompletedWrite`]: the disk before the last write.
     pub(super) before_last: Option<Disk>,
-    /// How many stores it has had before the present one.
+    /// The number of times the node's store was wiped.
     pub(super) stores: u64,
-    /// When it has lost the last one of them.
+    /// When the node last lost its store.
     pub(super) lost_us: Option<u64>,
 }
 
@@ -87,10 +87,10 @@ impl World {
         let count = plan.nodes as usize;
         let timeout_us = |ms: u64| 1000 * ms;
         let (outcome, read) = (config.tuning.write_outcome_timeout_ms, config.tuning.read_timeout_ms);
-        let mut answers = Answers::new(count, timeout_us(outcome), timeout_us(read));
-        answers.by_index_only = sabotage == Some(Sabotage::AnswerByIndex);
-        answers.reads_at_once = sabotage == Some(Sabotage::ReadAtOnce);
-        let side = |id: u64| Side {
+        let mut clients = Clients::new(count, timeout_us(outcome), timeout_us(read));
+        clients.by_index_only = sabotage == Some(Sabotage::AnswerByIndex);
+        clients.reads_at_once = sabotage == Some(Sabotage::ReadAtOnce);
+        let env = |id: u64| NodeEnv {
             clock: Clock::new(id * 7_919_000),
             suspended: Suspended::default(),
             to_read: VecDeque::new(),
@@ -103,14 +103,14 @@ impl World {
         };
         let mut world = Self {
             nodes: BTreeMap::new(),
-            sides: (0..=plan.nodes).map(side).collect(),
+            envs: (0..=plan.nodes).map(env).collect(),
             now_us: 0,
             start: Instant::now(),
             config,
             seed: plan.seed,
             oracle: Oracle::default(),
-            answers,
-            letters: Letters::new(),
+            clients,
+            messages: Messages::new(),
             links: Links::new(count),
             coverage: Coverage::default(),
             sabotage,
@@ -124,163 +124,169 @@ impl World {
             seen_candidate: (0, 0),
             command_bytes_max: plan.command_bytes_max,
             keeps_commit_hint: plan.keeps_commit_hint,
-            may_rest: plan.may_rest,
-            hand_overs: Vec::new(),
+            may_quiesce: plan.may_quiesce,
+            priority_transfers: Vec::new(),
         };
-        world.place(plan);
+        world.create_nodes(plan);
         for id in 1..=plan.nodes {
             world.restart(id);
         }
         world
     }
 
-    /// Lets an event happen. One that finds nothing to do does nothing.
+    /// Applies an event. An event whose target does not exist does nothing.
     pub(super) fn apply(&mut self, event: &Event) {
         self.now_us = self.now_us.max(event.at_us);
         self.mix(event.at_us);
-        if self.is_asleep(event) {
+        if self.is_suspended(event) {
             return;
         }
-        self.show_event(event);
-        let waits = event.waits;
-        match event.what {
-            Happening::Timeout { node } => {
+        self.trace_event(event);
+        let defers_effects = event.defers_effects;
+        match event.kind {
+            EventKind::Timeout { node } => {
                 self.tick_host(node);
-                self.step(node, Input::Timeout, waits);
+                self.step(node, Input::Timeout, defers_effects);
             }
-            Happening::Deliver { letter, keep } => self.deliver(letter, keep, waits),
-            Happening::Lose { letter } => self.lose(letter),
-            Happening::FinishWrites { node, count } => self.finish_writes(node, count, waits),
-            Happening::FailDisk { node, writes, parts } => self.fail_disk(node, writes, parts),
-            Happening::Work { node, entries } => self.work(node, entries, waits),
-            Happening::FinishBuilding { node, succeeds } => self.finish_building(node, succeeds, waits),
-            Happening::DamageSnapshot { node, is_damaged } => self.damage_snapshot(node, is_damaged),
-            Happening::FinishInstalling { node, succeeds } => self.finish_installing(node, succeeds, waits),
-            Happening::FinishReading { node } => self.finish_reading(node, waits),
-            Happening::SendSnapshot { node } => self.send_snapshot(node),
-            Happening::TakeEffects { node } => self.take_effects(node),
-            Happening::Crash { node, writes, parts, forgets } => self.crash(node, writes, parts, forgets),
-            Happening::Restart { node } => self.restart(node),
-            Happening::Wipe { node } => self.wipe(node),
-            Happening::CopyStore { node, from } => self.copy_store(node, from),
-            Happening::Cut { from, to } => self.links.cut(from, to),
-            Happening::CutBulk { from, to } => self.links.cut_bulk(from, to),
-            Happening::Mend { from, to } => self.links.mend(from, to),
-            Happening::MendAll => self.links.mend_all(self.sabotage == Some(Sabotage::StayCut)),
-            Happening::Suspend { node, for_us } => self.suspend(node, for_us),
-            Happening::SetClock { node, rate_ppm, jump_us } => self.set_clock(node, rate_ppm, jump_us),
-            Happening::Initialize { .. }
-            | Happening::Write { .. }
-            | Happening::Read { .. }
-            | Happening::Change { .. }
-            | Happening::Transfer { .. }
-            | Happening::BuildSnapshot { .. }
-            | Happening::PurgeLog { .. }
-            | Happening::Campaign { .. }
-            | Happening::PauseElections { .. }
-            | Happening::PauseHeartbeats { .. }
-            | Happening::ForgetLeader { .. }
-            | Happening::Unreachable { .. } => self.ask(event),
+            EventKind::Deliver { message, keep } => self.deliver(message, keep, defers_effects),
+            EventKind::Lose { message } => self.lose(message),
+            EventKind::FinishWrites { node, count } => self.finish_writes(node, count, defers_effects),
+            EventKind::FailDisk { node, writes, parts } => self.fail_disk(node, writes, parts),
+            EventKind::Work { node, entries } => self.work(node, entries, defers_effects),
+            EventKind::FinishBuilding { node, succeeds } => {
+                self.finish_building(node, succeeds, defers_effects)
+            }
+            EventKind::CorruptSnapshot { node, is_corrupt } => self.corrupt_snapshot(node, is_corrupt),
+            EventKind::FinishInstalling { node, succeeds } => {
+                self.finish_installing(node, succeeds, defers_effects)
+            }
+            EventKind::FinishReading { node } => self.finish_reading(node, defers_effects),
+            EventKind::SendSnapshot { node } => self.send_snapshot(node),
+            EventKind::TakeEffects { node } => self.take_effects(node),
+            EventKind::Crash { node, writes, parts, loses_state } => {
+                self.crash(node, writes, parts, loses_state)
+            }
+            EventKind::Restart { node } => self.restart(node),
+            EventKind::Wipe { node } => self.wipe(node),
+            EventKind::CopyStore { node, from } => self.copy_store(node, from),
+            EventKind::Cut { from, to } => self.links.cut(from, to),
+            EventKind::CutAppends { from, to } => self.links.cut_appends(from, to),
+            EventKind::Heal { from, to } => self.links.heal(from, to),
+            EventKind::HealAll => self.links.heal_all(self.sabotage == Some(Sabotage::StayCut)),
+            EventKind::Suspend { node, for_us } => self.suspend(node, for_us),
+            EventKind::SetClock { node, rate_ppm, jump_us } => self.set_clock(node, rate_ppm, jump_us),
+            EventKind::Initialize { .. }
+            | EventKind::Write { .. }
+            | EventKind::Read { .. }
+            | EventKind::Change { .. }
+            | EventKind::Transfer { .. }
+            | EventKind::BuildSnapshot { .. }
+            | EventKind::PurgeLog { .. }
+            | EventKind::Campaign { .. }
+            | EventKind::PauseElections { .. }
+            | EventKind::PauseHeartbeats { .. }
+            | EventKind::ForgetLeader { .. }
+            | EventKind::Unreachable { .. } => self.submit(event),
         }
     }
 
-    fn ask(&mut self, event: &Event) {
-        let may_ask = |id: &u64| self.is_alive(*id) && self.is_wise(event.what);
-        let Some(id) = event.what.node().filter(may_ask) else { return };
+    fn submit(&mut self, event: &Event) {
+        let may_submit = |id: &u64| self.is_alive(*id) && self.is_safe_request(event.kind);
+        let Some(id) = event.kind.node().filter(may_submit) else { return };
         let applied = self.nodes[&id].machine.applied.last_applied.index;
-        let answers = &mut self.answers;
-        let input = match event.what {
-            Happening::Initialize { node, voters } => {
-                let request = answers.initialize(node);
+        let clients = &mut self.clients;
+        let input = match event.kind {
+            EventKind::Initialize { node, voters } => {
+                let request = clients.initialize(node);
                 Input::Initialize {
-                    // Another one than it may have begun before it lost its disk.
-                    cluster: ClusterId::new(7 + u128::from(self.sides[node as usize].stores)),
+                    // A node that has lost its disk picks a new cluster id.
+                    cluster: ClusterId::new(7 + u128::from(self.envs[node as usize].stores)),
                     request,
                     nodes: crate::engines::nodes(voters.iter()),
                 }
             }
-            Happening::Write { node, count } => {
-                let (request, commands) = answers.write(node, count, self.command_bytes_max);
+            EventKind::Write { node, count } => {
+                let (request, commands) = clients.write(node, count, self.command_bytes_max);
                 Input::Write { request, commands: commands.into() }
             }
-            Happening::Read { node, by_lease } => {
+            EventKind::Read { node, by_lease } => {
                 let floor = self.oracle.committed();
-                let request = answers.read(node, floor, applied, &mut self.coverage);
+                let request = clients.read(node, floor, applied, &mut self.coverage);
                 if by_lease { Input::ReadByLease { request } } else { Input::Read { request } }
             }
-            Happening::Change { node, change, ids } => {
-                let request = answers.change(node);
+            EventKind::Change { node, change, ids } => {
+                let request = clients.change(node);
                 Input::ChangeMembership { request, change: change.of(ids), expected: None }
             }
-            Happening::Transfer { node, target } => {
-                let request = answers.transfer(node, self.nodes[&node].engine().term(), target);
+            EventKind::Transfer { node, target } => {
+                let request = clients.transfer(node, self.nodes[&node].engine().term(), target);
                 Input::TransferLeadership { request, target }
             }
-            Happening::BuildSnapshot { node } => {
-                Input::BuildSnapshot { request: answers.build_snapshot(node) }
+            EventKind::BuildSnapshot { node } => {
+                Input::BuildSnapshot { request: clients.build_snapshot(node) }
             }
-            Happening::PurgeLog { node, upto } => Input::PurgeLog { request: answers.purge_log(node), upto },
-            Happening::Campaign { .. } => {
+            EventKind::PurgeLog { node, upto } => Input::PurgeLog { request: clients.purge_log(node), upto },
+            EventKind::Campaign { .. } => {
                 self.coverage.add(Count::CampaignsAsked);
                 Input::ForceCampaign
             }
-            Happening::PauseElections { paused, .. } => {
+            EventKind::PauseElections { paused, .. } => {
                 self.coverage.add_many(Count::ElectionPauses, u64::from(paused));
                 Input::PauseElections { paused }
             }
-            Happening::PauseHeartbeats { paused, .. } => {
+            EventKind::PauseHeartbeats { paused, .. } => {
                 self.coverage.add_many(Count::HeartbeatPauses, u64::from(paused));
                 Input::PauseHeartbeats { paused }
             }
-            Happening::ForgetLeader { node } => Input::ForgetLeader { request: answers.forget_leader(node) },
-            Happening::Unreachable { peer, .. } => {
+            EventKind::ForgetLeader { node } => Input::ForgetLeader { request: clients.forget_leader(node) },
+            EventKind::Unreachable { peer, .. } => {
                 self.coverage.add(Count::Unreachables);
                 Input::Unreachable { peer }
             }
-            what => panic!("{what} is no request"),
+            what => panic!("{what} is not a request"),
         };
-        self.step(id, input, event.waits);
+        self.step(id, input, event.defers_effects);
     }
 
-    /// One input, and what follows from it unless more inputs come first.
-    pub(super) fn step(&mut self, id: u64, input: Input<Test>, waits: bool) {
+    /// Steps an engine, and executes its effects unless they are deferred.
+    pub(super) fn step(&mut self, id: u64, input: Input<Test>, defers_effects: bool) {
         let now = self.clock_of(id);
-        self.look_at_clock(id);
+        self.check_clock(id);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
         let begun = is_priority_request(&input).then(|| node.engine().counters().transfers_begun);
         node.step(now, input);
         if begun.is_some_and(|begun| begun < node.engine().counters().transfers_begun) {
-            self.saw_hand_over(id);
+            self.on_priority_transfer(id);
         }
         self.steps += 1;
         self.touched |= 1 << id;
-        if waits {
+        if defers_effects {
             self.coverage.add(Count::InputsGathered);
-            self.sides[id as usize].has_effects = true;
+            self.envs[id as usize].has_effects = true;
         } else {
-            self.carry_out(id);
+            self.execute_effects(id);
         }
     }
 
     fn take_effects(&mut self, id: u64) {
-        if self.is_alive(id) && self.sides[id as usize].has_effects {
-            self.carry_out(id);
+        if self.is_alive(id) && self.envs[id as usize].has_effects {
+            self.execute_effects(id);
         }
     }
 
-    /// Begins everything that the engine asks for; none of it is done yet.
-    fn carry_out(&mut self, id: u64) {
+    /// Starts the I/O that the engine asks for. Later events complete it.
+    fn execute_effects(&mut self, id: u64) {
         let now = self.clock_of(id);
         self.touched |= 1 << id;
-        let side = &mut self.sides[id as usize];
-        side.has_effects = false;
+        let env = &mut self.envs[id as usize];
+        env.has_effects = false;
         let Some(engine) = self.nodes.get_mut(&id).and_then(|node| node.engine.as_mut()) else { return };
         let effects: Effects<Test> = crate::engines::collect(engine, now);
         let Effects { write, messages, replies, reads, apply, snapshots, leadership, state_changed: _ } =
             effects;
         let ready = self.oracle.saw_leadership(id, engine, &leadership);
         self.coverage.add_many(Count::LeadersReady, ready);
-        let node = self.nodes.get_mut(&id).expect("the node lives");
+        let node = self.nodes.get_mut(&id).expect("the node is running");
         if let Some(write) = write {
             node.view.carry_out(&write);
             self.oracle.saw_write(node, &write);
@@ -288,20 +294,20 @@ impl World {
             node.writes.push_back(write);
         }
         node.to_do.extend(apply.map(Work::Apply));
-        side.to_read.extend(reads);
+        env.to_read.extend(reads);
         for (to, message) in messages {
             self.send(id, to, message);
         }
         for snapshot in snapshots {
             self.take_snapshot_effect(id, snapshot);
         }
-        self.tell_host(id);
+        self.update_host(id);
         self.oracle.check_node(id, &self.nodes);
-        self.look(id);
+        self.observe(id);
         for (request, reply) in replies {
             self.take_reply(id, request, &reply);
         }
-        self.tend_clients(id);
+        self.poll_clients(id);
     }
 
     pub(super) fn send(&mut self, id: u64, to: u64, message: Message<Test>) {
@@ -315,17 +321,17 @@ impl World {
         if self.sabotage == Some(Sabotage::StealVotes)
             && let Body::VoteResponse { granted: true, kind: VoteKind::Normal, .. } = message.body
         {
-            let thief = 1 + id % self.nodes.len() as u64;
-            self.letters.push(thief, to, What::Message(message.clone()), self.now_us);
+            let impostor = 1 + id % self.nodes.len() as u64;
+            self.messages.push(impostor, to, What::Message(message.clone()), self.now_us);
         }
         let what = What::Message(message);
-        self.mix(id << 32 | to << 16 | Kind::of(&what) as u64);
-        self.letters.push(id, to, what, self.now_us);
+        self.mix(id << 32 | to << 16 | MessageKind::of(&what) as u64);
+        self.messages.push(id, to, what, self.now_us);
     }
 
     pub(super) fn take_reply(&mut self, id: u64, request: RequestId, reply: &Reply<Test>) {
         self.mix(request.0);
-        let node = self.nodes.get_mut(&id).expect("the node lives");
+        let node = self.nodes.get_mut(&id).expect("the node is running");
         node.durable().check_reply(reply).unwrap_or_else(|violation| panic!("{violation}"));
         if let Reply::InstallFinished(response) = reply {
             let arrival = node.arrivals.remove(&request).expect("the snapshot came with this request");
@@ -333,7 +339,7 @@ impl World {
                 self.coverage.add(Count::SnapshotsRefused);
             }
             let what = What::SnapshotAnswer { id: arrival.id, response: Some(*response) };
-            self.letters.push(id, arrival.from, what, self.now_us);
+            self.messages.push(id, arrival.from, what, self.now_us);
             return;
         }
         match reply {
@@ -342,7 +348,7 @@ impl World {
             _ => {}
         }
         if self.trace.is_some() {
-            self.show(Sight::On { node: id, text: format!("answers request {}: {reply:?}", request.0) });
+            self.record(Sight::On { node: id, text: format!("answers request {}: {reply:?}", request.0) });
         }
         if self.nodes[&id].engine().role() != RoleName::Leader {
             match reply {
@@ -351,20 +357,20 @@ impl World {
                 _ => {}
             }
         }
-        let now_us = self.sides[id as usize].clock.shown_at(self.now_us);
-        self.answers.on_reply(request, reply, now_us, &self.oracle, &mut self.coverage);
+        let now_us = self.envs[id as usize].clock.local_at(self.now_us);
+        self.clients.on_reply(request, reply, now_us, &self.oracle, &mut self.coverage);
     }
 
     fn take_snapshot_effect(&mut self, id: u64, effect: SnapshotEffect<Test>) {
-        let node = self.nodes.get_mut(&id).expect("the node lives");
-        let side = &mut self.sides[id as usize];
+        let node = self.nodes.get_mut(&id).expect("the node is running");
+        let env = &mut self.envs[id as usize];
         match effect {
             SnapshotEffect::Build { id: snapshot } => {
                 node.to_do.push_back(Work::Build(snapshot));
                 self.count_build(id);
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
-                side.to_send.push_back((snapshot, peer, term, recipient));
+                env.to_send.push_back((snapshot, peer, term, recipient));
             }
             SnapshotEffect::Install { id: snapshot, request, snapshot: announced } => {
                 node.to_do.push_back(Work::Install(Installation { id: snapshot, request, announced }));
@@ -373,47 +379,47 @@ impl World {
         }
     }
 
-    /// Those who wait at this node, be it for an entry or too long.
-    fn tend_clients(&mut self, id: u64) {
+    /// Serves the node's reads that are ready, and times out requests that have waited too long.
+    fn poll_clients(&mut self, id: u64) {
         let Some(node) = self.nodes.get(&id).filter(|node| node.is_alive()) else { return };
         let applied = node.machine.applied.last_applied.index;
         let engine = node.engine();
         let leads_in = (engine.role() == RoleName::Leader).then(|| engine.term());
-        let now_us = self.sides[id as usize].clock.shown_at(self.now_us);
-        self.answers.serve_ready(id, applied, &mut self.coverage);
-        self.answers.expire(id, now_us, leads_in, &mut self.coverage);
+        let now_us = self.envs[id as usize].clock.local_at(self.now_us);
+        self.clients.serve_ready(id, applied, &mut self.coverage);
+        self.clients.expire(id, now_us, leads_in, &mut self.coverage);
     }
 
     fn set_clock(&mut self, id: u64, rate_ppm: u64, jump_us: u64) {
         self.coverage.add(Count::ClockSkews);
         let rate_ppm = match self.sabotage {
-            // Almost three times as fast as another, where half as fast again is the most that may be allowed for.
-            Some(Sabotage::SkewClocks) if rate_ppm < RIGHT_PPM => 600_000,
+            // One clock runs almost three times as fast as another, while plans allow for a factor of 1.5 at most.
+            Some(Sabotage::SkewClocks) if rate_ppm < EXACT_PPM => 600_000,
             Some(Sabotage::SkewClocks) => 1_600_000,
             Some(_) | None => rate_ppm,
         };
-        self.sides[id as usize].clock.set(self.now_us, rate_ppm, jump_us);
+        self.envs[id as usize].clock.set(self.now_us, rate_ppm, jump_us);
         self.touched |= 1 << id;
     }
 
-    // ---- what others may ask
+    // ---- queries
 
     pub(super) fn is_alive(&self, id: u64) -> bool {
         self.nodes.get(&id).is_some_and(Node::is_alive)
     }
 
     pub(super) fn clock_of(&self, id: u64) -> Instant {
-        self.start + Duration::from_micros(self.sides[id as usize].clock.shown_at(self.now_us))
+        self.start + Duration::from_micros(self.envs[id as usize].clock.local_at(self.now_us))
     }
 
-    /// The living leader of the latest term.
+    /// The running leader with the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let alive = self.nodes.values().filter_map(|node| Some((node.id, node.engine.as_ref()?)));
         let leaders = alive.filter(|(_, engine)| engine.role() == RoleName::Leader);
         leaders.max_by_key(|(_, engine)| engine.term()).map(|(id, _)| id)
     }
 
-    /// A living node that takes itself for the leader, whether it still is or not.
+    /// The running leader with the lowest term, which may have been deposed.
     pub(super) fn oldest_leader(&self) -> Option<u64> {
         let alive = self.nodes.values().filter_map(|node| Some((node.id, node.engine.as_ref()?)));
         let leaders = alive.filter(|(_, engine)| engine.role() == RoleName::Leader);
@@ -424,25 +430,25 @@ impl World {
         self.hash = (self.hash.rotate_left(5) ^ value).wrapping_mul(0x517C_C1B7_2722_0A95);
     }
 
-    pub(super) fn show(&mut self, sight: Sight) {
+    pub(super) fn record(&mut self, sight: Sight) {
         if let Some(trace) = &mut self.trace {
             trace.sights.push((self.now_us, sight));
         }
     }
 
-    fn show_event(&mut self, event: &Event) {
-        if self.trace.is_none() || matches!(event.what, Happening::Deliver { .. } | Happening::Lose { .. }) {
+    fn trace_event(&mut self, event: &Event) {
+        if self.trace.is_none() || matches!(event.kind, EventKind::Deliver { .. } | EventKind::Lose { .. }) {
             return;
         }
-        let text = event.what.to_string();
-        let sight = match event.what.node() {
-            Some(node) if self.is_alive(node) || matches!(event.what, Happening::Restart { .. }) => {
+        let text = event.kind.to_string();
+        let sight = match event.kind.node() {
+            Some(node) if self.is_alive(node) || matches!(event.kind, EventKind::Restart { .. }) => {
                 let text = text.split_once(": ").map_or(text.clone(), |(_, rest)| rest.to_owned());
                 Sight::On { node, text }
             }
             Some(_) => return,
             None => Sight::All { text },
         };
-        self.show(sight);
+        self.record(sight);
     }
 }
