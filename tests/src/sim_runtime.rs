@@ -1,17 +1,21 @@
-//! Whole nodes in virtual time: the real [`Raft`](openconsensus::Raft) with its real loops, on one thread, in an order
-//! that a seed chooses.
+//! The driver simulator: real [`Raft`](openconsensus::Raft) nodes and hosts on a deterministic executor, in virtual
+//! time.
+//!
+//! Unlike [`engines`](crate::engines) and [`simulation`](crate::simulation), which step bare engines, it runs the
+//! driver, the handles and an application's own stores. Everything runs on one thread, and a seed chooses the order of
+//! tasks.
 //!
 //! - [`Sim`] is a simulation, [`SimRuntime`] the [`AsyncRuntime`](openconsensus::AsyncRuntime) of one process in it,
 //!   with a clock of its own ([`NodeClock`]); it can be killed and paused.
-//! - [`SimHosts`] are hosts with a clock, disks and a network, on which everything goes wrong on demand or at random
-//!   ([`Disturbances`]), and which are watched for what must not happen. **With many groups, begin here.** [`SimGroup`] is one of them: its
-//!   nodes, and clients that write and read.
-//! - [`SimCluster`] is a single group, with an application's own state machine and log storage ([`SimApplication`]). **Without
-//!   [`Host`](openconsensus::Host), begin here.**
-//! - [`KvApplication`] is the key-value store of `openconsensus-memstore` as such an application,
-//!   [`KvWorkload`] the clients that use it and record what they were told, [`KvCampaign`] all of it
-//!   together.
-//! - [`for_seeds`] runs a simulation for many seeds, and says of one that fails how it is repeated.
+//! - [`SimCluster`] is a single group over an application's state machine and log ([`SimApplication`]). **Start here
+//!   unless you use [`Host`](openconsensus::Host).**
+//! - [`SimHosts`] is a set of hosts with clocks, disks and a network. It injects faults on demand or at random
+//!   ([`Disturbances`]), and [checks](SimHosts::check) safety throughout. [`SimGroup`] gives access to one group's
+//!   nodes, and has clients for it. **Start here for Multi-Raft.**
+//! - [`KvApplication`] is the key-value store of `openconsensus-memstore` as an application. [`KvWorkload`] runs
+//!   clients against it and records their history, and [`KvCampaign`] combines both with faults and a linearizability
+//!   check.
+//! - [`for_seeds`] runs a simulation for many seeds, and prints how to reproduce a failure.
 
 mod application;
 mod campaign;

@@ -1,4 +1,4 @@
-//! `SimApplication`: what is run in a simulated cluster, a state machine and a log storage.
+//! `SimApplication`: the state machine and log that a simulated cluster runs.
 
 use std::fmt::Debug;
 
@@ -17,13 +17,13 @@ pub trait SimApplication: MaybeSend + MaybeSync + 'static {
     type Log: RaftLogStorage<Self::Types> + MaybeSync;
     /// Its state machine.
     type Machine: RaftStateMachine<Self::Types> + MaybeSync;
-    /// Reads what the state machine of one start of a node has applied.
+    /// A handle for reading the state machine of one incarnation of a node.
     type Reader: Clone + MaybeSend + MaybeSync + 'static;
     /// A state, to be compared between nodes.
     type State: PartialEq + Debug;
 
-    /// Opens the stores of node `id`: empty the first time, later with what is on its disk. Those of its last start are
-    /// gone by then, as after a crash.
+    /// Opens the stores of node `id`: empty the first time, and with its durable data after that. The previous
+    /// incarnation's stores have been dropped by then, as in a crash.
     fn open(&self, id: u64) -> (Self::Log, Self::Machine, Self::Reader);
 
     /// Wipes the disk of the stopped node `id`. The next [`open`](Self::open) finds nothing, or a copy of the current

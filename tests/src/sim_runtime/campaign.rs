@@ -1,4 +1,4 @@
-//! `KvCampaign`: a key-value cluster under load while everything goes wrong, and all that must hold then and afterwards.
+//! `KvCampaign`: a randomized test of a key-value cluster under load and faults.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::coverage::Coverage;
 use super::disturb::Disturbances;
 use super::kv::KvApplication;
 use super::options::SimOptions;
-use super::rude::RudeClients;
+use super::rude::MisbehavingClients;
 use super::runtime::Sim;
 use super::workload::{KvWorkload, WorkloadOptions};
 use crate::client::{Outcome, put};
@@ -18,45 +18,48 @@ use crate::cluster::StateKind;
 use crate::linearizability::{Counts, KvModel, Limits, check};
 use crate::network::Traffic;
 
-/// After all has been repaired, a write is acknowledged within so many of the longest election timeouts.
+/// After the repair, a write must be acknowledged within this many maximum election timeouts.
 const RECOVERY_TIMEOUTS_MAX: u32 = 5;
 
-/// A run of a key-value cluster: so many voters and spare nodes, clients that write and read, others that ask and do not behave,
-/// and everything that may go wrong. Then all is repaired, and it must become well again by itself, whatever the latter do.
+/// One randomized run of a key-value cluster.
+///
+/// Clients read and write during random faults, alongside misbehaving clients that cancel and abandon their calls. Then
+/// all faults are repaired. The cluster must recover by itself and converge, and the clients' history must be
+/// linearizable.
 #[derive(Clone, Debug)]
 pub struct KvCampaign {
-    /// The nodes that vote at first.
+    /// The number of initial voters.
     pub voters: u64,
-    /// Nodes that belong to no cluster at first and may be added.
+    /// The number of nodes that start outside the cluster and may be added.
     pub spare_nodes: u64,
-    /// For how long things go wrong, in virtual time.
+    /// The length of the fault phase, in virtual time.
     pub duration: Duration,
-    /// What may go wrong.
+    /// The kinds of fault to inject.
     pub disturbances: Disturbances,
-    /// What state machines keep when their node ends.
+    /// What the state machines keep across a restart.
     pub state: StateKind,
-    /// How nodes are made.
+    /// The configuration of nodes, disks and links.
     pub options: SimOptions,
-    /// What clients do.
+    /// The client workload.
     pub workload: WorkloadOptions,
 }
 
-/// What has happened in a [`KvCampaign`] that has found nothing wrong.
+/// Statistics of a successful [`KvCampaign`].
 #[derive(Clone, Copy, Debug)]
 pub struct CampaignReport {
-    /// In the nodes.
+    /// What the nodes exercised.
     pub coverage: Coverage,
-    /// On the network.
+    /// The network traffic.
     pub traffic: Traffic,
-    /// What clients were told.
+    /// The outcomes of client operations.
     pub operations: Counts,
 }
 
 impl KvCampaign {
-    /// The campaign that `seed` chooses: mostly three voters and two spare nodes, every kind of state machine, all
-    /// disturbances or some of them, and a configuration with some of its limits and rules changed.
+    /// Derives a run from `seed`: most often three voters, any kind of state machine, all or some kinds of fault, and
+    /// randomized limits.
     pub fn of_seed(seed: u64) -> Self {
-        // Not the numbers that the simulation of the same seed draws.
+        // Inverted, so that these draws differ from those of the simulation with the same seed.
         let mut random = fastrand::Rng::with_seed(!seed);
         let states = [StateKind::Volatile, StateKind::Persistent, StateKind::Lagging(20)];
         let voters = [3, 3, 3, 3, 5, 5, 1, 2, 4][random.usize(..9)];
@@ -64,9 +67,9 @@ impl KvCampaign {
             voters,
             spare_nodes: random.u64(0..3),
             duration: Duration::from_millis(random.u64(3_000..10_000)),
-            disturbances: some_disturbances(&mut random),
+            disturbances: random_disturbances(&mut random),
             state: states[random.usize(..3)],
-            options: some_options(&mut random),
+            options: random_options(&mut random),
             workload: WorkloadOptions {
                 clients: random.u64(2..8),
                 pause_max: Duration::from_millis(random.u64(0..60)),
@@ -75,12 +78,12 @@ impl KvCampaign {
         }
     }
 
-    /// Runs it.
+    /// Runs the test in `sim`.
     ///
     /// # Panics
     ///
-    /// When anything has happened that must not, when what clients saw is not linearizable, or when the cluster does not
-    /// become well again: see [`SimCluster::converge`].
+    /// If a safety check fails, the history is not linearizable, or the cluster does not
+    /// [converge](SimCluster::converge).
     pub fn run(&self, sim: &Sim) -> CampaignReport {
         sim.run(self.run_in(sim))
     }
@@ -92,25 +95,26 @@ impl KvCampaign {
             cluster.start(id).await;
         }
         let workload = KvWorkload::start(&cluster, self.workload, KvReader::get);
-        let rude = RudeClients::start(&cluster);
+        let misbehaving = MisbehavingClients::start(&cluster);
         futures::join!(
             cluster.disturb(self.disturbances, self.duration),
             cluster.keep_comparing(self.duration)
         );
-        // They may ask for more than a slow disk can do, and others then wait their turn for long.
-        drop(rude);
+        // The misbehaving clients can overload a slow disk, which would delay the timed write below.
+        drop(misbehaving);
         cluster.repair().await;
         if !self.options.config.tuning.pre_vote {
-            // One of three voters may be lost, and only one of the others have what it takes to win. Both may campaign many times.
-            let is_whole = || (!cluster.has_lost_disks()).then_some(());
-            cluster.until(Duration::from_secs(60), "lost members to be replaced", is_whole).await;
+            // With one of three voters lost, perhaps only one survivor can win, and without pre-vote both may campaign
+            // many times.
+            let all_replaced = || (!cluster.has_lost_disks()).then_some(());
+            cluster.until(Duration::from_secs(60), "lost members to be replaced", all_replaced).await;
         }
-        self.write_soon(&cluster).await;
-        let rude = RudeClients::start(&cluster);
+        self.assert_write_recovers(&cluster).await;
+        let misbehaving = MisbehavingClients::start(&cluster);
         let goal = workload.returned() + 20;
         let limit = Duration::from_secs(60);
-        cluster.until(limit, "twenty more answers", || (goal <= workload.returned()).then_some(())).await;
-        drop(rude);
+        cluster.until(limit, "twenty more responses", || (goal <= workload.returned()).then_some(())).await;
+        drop(misbehaving);
         let history = workload.stop().await;
         cluster.converge().await;
         let comparison = cluster.compare_replicas().await.expect("the state machine has digests");
@@ -118,7 +122,7 @@ impl KvCampaign {
         if !self.disturbances.membership {
             let membership = &cluster.metrics(cluster.leader().await).membership.membership;
             let voters = membership.voters().len() as u64;
-            assert_eq!(voters, self.voters, "nobody has asked for another number of voters: {membership}");
+            assert_eq!(voters, self.voters, "the number of voters changed without a request: {membership}");
         }
         check(&KvModel::new(), &history, &Limits::default()).assert_linearizable();
         CampaignReport {
@@ -128,8 +132,8 @@ impl KvCampaign {
         }
     }
 
-    /// Insists that a write is acknowledged soon.
-    async fn write_soon(&self, cluster: &SimCluster<KvApplication>) {
+    /// Asserts that a write is acknowledged within [`RECOVERY_TIMEOUTS_MAX`] election timeouts.
+    async fn assert_write_recovers(&self, cluster: &SimCluster<KvApplication>) {
         let timeout = Duration::from_millis(self.options.config.election_timeout_ms_max());
         let limit = timeout * RECOVERY_TIMEOUTS_MAX;
         let (world, begin) = (cluster.world(), cluster.world().elapsed());
@@ -148,8 +152,9 @@ impl KvCampaign {
     }
 }
 
-/// All of them in half of the cases; otherwise each by the throw of a coin, so that rare combinations have time to show.
-fn some_disturbances(random: &mut fastrand::Rng) -> Disturbances {
+/// Enables all kinds of fault for half of the seeds. Otherwise picks a random subset, so that rare combinations get
+/// time to occur.
+fn random_disturbances(random: &mut fastrand::Rng) -> Disturbances {
     if random.bool() {
         return Disturbances::all();
     }
@@ -165,14 +170,14 @@ fn some_disturbances(random: &mut fastrand::Rng) -> Disturbances {
     }
 }
 
-fn some_options(random: &mut fastrand::Rng) -> SimOptions {
-    let usual = SimOptions::default();
-    // Not without both: a node that was removed and does not know it would then depose one leader after the other, as the
-    // paper says (section 6), and the cluster would never come to rest.
+fn random_options(random: &mut fastrand::Rng) -> SimOptions {
+    let defaults = SimOptions::default();
+    // Never disable both: a node that is unaware of its removal would depose one leader after another (Raft paper,
+    // section 6), and the cluster would never converge.
     let (pre_vote, check_quorum) = [(false, true), (true, false), (true, true)][random.usize(..8).min(2)];
     let leases = random.u8(0..3) != 0;
     let config = Config {
-        // Skewed clocks are up to 5 % too fast or too slow: 1.05 / 0.95 is a little less.
+        // Skewed clocks drift by up to 5% either way, and 1.05 / 0.95 is just below 1.106.
         lease_clock_drift_ppm_max: leases.then_some(106_000),
         snapshot_after_entries: [Some(10), Some(60), Some(300), None][random.usize(..4)],
         log_keep_entries: random.u64(0..30),
@@ -183,11 +188,11 @@ fn some_options(random: &mut fastrand::Rng) -> SimOptions {
             tail_bytes_max: [0, 4_000, 1 << 20][random.usize(..3)],
             apply_entries_max: [1, 7, 4096][random.usize(..3)],
             metrics_interval_ms: random.u64(0..6),
-            ..usual.config.clone().tuning
+            ..defaults.config.clone().tuning
         },
-        ..usual.config.clone()
+        ..defaults.config.clone()
     };
-    // With so little admitted, some of the clients wait or are refused, and what exceeds a limit is seen.
+    // Tiny limits make clients wait or get rejected, and expose any queue that exceeds its limit.
     let config = match random.u8(..3) {
         0 => Config { command_bytes_max: 1 << 10, ..config },
         _ => Config {
@@ -207,6 +212,6 @@ fn some_options(random: &mut fastrand::Rng) -> SimOptions {
         config,
         has_skewed_clocks: random.u8(0..4) != 0,
         log_latency: Duration::ZERO..latency_max,
-        ..usual
+        ..defaults
     }
 }

@@ -1,28 +1,27 @@
-//! `NodeClock`: how the clock of one process differs from the true time of a simulation.
+//! `NodeClock`: the offset, drift and timer errors of one process's clock.
 
 use std::time::Duration;
 
-/// The clock of one process: where it began and how fast it runs, seen from the true time of the simulation.
+/// The clock of one process, relative to the true time of the simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct NodeClock {
-    /// How far it is ahead when the simulation begins.
+    /// How far the clock is ahead at the start.
     pub offset: Duration,
-    /// How many microseconds it gains in a second; those that it loses, below zero. From -900,000 to 1,000,000.
+    /// The microseconds that it gains per second, or loses if negative. From -900,000 to 1,000,000.
     pub drift_ppm: i64,
-    /// Timers go off up to this much too late, at random.
+    /// The maximum random delay of a timer.
     pub lateness_max: Duration,
-    /// The share of timers that go off too early, 0 to 1: at a random moment before their deadline.
+    /// The fraction of timers, from 0 to 1, that fire at a random time before their deadline.
     pub early_share: f64,
 }
 
 impl NodeClock {
-    /// A clock that shows the true time, whose timers are exact.
+    /// A clock without offset, drift or timer errors.
     pub fn exact() -> Self {
         Self::default()
     }
 
-    /// Some clock that a machine in a bad state might have: minutes off, up to 5 percent too fast or too slow, timers
-    /// up to 5 ms late, and one in fifty of them too early.
+    /// A random bad clock: minutes off, up to 5% fast or slow, with timers up to 5 ms late and one in fifty early.
     pub fn skewed(random: &mut fastrand::Rng) -> Self {
         Self {
             offset: Duration::from_millis(random.u64(0..600_000)),
@@ -32,13 +31,13 @@ impl NodeClock {
         }
     }
 
-    /// What it shows at the true time `elapsed` since the beginning.
-    pub(super) fn shown_at(&self, elapsed: Duration) -> Duration {
+    /// The local time at true time `elapsed`.
+    pub(super) fn local_at(&self, elapsed: Duration) -> Duration {
         self.offset + scale(elapsed, self.rate(), MILLION)
     }
 
-    /// The first true time at which it shows `shown` or more.
-    pub(super) fn when_shown(&self, shown: Duration) -> Duration {
+    /// The first true time at which the local time is at least `shown`.
+    pub(super) fn true_time_of(&self, shown: Duration) -> Duration {
         scale_up(shown.saturating_sub(self.offset), MILLION, self.rate())
     }
 
@@ -59,7 +58,7 @@ fn scale_up(duration: Duration, by: u128, of: u128) -> Duration {
     nanos((duration.as_nanos() * by).div_ceil(of))
 }
 
-/// Centuries are cut: nobody waits for them.
+/// Saturates at about 584 years.
 fn nanos(nanos: u128) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
@@ -69,23 +68,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_true_time_of_a_deadline_is_the_first_at_which_it_has_come() {
+    fn deadline_maps_to_earliest_true_time() {
         for drift_ppm in [-500_000, -50_000, -1, 0, 1, 333, 50_000, 1_000_000] {
             let clock = NodeClock { offset: Duration::from_millis(7), drift_ppm, ..NodeClock::exact() };
             for micros in [0, 1, 2, 999, 1_000_003, 86_400_000_000] {
                 let deadline = clock.offset + Duration::from_micros(micros);
-                let at = clock.when_shown(deadline);
-                assert!(deadline <= clock.shown_at(at), "{drift_ppm} ppm, {micros} us");
+                let at = clock.true_time_of(deadline);
+                assert!(deadline <= clock.local_at(at), "{drift_ppm} ppm, {micros} us");
                 if let Some(before) = at.checked_sub(Duration::from_nanos(1)) {
-                    assert!(clock.shown_at(before) < deadline, "{drift_ppm} ppm, {micros} us");
+                    assert!(clock.local_at(before) < deadline, "{drift_ppm} ppm, {micros} us");
                 }
             }
         }
     }
 
     #[test]
-    fn a_deadline_that_has_passed_before_the_beginning_is_at_the_beginning() {
+    fn past_deadline_maps_to_zero() {
         let clock = NodeClock { offset: Duration::from_secs(5), ..NodeClock::exact() };
-        assert_eq!(clock.when_shown(Duration::from_secs(3)), Duration::ZERO);
+        assert_eq!(clock.true_time_of(Duration::from_secs(3)), Duration::ZERO);
     }
 }

@@ -1,4 +1,4 @@
-//! `SimCluster`: a single group in a simulation, each of whose nodes has a host for itself.
+//! `SimCluster`: a simulated single group, with one node per host.
 
 use std::fmt;
 use std::ops::Deref;
@@ -14,18 +14,17 @@ use super::options::SimOptions;
 use super::program::{ONLY_GROUP, Process, Program, Start};
 use super::runtime::Sim;
 
-/// A cluster in a [`Sim`]: the real [`Raft`] over an application's own stores, a simulated network, and disks that take
-/// their time. Cheap to clone; all clones are one cluster.
+/// A cluster in a [`Sim`]: real [`Raft`] nodes over an application's stores, with a simulated network and disk latency.
+/// Clones are cheap and share the cluster.
 ///
-/// Nodes are numbers, and so are the hosts that they run on: node 3 is alone on host 3. What can happen to them is in [`SimHosts`], how
-/// clients write and read in [`SimGroup`]; a cluster leads to both. What a node has stored is kept by the application
-/// ([`SimApplication`]).
+/// Node 3 runs alone on host 3, and so on. A cluster dereferences to [`SimGroup`] for clients, and on to [`SimHosts`]
+/// for faults. The [`SimApplication`] keeps the durable data of the nodes.
 pub struct SimCluster<A: SimApplication> {
     app: Arc<A>,
     group: SimGroup<A::Types, A::Reader>,
 }
 
-/// What runs on the hosts of a cluster.
+/// Runs one node on each host.
 struct SingleNode<A>(Arc<A>);
 
 impl<A: SimApplication> Program<A::Types, A::Reader> for SingleNode<A> {
@@ -34,9 +33,9 @@ impl<A: SimApplication> Program<A::Types, A::Reader> for SingleNode<A> {
         start: Start<A::Types>,
     ) -> (A::Reader, BoxFuture<'static, Result<Process<A::Types>, StartError>>) {
         let Start { id, runtime, config, network, disks, groups } = start;
-        let seen = lock(&groups).entry(ONLY_GROUP).or_default().clone();
+        let observed = lock(&groups).entry(ONLY_GROUP).or_default().clone();
         let (log, machine, reader) = self.0.open(id);
-        let (log, machine) = disks.watched(id, log, machine, &seen);
+        let (log, machine) = disks.watched(id, log, machine, &observed);
         let start =
             async move { Raft::start(id, config, runtime, network, log, machine).await.map(Process::Node) };
         (reader, Box::pin(start))
@@ -71,11 +70,11 @@ impl<A: SimApplication> SimCluster<A> {
         Self { app, group }
     }
 
-    /// A cluster whose voters are the nodes `1..=voters`, running, with a leader.
+    /// Starts a cluster with the voters `1..=voters`, and waits for a leader.
     ///
     /// # Panics
     ///
-    /// When it finds none within a minute of virtual time.
+    /// If no leader is elected within a minute of virtual time.
     pub async fn of_voters(sim: &Sim, voters: u64, options: SimOptions, app: A) -> Self {
         let cluster = Self::new(sim, options, app);
         for id in 1..=voters {
@@ -87,21 +86,21 @@ impl<A: SimApplication> SimCluster<A> {
         cluster
     }
 
-    /// The application that was given.
+    /// The application under test.
     pub fn app(&self) -> &A {
         &self.app
     }
 
-    /// The state of node `id` as it is now, whatever the others have.
+    /// The local state of node `id`, which may be stale.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the node is not running.
     pub fn state(&self, id: u64) -> A::State {
         self.app.state(&self.node(id).stores)
     }
 
-    /// As [`SimGroup::converge`], and all states must be equal.
+    /// Like [`SimGroup::converge`], and also asserts that all members have equal states.
     ///
     /// # Panics
     ///
@@ -120,7 +119,6 @@ impl<A: SimApplication> SimCluster<A> {
     }
 }
 
-/// A cluster is a group, and all that can be done with one.
 impl<A: SimApplication> Deref for SimCluster<A> {
     type Target = SimGroup<A::Types, A::Reader>;
 
@@ -136,7 +134,7 @@ impl<A: SimApplication> Clone for SimCluster<A> {
 }
 
 impl<A: SimApplication> fmt::Debug for SimCluster<A> {
-    /// What each node is at.
+    /// Prints the metrics of each node.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.group.fmt(f)
     }

@@ -8,7 +8,7 @@ use openconsensus::{AsyncRuntime, CompareError, Comparison, MaybeSend, MaybeSync
 
 use super::group::{RECOVERY_MAX, SimGroup};
 
-/// What a difference between replicas with equal logs means, and where to look.
+/// Explains a difference between replicas with equal logs.
 pub(super) const NOT_DETERMINISTIC: &str = "`apply` is not deterministic (clock, randomness, hash map order, \
     batch boundaries, node-local data), or a snapshot or restart does not restore the whole state";
 
@@ -33,16 +33,17 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
     }
 
-    /// Compares replicas for `duration`, whatever goes wrong meanwhile. Calls overlap, time out and are cancelled.
+    /// Keeps comparing replicas for `duration`, during faults. Calls overlap, time out and are cancelled.
     pub(super) async fn keep_comparing(&self, duration: Duration) {
         let (end, mut random) = (self.world().elapsed() + duration, self.world().generator());
         while self.world().elapsed() < end {
             self.world().let_pass(Duration::from_millis(random.u64(1..1000))).await;
             let Some(id) = self.some_leader() else { continue };
             let (group, raft) = (self.clone(), self.raft(id));
-            let [timeout, patience] = [(); 2].map(|()| Duration::from_millis(1 << random.u32(..12)));
+            let [timeout, cancel_after] = [(); 2].map(|()| Duration::from_millis(1 << random.u32(..12)));
             self.world().spawn(async move {
-                select(pin!(group.compare_on(&raft, timeout)), pin!(group.world().let_pass(patience))).await;
+                select(pin!(group.compare_on(&raft, timeout)), pin!(group.world().let_pass(cancel_after)))
+                    .await;
             });
         }
     }
@@ -50,7 +51,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     async fn compare_on(&self, raft: &Raft<C>, timeout: Duration) -> Result<Comparison<C>, CompareError<C>> {
         let comparison = raft.compare_replicas(timeout).await?;
         if !comparison.diverged().is_empty() {
-            self.seen.oracle.report(format!("{comparison}: {NOT_DETERMINISTIC}"));
+            self.observed.oracle.report(format!("{comparison}: {NOT_DETERMINISTIC}"));
         }
         Ok(comparison)
     }

@@ -1,50 +1,50 @@
-//! `Coverage`: how often each thing has happened that a simulation is for.
+//! `Coverage`: counts of what a simulation has exercised.
 
-/// What has happened in a cluster so far: a simulation in which one of these stays zero does not test what it says.
+/// Counts of what a cluster has exercised. A count that stays zero over many seeds shows a gap in the test.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// Starts of nodes.
+    /// Node starts.
     pub starts: u64,
     /// Terms that had a leader.
     pub leaders: u64,
-    /// Entries that were applied somewhere.
+    /// Entries applied on at least one node.
     pub entries_applied: u64,
     /// Elections, pre-votes not counted.
     pub elections: u64,
-    /// Times that conflicting entries were cut from a log.
+    /// Truncations of conflicting entries.
     pub truncations: u64,
     /// Snapshots built.
     pub snapshots_built: u64,
     /// Snapshots received and installed.
     pub snapshots_installed: u64,
-    /// Reads of old entries for peers that lagged.
+    /// Log reads for lagging peers.
     pub catch_up_reads: u64,
     /// Joint memberships that were applied somewhere.
     pub joint_memberships: u64,
     /// Reads that a leader has confirmed by its lease.
     pub reads_by_lease: u64,
-    /// Times that a clock was seen to have stopped.
+    /// Suspensions that a node detected.
     pub clock_jumps: u64,
-    /// Attempts to write that were refused at once, because too much was admitted or leadership was being transferred.
+    /// Write attempts rejected by backpressure or during a leadership transfer.
     pub writes_busy: u64,
-    /// Attempts to write at a node that did not lead.
+    /// Write attempts rejected by a non-leader.
     pub writes_not_leader: u64,
-    /// Attempts to write whose entry was superseded.
+    /// Write attempts whose entry was superseded.
     pub writes_dropped: u64,
-    /// Attempts to write of which nobody knows what became.
+    /// Write attempts with an unknown outcome.
     pub writes_unknown: u64,
-    /// Requests for writes in sessions that had no answer, and were made once more.
+    /// Session writes that were retried after an unknown outcome.
     pub writes_repeated: u64,
-    /// Leaderships whose end was told.
+    /// Leaderships whose `Stopped` event was observed.
     pub leaderships_told: u64,
-    /// Disks of members that were lost, or replaced by copies of others.
+    /// Disks that were wiped, or replaced by a copy of another node's.
     pub disks_lost: u64,
-    /// Members that have lost their disks and were replaced.
+    /// Members that were replaced after losing their disks.
     pub members_replaced: u64,
 }
 
 impl Coverage {
-    /// What has happened in several clusters.
+    /// Adds all counts of `other`.
     pub fn add(&mut self, other: &Self) {
         for ((_, sum), (_, count)) in self.counts_mut().into_iter().zip(other.clone().counts_mut()) {
             *sum += *count;

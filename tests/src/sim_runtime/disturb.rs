@@ -1,4 +1,4 @@
-//! Things that go wrong at random.
+//! Random fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,34 +10,35 @@ use super::group::SimGroup;
 use super::hosts::SimHosts;
 use crate::network::{LinkFaults, SnapshotFaults};
 
-/// Changes leave a group on hosts with others so many members.
-const MEMBERS_KEPT: usize = 3;
+/// With many groups, a random membership change leaves at least this many members.
+const MEMBERS_MIN: usize = 3;
 
-/// What may go wrong in [`SimHosts::disturb`].
+/// The kinds of fault that [`SimHosts::disturb`] injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "Faults")]
 pub struct Disturbances {
     /// Hosts are killed, or shut down, and started again.
     pub stops: bool,
-    /// Hosts stand still for a while, longer than a leader may be silent; for some of them time stands still too. The
-    /// time of day is set.
+    /// Hosts are paused or suspended for longer than an election timeout, and their wall clocks are changed.
     pub pauses: bool,
-    /// Hosts are cut off, in one direction or both.
+    /// Hosts are partitioned, in one direction or both.
     pub cuts: bool,
-    /// Messages are lost, repeated, late and out of order; snapshots break off and stall.
+    /// Messages are lost, duplicated, delayed and reordered. Snapshot transfers break or stall.
     pub messages: bool,
-    /// Disks are slow, stand still, are full, and fail.
+    /// Disks slow down, stall, fill up and fail.
     pub disks: bool,
-    /// Members come and go, and change between voter and learner. On hosts with many groups, the stores of former members are removed.
+    /// Members are added, removed, promoted and demoted. On hosts with many groups, the stores of former members are
+    /// deleted.
     pub membership: bool,
-    /// Leadership is transferred; elections are held without need; snapshots are built.
+    /// Leadership is transferred, campaigns are forced, and snapshots are built.
     pub administration: bool,
-    /// Members lose their disks, or come back with copies of others, as long as the cluster can do without. An operator replaces
-    /// them, under new ids. Only in a [`SimCluster`](super::SimCluster).
+    /// Members restart with an empty disk or a copy of another node's, if the cluster can survive that. An operator
+    /// replaces them under new ids. Only in a [`SimCluster`](super::SimCluster).
     pub losses: bool,
 }
 
 impl Disturbances {
-    /// All of them.
+    /// Every kind of fault.
     pub fn all() -> Self {
         Self {
             stops: true,
@@ -51,7 +52,7 @@ impl Disturbances {
         }
     }
 
-    /// None of them, to name some: `Disturbances { stops: true, ..Disturbances::none() }`.
+    /// No faults. Use it as a base: `Disturbances { stops: true, ..Disturbances::none() }`.
     pub fn none() -> Self {
         Self {
             stops: false,
@@ -67,12 +68,13 @@ impl Disturbances {
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// Makes things go wrong for `duration` of virtual time, each some milliseconds after the other, as the seed of the
-    /// simulation chooses. What is wrong at the end stays so until [`repair`](Self::repair).
+    /// Injects random faults, up to 200 ms apart, for `duration` of virtual time. Faults that are active at the end
+    /// last until [`repair`](Self::repair).
     ///
     /// # Panics
     ///
-    /// As [`check`](Self::check), which is called all the time.
+    /// If [`check`](Self::check) fails. It runs after every fault.
+    #[doc(alias = "inject_faults")]
     pub async fn disturb(&self, what: Disturbances, duration: Duration) {
         let mut chaos = Chaos { hosts: self, random: self.world().generator(), changes: BTreeMap::new() };
         let end = self.world().elapsed() + duration;
@@ -85,16 +87,16 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     }
 }
 
-/// Makes things go wrong.
+/// The fault injector.
 struct Chaos<'a, C: TypeConfig<NodeId = u64>, S> {
     hosts: &'a SimHosts<C, S>,
     random: fastrand::Rng,
-    /// Each request to change the membership of a group has a clone until it is answered.
+    /// Each pending membership change of a group holds a clone.
     changes: BTreeMap<GroupId, Arc<()>>,
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Chaos<'_, C, S> {
-    /// One thing goes wrong, or is put right.
+    /// Injects or heals one fault.
     async fn disturb(&mut self, what: Disturbances) {
         self.hosts.restart_failed().await;
         let hosts = self.hosts.hosts();
@@ -119,7 +121,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         }
     }
 
-    /// The only group, or some of many.
+    /// The only group, or a random quarter of many.
     fn some_groups(&mut self) -> Vec<SimGroup<C, S>> {
         let mut groups = self.hosts.groups();
         if 1 < groups.len() {
@@ -134,17 +136,17 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
             hosts.hosts().into_iter().filter(|id| hosts.running_host(*id).is_none()).collect();
         let is_running = hosts.running_host(id).is_some();
         match self.random.u8(0..12) {
-            // All of them lose their power at once.
+            // A power failure kills all hosts at once.
             0 if self.random.u8(0..3) == 0 => hosts.hosts_running().into_iter().for_each(|id| hosts.kill(id)),
             1 if is_running => {
-                // A shutdown waits for what its stores are doing.
+                // A shutdown waits for pending store calls, so they must be able to finish.
                 hosts.repair_disks(id);
                 hosts.resume(id);
                 hosts.stop(id).await;
             }
             2..=6 if is_running && down.len() < 2 => hosts.kill(id),
-            7 if hosts.is_changing(id) => hosts.kill(id),
-            _ => down.into_iter().for_each(|id| hosts.world().spawn(hosts.clone().start_alone(id))),
+            7 if hosts.is_starting_or_stopping(id) => hosts.kill(id),
+            _ => down.into_iter().for_each(|id| hosts.world().spawn(hosts.clone().start_detached(id))),
         }
     }
 
@@ -155,7 +157,6 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         self.hosts.resume(id);
         let kind = self.random.u8(0..6);
         if let (5, Some(node)) = (kind, self.hosts.running_host(id)) {
-            // Somebody sets the time of day.
             node.runtime.set_wall_clock(self.random.i64(-100_000..100_000));
         } else if 1 < kind {
             if kind < 4 {
@@ -165,7 +166,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
             }
             let (hosts, pause) = (self.hosts.clone(), Duration::from_millis(self.random.u64(50..2000)));
             let Some(node) = hosts.running_host(id) else { return };
-            // Nobody stands still for ever, whoever else comes into its place.
+            // Resume this very process, even if another has replaced it on the host by then.
             self.hosts.world().spawn(async move {
                 hosts.world().let_pass(pause).await;
                 node.runtime.resume();
@@ -189,7 +190,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         }
     }
 
-    /// Cuts off whoever leads: what is written there meanwhile must not be.
+    /// Isolates a leader, which must then commit none of the writes that it accepts.
     fn isolate_leader(&self) {
         let nodes = self.hosts.groups().into_iter().flat_map(|group| group.nodes());
         let mut leaders = nodes.filter(|node| node.raft.metrics().latest().leader == Some(node.raft.id()));
@@ -208,7 +209,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
                 network.set_link_faults(node, other, LinkFaults { delay, ..LinkFaults::default() });
             }
             3 => network.set_snapshot_faults(SnapshotFaults {
-                // State machines of others need not have checksums: a network is trusted to have them.
+                // No bit flips: an application's snapshots need no checksums, because the transport is trusted to have
+                // them.
                 flip_bit_at: None,
                 break_after_bytes: self.random.bool().then(|| self.random.u64(0..3000)),
                 stall_after_bytes: self.random.bool().then(|| self.random.u64(0..3000)),
@@ -237,7 +239,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         }
     }
 
-    /// Asks a node for a change, whether it leads or not.
+    /// Sends a random membership change to a random node, which need not be the leader.
     fn change_membership(&mut self, group: &SimGroup<C, S>, host: u64) {
         let open = self.changes.entry(group.id()).or_default().clone();
         let is_many = self.hosts.shared.program.has_many_groups();
@@ -245,12 +247,12 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
             return;
         }
         if is_many && self.random.bool() {
-            group.clear_away();
+            group.delete_removed_nodes();
         }
-        let Some(node) = group.seen.name_on(host) else { return };
+        let Some(node) = group.observed.id_on(host) else { return };
         let hosts = self.hosts.hosts().into_iter();
         let nodes: Vec<(u64, C::Node)> = hosts
-            .filter_map(|host| Some((group.seen.name_on(host)?, group.shared.program.address(host))))
+            .filter_map(|host| Some((group.observed.id_on(host)?, group.shared.program.address(host))))
             .collect();
         let change: MembershipChange<C> = match self.random.u8(0..8) {
             0..=2 => MembershipChange::AddLearners([(node, group.shared.program.address(host))].into()),
@@ -270,11 +272,11 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
             }
         };
         if group.has_lost_disks() {
-            // Who takes voters away that still have theirs can lose the majority.
+            // Removing voters that still have their disks could destroy the quorum.
             return;
         }
-        if is_many && group.memberships().iter().any(|before| left_by(&change, before) < MEMBERS_KEPT) {
-            // What has left may not come back.
+        if is_many && group.memberships().iter().any(|before| members_after(&change, before) < MEMBERS_MIN) {
+            // A removed node cannot rejoin, so keep the group from shrinking.
             return;
         }
         self.hosts.world().note(format_args!("asked for: {change:?}"));
@@ -283,13 +285,13 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
             return;
         }
         let raft = group.raft(running[self.random.usize(..running.len())]);
-        ask(group, async move {
+        spawn_request(group, async move {
             drop(raft.change_membership(change, None).await);
             drop(open);
         });
     }
 
-    /// Not while a change is asked for: it may take voters away that are needed then.
+    /// Skipped while a membership change is pending, because that may remove voters that the quorum would then need.
     fn lose_disk(&mut self, host: u64, other: u64) {
         let is_open = self.changes.values().any(|open| 1 < Arc::strong_count(open));
         if !is_open {
@@ -302,24 +304,24 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         let Some(node) = group.nodes().into_iter().find(|node| node.host == host) else { return };
         let raft = node.raft;
         match self.random.u8(0..4) {
-            // A node that has stopped cannot campaign.
+            // This fails on a stopped node.
             0 => drop(raft.force_campaign()),
-            1 => ask(group, async move { drop(raft.snapshot().await) }),
+            1 => spawn_request(group, async move { drop(raft.snapshot().await) }),
             2 => {
-                let other = group.seen.name_on(other);
-                ask(group, async move { drop(raft.transfer_leadership(other).await) });
+                let other = group.observed.id_on(other);
+                spawn_request(group, async move { drop(raft.transfer_leadership(other).await) });
             }
             _ => {
                 for node in group.nodes() {
-                    ask(group, async move { drop(node.raft.transfer_leadership(None).await) });
+                    spawn_request(group, async move { drop(node.raft.transfer_leadership(None).await) });
                 }
             }
         }
     }
 }
 
-/// How many members there are after a change.
-fn left_by<C: TypeConfig<NodeId = u64>>(change: &MembershipChange<C>, before: &Membership<C>) -> usize {
+/// The number of members after `change`.
+fn members_after<C: TypeConfig<NodeId = u64>>(change: &MembershipChange<C>, before: &Membership<C>) -> usize {
     let stays = |leaving: &BTreeSet<u64>| before.nodes().keys().filter(|id| !leaving.contains(id)).count();
     match change {
         MembershipChange::Remove(leaving) => stays(leaving),
@@ -329,14 +331,14 @@ fn left_by<C: TypeConfig<NodeId = u64>>(change: &MembershipChange<C>, before: &M
     }
 }
 
-/// Asks a node for something whose answer is of no interest, but must come.
-fn ask<C, S>(group: &SimGroup<C, S>, request: impl Future<Output = ()> + MaybeSend + 'static)
+/// Sends a request in the background. Its result is ignored, but it must eventually complete.
+fn spawn_request<C, S>(group: &SimGroup<C, S>, request: impl Future<Output = ()> + MaybeSend + 'static)
 where
     C: TypeConfig<NodeId = u64>,
     S: Clone + MaybeSend + MaybeSync + 'static,
 {
     let asking = group.clone();
     group.world().spawn(async move {
-        asking.ask(Duration::ZERO, request).await;
+        asking.request_within(Duration::ZERO, request).await;
     });
 }

@@ -1,4 +1,4 @@
-//! The executor of a simulation: tasks, timers and virtual time, in an order that a seed chooses.
+//! A deterministic single-threaded executor with virtual time. The seed chooses which ready task runs next.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,10 +13,10 @@ use openconsensus::BoxFuture;
 
 use super::trace::{Trace, TraceText};
 
-/// More decisions than this without any time passing mean that tasks wake each other for ever.
-const DECISIONS_AT_ONCE_MAX: u64 = 200_000;
+/// More polls than this without time advancing indicate a livelock.
+const LIVELOCK_DECISIONS: u64 = 200_000;
 
-/// The future that [`Executor::run`] was given.
+/// The future passed to [`Executor::run`].
 const MAIN: TaskId = 0;
 
 pub(super) type TaskId = u64;
@@ -24,12 +24,12 @@ pub(super) type TaskId = u64;
 /// A process: the tasks that are killed and paused together.
 pub(super) type ProcessId = usize;
 
-/// What all handles of one simulation share.
+/// The state that all handles of one simulation share.
 pub(super) struct Executor {
     pub(super) seed: u64,
-    /// Some moment to count from. It is never compared with anything outside.
+    /// An arbitrary epoch, which is never compared with real time.
     pub(super) origin: Instant,
-    /// Nanoseconds of true time since the beginning. Beside the state, because clocks are read all the time.
+    /// The true time since the start, in nanoseconds. Kept outside the mutex, because clocks are read very often.
     elapsed: Arc<AtomicU64>,
     state: Mutex<State>,
     ready: Arc<Ready>,
@@ -39,14 +39,14 @@ struct State {
     random: fastrand::Rng,
     tasks: BTreeMap<TaskId, Task>,
     processes: Vec<Process>,
-    /// By the true time at which they go off, and a number that keeps those apart that go off together.
+    /// Keyed by the true time at which they fire, and a sequence number that breaks ties.
     timers: BTreeMap<(Duration, u64), Waker>,
-    /// Tasks that were spawned and timers that were armed so far.
-    numbers: u64,
+    /// The last id given to a task or timer.
+    last_id: u64,
     decisions: u64,
-    /// Those since time has passed.
-    decisions_at_once: u64,
-    is_over: bool,
+    /// The decisions since time last advanced.
+    decisions_this_instant: u64,
+    is_stopped: bool,
     trace: Trace,
 }
 
@@ -65,12 +65,11 @@ struct Process {
     held: Vec<TaskId>,
 }
 
-/// The tasks that are ready, in the order of their numbers: which of them runs next must depend on the seed alone, not
-/// on who was woken first.
+/// The ready tasks, sorted by id, so that the next choice depends only on the seed and not on the order of wake-ups.
 #[derive(Default)]
 struct Ready {
     tasks: Mutex<Vec<TaskId>>,
-    /// Something became ready. Only a simulation that has nothing left to do waits for it.
+    /// Signals a newly ready task. The executor waits for it only when it has no task or timer left.
     woken: Condvar,
 }
 
@@ -92,8 +91,8 @@ impl Wake for TaskWaker {
 impl Ready {
     fn add(&self, task: TaskId) {
         let mut tasks = lock(&self.tasks);
-        if let Err(place) = tasks.binary_search(&task) {
-            tasks.insert(place, task);
+        if let Err(index) = tasks.binary_search(&task) {
+            tasks.insert(index, task);
             self.woken.notify_one();
         }
     }
@@ -106,9 +105,9 @@ impl Ready {
 /// What the scheduler has decided.
 enum Decision {
     Poll(TaskId),
-    /// Time has passed, or a task was put aside: decide again.
+    /// Time has advanced, or the chosen task cannot run.
     Again,
-    /// Nothing is ready and no timer runs.
+    /// No task is ready and no timer is armed.
     Stuck,
 }
 
@@ -119,10 +118,10 @@ impl Executor {
             tasks: BTreeMap::new(),
             processes: Vec::new(),
             timers: BTreeMap::new(),
-            numbers: MAIN,
+            last_id: MAIN,
             decisions: 0,
-            decisions_at_once: 0,
-            is_over: false,
+            decisions_this_instant: 0,
+            is_stopped: false,
             trace: Trace::new(text),
         };
         Arc::new(Self {
@@ -134,7 +133,7 @@ impl Executor {
         })
     }
 
-    /// Runs `main` to its end, and everything else as far as it comes meanwhile.
+    /// Runs all tasks until `main` completes.
     pub(super) fn run<T>(&self, main: impl Future<Output = T>, deadlock_timeout: Duration) -> T {
         let mut main = pin!(main);
         let waker = self.ready.waker(MAIN);
@@ -148,7 +147,7 @@ impl Executor {
                 }
                 Decision::Poll(task) => self.poll(task),
                 Decision::Again => {}
-                Decision::Stuck => self.wait_for_outside(deadlock_timeout),
+                Decision::Stuck => self.wait_for_other_threads(deadlock_timeout),
             }
         }
     }
@@ -158,19 +157,19 @@ impl Executor {
         let mut ready = lock(&self.ready.tasks);
         if ready.is_empty() {
             drop(ready);
-            let Some(due) = self.pass_time(&mut state) else { return Decision::Stuck };
+            let Some(due) = self.advance_time(&mut state) else { return Decision::Stuck };
             drop(state);
             due.into_iter().for_each(Waker::wake);
             return Decision::Again;
         }
-        let place = state.random.usize(..ready.len());
-        let task = ready.remove(place);
+        let index = state.random.usize(..ready.len());
+        let task = ready.remove(index);
         drop(ready);
         if task == MAIN {
             state.count(self.elapsed(), MAIN, None);
             return Decision::Poll(MAIN);
         }
-        // It may have ended after it was woken.
+        // The task may have ended since it was woken.
         let Some(process) = state.tasks.get(&task).map(|task| task.process) else { return Decision::Again };
         if state.processes[process].is_paused {
             state.processes[process].held.push(task);
@@ -180,11 +179,11 @@ impl Executor {
         Decision::Poll(task)
     }
 
-    /// Nothing is ready: lets time pass until the next timers go off, and returns whom they wake.
-    fn pass_time(&self, state: &mut State) -> Option<Vec<Waker>> {
+    /// Advances time to the next deadline, and returns the wakers of the timers that fire.
+    fn advance_time(&self, state: &mut State) -> Option<Vec<Waker>> {
         let (at, _) = *state.timers.first_key_value()?.0;
         self.elapsed.store(at.as_nanos() as u64, Ordering::Relaxed);
-        state.decisions_at_once = 0;
+        state.decisions_this_instant = 0;
         let later = state.timers.split_off(&(at, u64::MAX));
         Some(std::mem::replace(&mut state.timers, later).into_values().collect())
     }
@@ -203,19 +202,19 @@ impl Executor {
                 task.future = Some(future);
                 return;
             }
-            // It was killed by what it did.
+            // The task killed its own process.
             (Poll::Pending, None) | (Poll::Ready(()), None) => future,
             (Poll::Ready(()), Some(_)) => {
                 state.tasks.remove(&task);
                 future
             }
         };
-        // What a task owns may do anything when it is dropped.
+        // Unlock first, because the task's destructors may call into the executor.
         drop(state);
         drop(gone);
     }
 
-    fn wait_for_outside(&self, deadlock_timeout: Duration) {
+    fn wait_for_other_threads(&self, deadlock_timeout: Duration) {
         let ready = lock(&self.ready.tasks);
         let is_empty = |ready: &mut Vec<TaskId>| ready.is_empty();
         let waited = self.ready.woken.wait_timeout_while(ready, deadlock_timeout, is_empty);
@@ -231,7 +230,7 @@ impl Executor {
         Duration::from_nanos(self.elapsed.load(Ordering::Relaxed))
     }
 
-    /// Shows [`elapsed`](Self::elapsed), also to other threads.
+    /// A thread-safe reader of [`elapsed`](Self::elapsed).
     pub(super) fn clock(&self) -> impl Fn() -> Duration + Send + Sync + 'static + use<> {
         let elapsed = self.elapsed.clone();
         move || Duration::from_nanos(elapsed.load(Ordering::Relaxed))
@@ -245,13 +244,13 @@ impl Executor {
 
     pub(super) fn spawn(&self, process: ProcessId, future: BoxFuture<'static, ()>) {
         let mut state = self.lock();
-        if state.is_over || state.processes[process].is_killed {
+        if state.is_stopped || state.processes[process].is_killed {
             drop(state);
             drop(future);
             return;
         }
-        state.numbers += 1;
-        let task = state.numbers;
+        state.last_id += 1;
+        let task = state.last_id;
         let waker = self.ready.waker(task);
         state.tasks.insert(task, Task { process, future: Some(future), waker });
         drop(state);
@@ -285,7 +284,7 @@ impl Executor {
         held.into_iter().for_each(|task| self.ready.add(task));
     }
 
-    /// Arms a timer or gives it another waker; `None` when it has gone off.
+    /// Arms a timer or replaces its waker. Returns `None` if its deadline has passed.
     pub(super) fn arm(
         &self,
         at: Duration,
@@ -297,11 +296,11 @@ impl Executor {
         }
         let mut state = self.lock();
         let key = key.unwrap_or_else(|| {
-            state.numbers += 1;
-            (at, state.numbers)
+            state.last_id += 1;
+            (at, state.last_id)
         });
         let before = state.timers.insert(key, waker.clone());
-        // Dropping a waker may drop whatever a task of another executor owns.
+        // Unlock first, because dropping a waker of another executor may drop that task.
         drop(state);
         drop(before);
         Some(key)
@@ -312,7 +311,6 @@ impl Executor {
         drop(waker);
     }
 
-    /// The next random number of the simulation.
     pub(super) fn random(&self) -> u64 {
         self.lock().random.u64(..)
     }
@@ -326,15 +324,15 @@ impl Executor {
         self.lock().decisions
     }
 
-    pub(super) fn with_trace<R>(&self, look: impl FnOnce(&Trace) -> R) -> R {
-        look(&self.lock().trace)
+    pub(super) fn with_trace<R>(&self, read: impl FnOnce(&Trace) -> R) -> R {
+        read(&self.lock().trace)
     }
 
-    /// Drops every task: they hold handles of this executor, which would otherwise never go.
+    /// Drops every task, to break the reference cycles between tasks and the executor.
     pub(super) fn end(&self) {
         let (tasks, timers) = {
             let mut state = self.lock();
-            state.is_over = true;
+            state.is_stopped = true;
             (std::mem::take(&mut state.tasks), std::mem::take(&mut state.timers))
         };
         drop(tasks);
@@ -347,13 +345,13 @@ impl Executor {
 }
 
 impl State {
-    /// Task `task` of `process` is polled next; the main future, without a process.
+    /// Records the decision to poll `task`. The main future has no process.
     fn count(&mut self, now: Duration, task: TaskId, process: Option<ProcessId>) {
         self.decisions += 1;
-        self.decisions_at_once += 1;
+        self.decisions_this_instant += 1;
         assert!(
-            self.decisions_at_once < DECISIONS_AT_ONCE_MAX,
-            "{DECISIONS_AT_ONCE_MAX} decisions and no time has passed: tasks wake each other for ever"
+            self.decisions_this_instant < LIVELOCK_DECISIONS,
+            "{LIVELOCK_DECISIONS} decisions and no time has passed: tasks wake each other for ever"
         );
         let processes = &self.processes;
         self.trace.decision(now, task, || match process {
@@ -363,7 +361,7 @@ impl State {
     }
 }
 
-/// A panic elsewhere leaves nothing half changed: every change is complete before the lock is given back.
+/// Ignores poisoning: every update is complete before the lock is released.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! `SimGroup`: one group of a simulation, on whatever hosts its nodes are.
+//! `SimGroup`: one Raft group of a simulation, and its convergence check.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,40 +20,40 @@ use super::oracle::Oracle;
 use super::runtime::SimRuntime;
 use super::uses::{InUse, Uses};
 
-/// How long a group may take until all is well again, after everything was repaired. In virtual time.
+/// The virtual time that a group gets to recover after a repair.
 pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// Metrics are not later than this.
+/// An upper bound on the staleness of metrics.
 const METRICS_LATENESS_MAX: Duration = Duration::from_millis(200);
 
-/// How long it must then stay so.
-const CALM: Duration = Duration::from_secs(3);
+/// How long a converged group must stay unchanged.
+const STABLE_FOR: Duration = Duration::from_secs(3);
 
-/// When a node leaves a host for good, its next name there is looked for among so many.
-const NAMES_MAX: u64 = 10_000;
+/// How many ids are searched for a fresh one that maps to a given host.
+const ID_SEARCH_MAX: u64 = 10_000;
 
-/// A group of a simulation: its nodes, by their names, and clients that write and read. What can happen to the hosts of the nodes is in
-/// [`SimHosts`], which this leads to.
+/// One group of a simulation: its nodes by id, and clients that write and read. Dereferences to [`SimHosts`] for
+/// faults.
 pub struct SimGroup<C: TypeConfig<NodeId = u64>, S> {
     hosts: SimHosts<C, S>,
     id: GroupId,
-    pub(super) seen: Seen<C>,
+    pub(super) observed: Observed<C>,
 }
 
-/// What was seen of a group so far. All clones are one.
+/// What the oracles have observed of one group. Clones share the data.
 #[derive(Clone)]
-pub(super) struct Seen<C: TypeConfig> {
+pub(super) struct Observed<C: TypeConfig> {
     pub(super) oracle: Oracle,
     pub(super) logs: Logs<C>,
     pub(super) uses: Uses,
     /// Whether [`SimHosts::operate`] manages the group. It then shuts nodes down, and deleting a [needed](Self::needs) replica is a
     /// violation. Otherwise the application may be deleting the whole group.
     pub(super) is_operated: Arc<AtomicBool>,
-    /// How the last node on each host was called, and whether it is there still.
-    names: Arc<Mutex<BTreeMap<u64, (u64, bool)>>>,
+    /// The id of the latest node on each host, and whether its stores still exist.
+    ids: Arc<Mutex<BTreeMap<u64, (u64, bool)>>>,
 }
 
-/// A node that runs, or ran when this was taken.
+/// A node that was running when this value was created.
 pub(super) struct Node<C: TypeConfig, S> {
     pub(super) host: u64,
     pub(super) raft: Raft<C>,
@@ -61,14 +61,14 @@ pub(super) struct Node<C: TypeConfig, S> {
     pub(super) runtime: SimRuntime,
 }
 
-impl<C: TypeConfig> Default for Seen<C> {
+impl<C: TypeConfig> Default for Observed<C> {
     fn default() -> Self {
-        let (oracle, logs, uses, is_operated, names) = Default::default();
-        Self { oracle, logs, uses, is_operated, names }
+        let (oracle, logs, uses, is_operated, ids) = Default::default();
+        Self { oracle, logs, uses, is_operated, ids }
     }
 }
 
-impl<C: TypeConfig<NodeId = u64>> Seen<C> {
+impl<C: TypeConfig<NodeId = u64>> Observed<C> {
     /// Begins an exclusive use of the stores on `host`.
     pub(super) fn use_stores(&self, host: u64, action: &str) -> InUse {
         if self.uses.is_in_use(host) {
@@ -89,42 +89,42 @@ impl<C: TypeConfig<NodeId = u64>> Seen<C> {
             && !self.logs.has_replicated_removal(node)
     }
 
-    /// The stores of a node are opened.
-    pub(super) fn arrives(&self, node: u64) {
-        lock(&self.names).insert(C::host(node), (node, true));
+    /// Records that the stores of `node` were opened.
+    pub(super) fn on_opened(&self, node: u64) {
+        lock(&self.ids).insert(C::host(node), (node, true));
     }
 
-    /// The stores of the node on `host` are removed, and its name is never used again.
-    pub(super) fn leaves(&self, host: u64) {
-        lock(&self.names).entry(host).and_modify(|(_, is_there)| *is_there = false);
+    /// Records that the stores on `host` were deleted. The node's id is never reused.
+    pub(super) fn on_deleted(&self, host: u64) {
+        lock(&self.ids).entry(host).and_modify(|(_, is_there)| *is_there = false);
     }
 
     /// The latest node on `host`, even if it has left.
     pub(super) fn last_on(&self, host: u64) -> Option<u64> {
-        lock(&self.names).get(&host).map(|(node, _)| *node)
+        lock(&self.ids).get(&host).map(|(node, _)| *node)
     }
 
     /// The node that has stores on `host`.
     pub(super) fn stored_on(&self, host: u64) -> Option<u64> {
-        lock(&self.names).get(&host).filter(|(_, is_there)| *is_there).map(|(node, _)| *node)
+        lock(&self.ids).get(&host).filter(|(_, is_there)| *is_there).map(|(node, _)| *node)
     }
 
-    /// How a node on `host` is called: the one that is there, or a new one. `None` if there is no name left.
-    pub(super) fn name_on(&self, host: u64) -> Option<u64> {
-        match lock(&self.names).get(&host) {
+    /// The id of the node on `host`, or a fresh id if there is none. `None` if no id is left.
+    pub(super) fn id_on(&self, host: u64) -> Option<u64> {
+        match lock(&self.ids).get(&host) {
             None => Some(host),
             Some((node, true)) => Some(*node),
-            Some((last, false)) => (last + 1..last + NAMES_MAX).find(|id| C::host(*id) == host),
+            Some((last, false)) => (last + 1..last + ID_SEARCH_MAX).find(|id| C::host(*id) == host),
         }
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
-    pub(super) fn new(hosts: SimHosts<C, S>, id: GroupId, seen: Seen<C>) -> Self {
-        Self { hosts, id, seen }
+    pub(super) fn new(hosts: SimHosts<C, S>, id: GroupId, observed: Observed<C>) -> Self {
+        Self { hosts, id, observed }
     }
 
-    /// Its name.
+    /// The group's id.
     pub fn id(&self) -> GroupId {
         self.id
     }
@@ -133,7 +133,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the node is not running.
     pub fn raft(&self, id: u64) -> Raft<C> {
         self.node(id).raft
     }
@@ -142,34 +142,33 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the node is not running.
     pub fn metrics(&self, id: u64) -> Arc<RaftMetrics<C>> {
         self.raft(id).metrics().latest()
     }
 
-    /// The nodes that run, in order.
+    /// The ids of the running nodes, sorted.
     pub fn running(&self) -> Vec<u64> {
         let mut nodes: Vec<u64> = self.nodes().iter().map(|node| node.raft.id()).collect();
         nodes.sort_unstable();
         nodes
     }
 
-    /// What has happened so far.
+    /// What the group has exercised so far.
     pub fn coverage(&self) -> Coverage {
-        self.seen.oracle.coverage()
+        self.observed.oracle.coverage()
     }
 
-    /// Waits until one of the running nodes leads, a quorum of its voters follows it, and an entry of its term is
-    /// applied: then it is ready for anything.
+    /// Waits for a leader that a quorum of voters follows and that has applied an entry of its term. Returns its id.
     ///
     /// # Panics
     ///
-    /// When there is none within a minute of virtual time.
+    /// If there is none within a minute of virtual time.
     pub async fn leader(&self) -> u64 {
         self.until(RECOVERY_MAX, "a leader", || self.find_leader()).await
     }
 
-    /// Who leads, if [`leader`](Self::leader) would not have to wait.
+    /// The non-blocking form of [`leader`](Self::leader).
     pub(super) fn find_leader(&self) -> Option<u64> {
         let nodes = self.nodes();
         let metrics: BTreeMap<u64, _> =
@@ -177,40 +176,36 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         followed_leader(&metrics)
     }
 
-    /// Waits until all is well: a leader, every member with the same log, all of it applied; every
-    /// request answered; and that it stays so. Then it [compares the replicas](Self::compare_replicas). No client may write
-    /// meanwhile. Returns the members.
+    /// Waits until every request has completed, there is a leader, and all members have applied the same log. Asserts
+    /// that this stays so for three seconds, [compares the replicas](Self::compare_replicas), and returns the members.
+    /// No client may write meanwhile.
     ///
     /// # Panics
     ///
-    /// When it does not come to that within a minute of virtual time, or when anything has
-    /// happened that must not ([`check`](SimHosts::check)).
+    /// If the group does not converge within a minute of virtual time, or [`check`](SimHosts::check) fails.
     pub async fn converge(&self) -> Vec<u64> {
-        self.until(RECOVERY_MAX, "every request to be answered", || {
-            (self.open_requests() == 0).then_some(())
-        })
-        .await;
+        self.until(RECOVERY_MAX, "every request to complete", || (self.open_requests() == 0).then_some(()))
+            .await;
         let (members, term, last) = loop {
             let found = self.until(RECOVERY_MAX, "all members to be equal", || self.members_if_equal()).await;
-            // Metrics may be a little late. What is said twice holds.
+            // Metrics may be stale, so require the same result twice.
             self.world().let_pass(METRICS_LATENESS_MAX).await;
             if self.members_if_equal().as_ref() == Some(&found) {
                 break found;
             }
         };
-        self.world().let_pass(CALM).await;
+        self.world().let_pass(STABLE_FOR).await;
         for id in &members {
             let now = self.metrics(*id);
-            assert_eq!(now.term, term, "node {id} has a new term, and nothing was wrong: {now:?}");
-            assert_eq!(now.last, last, "node {id} has new entries, and nobody has written: {now:?}");
+            assert_eq!(now.term, term, "the term of node {id} changed without a fault: {now:?}");
+            assert_eq!(now.last, last, "node {id} has new entries without a write: {now:?}");
         }
         self.check();
         self.compare_replicas().await;
         members
     }
 
-    /// The members of the group, if there is a leader and all of them have the same log, committed and applied.
-    /// Also their term and their last entry.
+    /// The members, term and last entry, if all members follow one leader and have committed and applied its whole log.
     fn members_if_equal(&self) -> Option<(Vec<u64>, Term, LogId)> {
         let running = self.running();
         let leader = running.iter().map(|id| self.metrics(*id)).find(|metrics| {
@@ -230,9 +225,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         is_done.then(|| (members, leader.term, leader.last))
     }
 
-    /// Watches a node until it stops, and calls `then`.
+    /// Has the oracle watch a node until it stops, and then calls `then`.
     pub(super) fn watch(&self, raft: &Raft<C>, then: impl FnOnce() + MaybeSend + 'static) {
-        let oracle = &self.seen.oracle;
+        let oracle = &self.observed.oracle;
         let metrics = oracle.clone().watch(raft.metrics(), self.shared.options.config.clone());
         self.world().spawn(async move {
             metrics.await;
@@ -241,7 +236,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.world().spawn(oracle.clone().watch_leadership(raft.id(), raft.leadership()));
     }
 
-    /// The nodes that run.
+    /// The running nodes.
     pub(super) fn nodes(&self) -> Vec<Node<C, S>> {
         let on_host = |host: u64| {
             let running = self.running_host(host)?;
@@ -256,11 +251,10 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     }
 
     pub(super) fn node(&self, id: u64) -> Node<C, S> {
-        self.running_node(id).unwrap_or_else(|| panic!("node {id} of group {} does not run", self.id))
+        self.running_node(id).unwrap_or_else(|| panic!("node {id} of group {} is not running", self.id))
     }
 }
 
-/// Everything that can happen to hosts can happen to those of a group.
 impl<C: TypeConfig<NodeId = u64>, S> Deref for SimGroup<C, S> {
     type Target = SimHosts<C, S>;
 
@@ -271,12 +265,12 @@ impl<C: TypeConfig<NodeId = u64>, S> Deref for SimGroup<C, S> {
 
 impl<C: TypeConfig<NodeId = u64>, S> Clone for SimGroup<C, S> {
     fn clone(&self) -> Self {
-        Self { hosts: self.hosts.clone(), id: self.id, seen: self.seen.clone() }
+        Self { hosts: self.hosts.clone(), id: self.id, observed: self.observed.clone() }
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> fmt::Debug for SimGroup<C, S> {
-    /// What each node is at.
+    /// Prints the metrics of each node.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:?}", self.network())?;
         self.nodes().iter().try_for_each(|node| writeln!(f, "{:?}", node.raft.metrics().latest()))
@@ -306,12 +300,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_comes_back_to_a_host_has_a_new_name() {
-        let seen = Seen::<Moving>::default();
-        assert_eq!((seen.stored_on(3), seen.name_on(3)), (None, Some(3)));
-        seen.arrives(3);
-        assert_eq!((seen.stored_on(3), seen.name_on(3)), (Some(3), Some(3)));
-        seen.leaves(3);
-        assert_eq!((seen.stored_on(3), seen.name_on(3)), (None, Some(1003)));
+    fn node_returning_to_a_host_gets_a_new_id() {
+        let observed = Observed::<Moving>::default();
+        assert_eq!((observed.stored_on(3), observed.id_on(3)), (None, Some(3)));
+        observed.on_opened(3);
+        assert_eq!((observed.stored_on(3), observed.id_on(3)), (Some(3), Some(3)));
+        observed.on_deleted(3);
+        assert_eq!((observed.stored_on(3), observed.id_on(3)), (None, Some(1003)));
     }
 }

@@ -1,4 +1,4 @@
-//! `SimHosts`: hosts of a simulation that can be started, stopped, killed, paused and cut off.
+//! `SimHosts`: simulated hosts that can be started, stopped, killed, paused and partitioned.
 
 mod check;
 
@@ -13,20 +13,20 @@ use openconsensus::{AsyncRuntime, GroupId, MaybeSend, MaybeSync, StartError, Typ
 
 use super::cancel::cancel_and_repeat;
 use super::clock::NodeClock;
-use super::group::{Seen, SimGroup};
+use super::group::{Observed, SimGroup};
 use super::options::SimOptions;
 use super::program::{Disks, ONLY_GROUP, Process, Program, Start};
 use super::runtime::{Sim, SimRuntime};
 use crate::network::MemNetwork;
 use crate::store_faults::StoreFaults;
 
-/// How often a condition is looked at, in virtual time.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The polling interval of [`SimHosts::until`], in virtual time.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Hosts in a [`Sim`], each with a clock and disks of its own, a network between them, and all that can happen to them. Cheap to clone;
-/// all clones are the same hosts.
+/// Hosts in a [`Sim`], each with its own clock and disks, and the network between them. Clones are cheap and share the
+/// hosts.
 ///
-/// On each runs a [`Host`](openconsensus::Host) with nodes of many groups, over an application's own stores:
+/// Each runs a [`Host`](openconsensus::Host) with nodes of many groups, over an application's own stores:
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// use openconsensus_tests::sim_runtime::{Disturbances, Sim, SimHosts, SimOptions, for_seeds};
 ///
 /// async fn groups_survive(sim: &Sim) {
-///     // What is on the disks of four hosts, and outlives them. Your `Groups` stands here.
+///     // The disks of four hosts, which survive restarts. Use your own `Groups` here.
 ///     let disks: BTreeMap<u64, MemGroups> = (1..=4).map(|host| (host, MemGroups::new())).collect();
 ///     let addresses = (1..=4).map(|host| (host, format!("host-{host}"))).collect();
 ///     let hosts = SimHosts::start_all(sim, SimOptions::default(), addresses, move |host| disks[&host].clone()).await;
@@ -51,7 +51,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 ///     hosts.answer_soon(|_group| put("alive", "yes")).await;
 ///
 ///     let group = hosts.group(3);
-///     let stores = group.read(group.leader().await).await.expect("nothing is wrong any more");
+///     let stores = group.read(group.leader().await).await.expect("all faults are repaired");
 ///     assert_eq!(stores.reader(3).unwrap().get("key"), Some(b"value".to_vec()));
 /// }
 ///
@@ -62,8 +62,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// two leaders in one term of a group, a term, commit index or state that regresses, replicas that differ in their
 /// applied entries or responses, and stores that are opened or deleted while in use, or still open after a shutdown.
 ///
-/// `S` is how a host's stores are read. Here it is your [`Groups`](openconsensus::Groups); in a [`SimCluster`](super::SimCluster), whose hosts have a
-/// single node without a `Host`, the reader of the application.
+/// `S` is the handle through which a test reads a host's stores. Here it is your [`Groups`](openconsensus::Groups). In
+/// a [`SimCluster`](super::SimCluster), where each host runs a single node without a `Host`, it is the application's
+/// reader.
 pub struct SimHosts<C: TypeConfig<NodeId = u64>, S> {
     pub(super) shared: Arc<Shared<C, S>>,
 }
@@ -73,25 +74,25 @@ pub(super) struct Shared<C: TypeConfig<NodeId = u64>, S> {
     pub(super) options: SimOptions,
     pub(super) network: MemNetwork<C>,
     pub(super) program: Box<dyn Program<C, S>>,
-    /// All groups that were ever begun, and not removed.
+    /// The groups that were created and not deleted.
     pub(super) groups: Groups<C>,
-    /// Requests that no node has answered yet.
+    /// The number of requests that have not completed.
     pub(super) open_requests: Arc<AtomicU64>,
     /// Whether [`SimHosts::stop`] cancels and repeats its shutdown.
     pub(super) repeats_shutdowns: AtomicBool,
-    /// Hosts that did not start, though no disk was made to fail.
+    /// Hosts that failed to start without an injected disk failure.
     violations: Mutex<Vec<String>>,
     slots: Mutex<BTreeMap<u64, Slot<C, S>>>,
 }
 
-/// What is seen of each group. All clones are one.
-pub(super) type Groups<C> = Arc<Mutex<BTreeMap<GroupId, Seen<C>>>>;
+/// The observations of each group.
+pub(super) type Groups<C> = Arc<Mutex<BTreeMap<GroupId, Observed<C>>>>;
 
-/// What there is of a host, whether it runs or not.
+/// The state of a host, whether it is running or not.
 struct Slot<C: TypeConfig<NodeId = u64>, S> {
     clock: NodeClock,
     disks: Disks,
-    /// The process of a host that reads its stores and does not run yet.
+    /// The process of a host that is still starting.
     starting: Option<SimRuntime>,
     is_stopping: bool,
     /// Whether its disk is a copy of another host's.
@@ -99,17 +100,17 @@ struct Slot<C: TypeConfig<NodeId = u64>, S> {
     running: Option<Running<C, S>>,
 }
 
-/// A host that runs, or ran when this was taken.
+/// A host that was running when this value was created.
 pub(super) struct Running<C: TypeConfig<NodeId = u64>, S> {
     pub(super) process: Process<C>,
     pub(super) stores: S,
     pub(super) runtime: SimRuntime,
-    /// How many writes of its stores had been made to fail before it was started.
+    /// The number of injected write failures before this start.
     failed_before: u64,
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// No hosts yet, and what runs on those that will be started.
+    /// Creates an empty set of hosts that will run `program`.
     pub(super) fn of(sim: &Sim, options: SimOptions, program: impl Program<C, S>) -> Self {
         let world = sim.world();
         let network = MemNetwork::on(world.any(), world.random());
@@ -128,7 +129,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         Self { shared: Arc::new(shared) }
     }
 
-    /// What is outside of all hosts.
+    /// The runtime for everything outside the hosts; see [`Sim::world`].
     pub fn world(&self) -> &SimRuntime {
         &self.shared.world
     }
@@ -138,19 +139,18 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         &self.shared.network
     }
 
-    /// Starts host `id`: with empty stores the first time, with what is on its disk later.
+    /// Starts host `id`: with empty stores the first time, and from its disk after that.
     ///
     /// # Panics
     ///
-    /// When it runs already, or does not start.
+    /// If the host is already running, or fails to start.
     pub async fn start(&self, id: u64) {
         let runs =
             self.try_start(id).await.unwrap_or_else(|error| panic!("host {id} does not start: {error}"));
         assert!(runs, "host {id} was killed while it started");
     }
 
-    /// As [`start`](Self::start), but an error of the start is returned. Returns whether it runs: it may have been killed
-    /// while it read its stores.
+    /// Like [`start`](Self::start), but returns the error. Returns `Ok(false)` if the host was killed while starting.
     ///
     /// # Errors
     ///
@@ -158,10 +158,10 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     ///
     /// # Panics
     ///
-    /// When it runs already.
+    /// If the host is already running.
     pub async fn try_start(&self, id: u64) -> Result<bool, StartError> {
         match self.start_once(id).await {
-            // The operator corrects that with an empty disk.
+            // The node has rejected another node's disk. An operator would wipe it and try again.
             Err(error) if self.is_rejected_copy(id, &error) => {
                 self.replace_disk(id, None);
                 self.start_once(id).await
@@ -194,7 +194,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         };
         let (stores, start) = shared.program.start(start);
         let (reply, started) = oneshot::channel();
-        // In its own process, so that it can be killed meanwhile.
+        // Start in the host's own process, so that it can be killed meanwhile.
         runtime.spawn(async move { drop(reply.send(start.await)) });
         let started = started.await;
         self.slot(id, |slot| slot.starting = None);
@@ -224,7 +224,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         Ok(true)
     }
 
-    /// The process for a start of host `id`, and its disks.
+    /// Creates the process for a new incarnation of host `id`, and returns it with the host's disks.
     fn begin_start(&self, id: u64) -> (SimRuntime, Disks) {
         let shared = &self.shared;
         let mut slots = self.slots();
@@ -236,15 +236,16 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         (runtime, slot.disks.clone())
     }
 
-    /// Shuts host `id` down in good order.
+    /// Shuts host `id` down gracefully.
     pub async fn stop(&self, id: u64) {
         self.shared.world.note(format_args!("n{id} stops"));
         let host = self.take_running(id);
         self.slot(id, |slot| slot.is_stopping = true);
         let shutdown = || async {
             host.process.shutdown().await;
-            for seen in lock(&self.shared.groups).values().filter(|seen| seen.uses.is_in_use(id)) {
-                seen.oracle.report(format!("host {id} has shut down, but its stores are in use"));
+            for observed in lock(&self.shared.groups).values().filter(|observed| observed.uses.is_in_use(id))
+            {
+                observed.oracle.report(format!("host {id} has shut down, but its stores are in use"));
             }
         };
         if self.shared.repeats_shutdowns.load(Ordering::SeqCst) {
@@ -256,8 +257,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.slot(id, |slot| slot.is_stopping = false);
     }
 
-    /// Kills host `id`: whatever it was doing ends where it stands. A write that was under way is on its disk, or not, or a
-    /// start of its entries is. A host that is not running yet is killed while it starts.
+    /// Kills host `id`, even while it is starting. A write in flight reaches the disk completely, as a prefix of its
+    /// entries, or not at all.
     pub fn kill(&self, id: u64) {
         self.shared.world.note(format_args!("n{id} is killed"));
         if let Some(starting) = self.slot(id, |slot| slot.starting.clone()) {
@@ -269,13 +270,13 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         host.runtime.kill();
     }
 
-    /// Nothing of host `id` runs until [`resume`](Self::resume), and nobody is told.
+    /// Pauses all tasks of host `id` until [`resume`](Self::resume). Its peers are not notified.
     pub fn pause(&self, id: u64) {
         self.shared.world.note(format_args!("n{id} is paused"));
         self.runtime(id).pause();
     }
 
-    /// The machine of host `id` stands still until [`resume`](Self::resume), and its clock with it; see
+    /// Suspends the machine of host `id`, including its clock, until [`resume`](Self::resume). See
     /// [`SimRuntime::suspend`].
     pub fn suspend(&self, id: u64) {
         self.shared.world.note(format_args!("n{id} is suspended"));
@@ -288,31 +289,31 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.runtime(id).resume();
     }
 
-    /// The runtime of host `id`, which another start of it does not share.
+    /// The runtime of the current incarnation of host `id`.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the host is not running.
     pub fn runtime(&self, id: u64) -> SimRuntime {
-        self.running_host(id).unwrap_or_else(|| panic!("host {id} does not run")).runtime
+        self.running_host(id).unwrap_or_else(|| panic!("host {id} is not running")).runtime
     }
 
-    /// Decides what goes wrong with the logs on host `id`, also after a restart.
+    /// The fault controls for the logs of host `id`. They persist across restarts.
     pub fn log_faults(&self, id: u64) -> StoreFaults {
         self.slot(id, |slot| slot.disks.log.clone())
     }
 
-    /// Decides what goes wrong with the state machines on host `id`, also after a restart.
+    /// The fault controls for the state machines of host `id`. They persist across restarts.
     pub fn machine_faults(&self, id: u64) -> StoreFaults {
         self.slot(id, |slot| slot.disks.machine.clone())
     }
 
-    /// The hosts that run, in order.
+    /// The ids of the running hosts, sorted.
     pub fn hosts_running(&self) -> Vec<u64> {
         self.slots().iter().filter(|(_, slot)| slot.running.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// The hosts that there are, running or not, in order.
+    /// The ids of all hosts, sorted.
     pub fn hosts(&self) -> Vec<u64> {
         self.slots().keys().copied().collect()
     }
@@ -321,32 +322,32 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     ///
     /// # Panics
     ///
-    /// When it was not begun, or was removed.
+    /// If the group was never created, or was deleted.
     pub fn group(&self, id: GroupId) -> SimGroup<C, S> {
-        let seen = lock(&self.shared.groups).get(&id).cloned();
-        SimGroup::new(self.clone(), id, seen.unwrap_or_else(|| panic!("there is no group {id}")))
+        let observed = lock(&self.shared.groups).get(&id).cloned();
+        SimGroup::new(self.clone(), id, observed.unwrap_or_else(|| panic!("there is no group {id}")))
     }
 
-    /// All groups that were begun and not removed, in order.
+    /// All groups, sorted by id.
     pub fn groups(&self) -> Vec<SimGroup<C, S>> {
-        let seen = lock(&self.shared.groups).clone();
-        seen.into_iter().map(|(id, seen)| SimGroup::new(self.clone(), id, seen)).collect()
+        let observed = lock(&self.shared.groups).clone();
+        observed.into_iter().map(|(id, observed)| SimGroup::new(self.clone(), id, observed)).collect()
     }
 
-    /// Waits until `look` finds something, and returns it.
+    /// Polls `poll` until it returns a value.
     ///
     /// # Panics
     ///
-    /// When it has not within `limit` of virtual time, with what it was and how the nodes are.
-    pub async fn until<T>(&self, limit: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    /// After `limit` of virtual time, with `what` and the metrics of all nodes.
+    pub async fn until<T>(&self, limit: Duration, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         let deadline = self.shared.world.elapsed() + limit;
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return found;
             }
             let now = self.shared.world.elapsed();
             assert!(now < deadline, "still waiting for {what} after {limit:?}: {self:?}");
-            self.shared.world.let_pass(PAUSE).await;
+            self.shared.world.let_pass(POLL_INTERVAL).await;
         }
     }
 
@@ -355,16 +356,16 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     }
 
     /// Whether host `id` is being started or shut down.
-    pub(super) fn is_changing(&self, id: u64) -> bool {
+    pub(super) fn is_starting_or_stopping(&self, id: u64) -> bool {
         self.slots().get(&id).is_some_and(|slot| slot.starting.is_some() || slot.is_stopping)
     }
 
     fn take_running(&self, id: u64) -> Running<C, S> {
-        self.slot(id, |slot| slot.running.take()).unwrap_or_else(|| panic!("host {id} does not run"))
+        self.slot(id, |slot| slot.running.take()).unwrap_or_else(|| panic!("host {id} is not running"))
     }
 
-    fn slot<T>(&self, id: u64, look: impl FnOnce(&mut Slot<C, S>) -> T) -> T {
-        look(self.slots().get_mut(&id).unwrap_or_else(|| panic!("there is no host {id}")))
+    fn slot<T>(&self, id: u64, poll: impl FnOnce(&mut Slot<C, S>) -> T) -> T {
+        poll(self.slots().get_mut(&id).unwrap_or_else(|| panic!("there is no host {id}")))
     }
 
     fn slots(&self) -> MutexGuard<'_, BTreeMap<u64, Slot<C, S>>> {
@@ -383,7 +384,7 @@ impl<C: TypeConfig<NodeId = u64>, S> Slot<C, S> {
 }
 
 impl<C: TypeConfig<NodeId = u64>, S> Drop for Shared<C, S> {
-    /// A `Host` has its network, and the network has the host.
+    /// Breaks the reference cycle between each `Host` and the network.
     fn drop(&mut self) {
         lock(&self.slots).keys().for_each(|id| self.network.disconnect(*id));
     }
@@ -404,7 +405,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone> Clone for Running<C, S> {
 }
 
 impl<C: TypeConfig<NodeId = u64>, S> fmt::Debug for SimHosts<C, S> {
-    /// What each node is at.
+    /// Prints the metrics of each node.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:?}", self.shared.network)?;
         for host in lock(&self.shared.slots).values().filter_map(|slot| slot.running.as_ref()) {
@@ -416,7 +417,7 @@ impl<C: TypeConfig<NodeId = u64>, S> fmt::Debug for SimHosts<C, S> {
     }
 }
 
-/// A panic elsewhere does not make the state worse: every change of it is complete before the lock is given back.
+/// Ignores poisoning: every update is complete before the lock is released.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

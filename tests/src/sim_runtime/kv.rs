@@ -1,4 +1,4 @@
-//! `KvApplication`: the key-value store in memory, as an application of a simulated cluster.
+//! `KvApplication`: the in-memory key-value store as a `SimApplication`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ pub struct KvApplication {
 }
 
 impl KvApplication {
-    /// One whose state machines keep what `kind` says when a node ends.
+    /// Creates the application. `kind` decides what its state machines keep across a restart.
     pub fn new(kind: StateKind) -> Self {
         Self { kind, disks: Mutex::default() }
     }

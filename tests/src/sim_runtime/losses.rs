@@ -1,4 +1,4 @@
-//! Disks that are lost, or replaced by copies of others: which of them a cluster can do without, and what an operator does then.
+//! Wiped and swapped disks: which losses a cluster can survive, and how an operator replaces the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,18 +15,18 @@ use super::oracle::Oracle;
 use super::uses::InUse;
 use crate::lost_stores::{can_do_without, has_lost_store};
 
-/// How long it takes at most until a node is started again, and until an operator looks at the cluster once more.
+/// The maximum delay before a node restarts, and between an operator's checks.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// How long an operator waits until a member is replaced, before the next attempt.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout of one attempt to replace a member.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the logs of all nodes have held. All clones are one.
+/// What the logs of a group's nodes have ever held. Clones share the data.
 #[derive(Clone)]
-pub(super) struct Logs<C: TypeConfig>(Arc<Mutex<Seen<C>>>);
+pub(super) struct Logs<C: TypeConfig>(Arc<Mutex<LogHistory<C>>>);
 
-struct Seen<C: TypeConfig> {
-    /// Which store each node has now.
+struct LogHistory<C: TypeConfig> {
+    /// The current store id of each node.
     stores: BTreeMap<u64, StoreId>,
     /// Every membership that was ever in a log.
     memberships: BTreeMap<LogId, Membership<C>>,
@@ -39,12 +39,12 @@ struct Seen<C: TypeConfig> {
 impl<C: TypeConfig> Default for Logs<C> {
     fn default() -> Self {
         let (stores, memberships, holders, participants) = Default::default();
-        Self(Arc::new(Mutex::new(Seen { stores, memberships, holders, participants })))
+        Self(Arc::new(Mutex::new(LogHistory { stores, memberships, holders, participants })))
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>> Logs<C> {
-    /// The membership that is committed, and all that may come into force after it.
+    /// The committed membership, and all later ones that may still commit.
     pub(super) fn memberships(&self, oracle: &Oracle) -> Vec<Membership<C>> {
         let mut found = Vec::new();
         for (log_id, membership) in self.lock().memberships.iter().rev() {
@@ -61,10 +61,10 @@ impl<C: TypeConfig<NodeId = u64>> Logs<C> {
 
     /// Whether a quorum has appended a membership that removes `node`, as it must have before that is committed.
     pub(super) fn has_replicated_removal(&self, node: u64) -> bool {
-        let seen = self.lock();
-        seen.memberships.iter().any(|(log_id, membership)| {
+        let observed = self.lock();
+        observed.memberships.iter().any(|(log_id, membership)| {
             let removes = membership.store(node).is_some() && !membership.is_member(node);
-            removes && membership.is_quorum(|voter| seen.holders.contains(&(*log_id, voter)))
+            removes && membership.is_quorum(|voter| observed.holders.contains(&(*log_id, voter)))
         })
     }
 
@@ -75,62 +75,67 @@ impl<C: TypeConfig<NodeId = u64>> Logs<C> {
 }
 
 impl<C: TypeConfig> Logs<C> {
-    fn lock(&self) -> MutexGuard<'_, Seen<C>> {
+    fn lock(&self) -> MutexGuard<'_, LogHistory<C>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<C: TypeConfig> Seen<C> {
+impl<C: TypeConfig> LogHistory<C> {
     fn store_of(&self, id: u64) -> StoreId {
         self.stores.get(&id).copied().unwrap_or_default()
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
-    /// A node dies with its disk, and comes back with an empty one or with a copy of what `other` has. Nothing happens where the
-    /// cluster could not do without the disk.
+    /// Kills node `id` and restarts it with an empty disk, or with a copy of that of `other`. Does nothing if the
+    /// cluster could not survive the loss.
     pub(super) fn lose_disk(&self, id: u64, other: Option<u64>) {
         let memberships = self.memberships();
-        let mut seen = self.seen.logs.lock();
+        let mut observed = self.observed.logs.lock();
         let is_member = memberships.iter().any(|membership| membership.is_member(id));
-        if !is_member || self.is_changing(id) || !can_do_without(id, &memberships, |id| seen.store_of(id)) {
+        if !is_member
+            || self.is_starting_or_stopping(id)
+            || !can_do_without(id, &memberships, |id| observed.store_of(id))
+        {
             return;
         }
-        // It may be an old copy of what this node had. Nobody could tell then that votes and entries are forgotten.
-        let was_own = |store| seen.memberships.values().any(|membership| membership.store(id) == Some(store));
-        let other = other.filter(|other| !was_own(seen.store_of(*other)));
-        seen.stores.remove(&id);
-        drop(seen);
+        // Skip an old copy of this node's own store: its id would match, so the lost votes and entries would go
+        // undetected.
+        let was_own =
+            |store| observed.memberships.values().any(|membership| membership.store(id) == Some(store));
+        let other = other.filter(|other| !was_own(observed.store_of(*other)));
+        observed.stores.remove(&id);
+        drop(observed);
         if self.running_node(id).is_some() {
             self.kill(id);
         }
         let copied = other.map_or_else(String::new, |other| format!(", and gets a copy of that of n{other}"));
         self.world().note(format_args!("n{id} has lost its disk{copied}"));
         self.replace_disk(id, other);
-        self.seen.oracle.count(|coverage| coverage.disks_lost += 1);
+        self.observed.oracle.count(|coverage| coverage.disks_lost += 1);
         let cluster = self.clone();
         self.world().spawn(async move {
             cluster.world().let_pass(PAUSE_MAX.mul_f64(cluster.world().generator().f64())).await;
-            (*cluster).clone().start_alone(id).await;
+            (*cluster).clone().start_detached(id).await;
             cluster.replace_members().await;
         });
     }
 
-    /// Whether some member has not the disk that it had when it became one.
+    /// Whether some member no longer has the store that it joined with.
     pub(super) fn has_lost_disks(&self) -> bool {
-        let (memberships, seen) = (self.memberships(), self.seen.logs.lock());
+        let (memberships, observed) = (self.memberships(), self.observed.logs.lock());
         let lost = |membership: &Membership<C>| {
-            membership.nodes().keys().any(|id| has_lost_store(membership, *id, |id| seen.store_of(id)))
+            membership.nodes().keys().any(|id| has_lost_store(membership, *id, |id| observed.store_of(id)))
         };
         memberships.iter().any(lost)
     }
 
-    /// The membership that is committed, and all that may come into force after it.
+    /// The committed membership, and all later ones that may still commit.
     pub(super) fn memberships(&self) -> Vec<Membership<C>> {
-        self.seen.logs.memberships(&self.seen.oracle)
+        self.observed.logs.memberships(&self.observed.oracle)
     }
 
-    /// What an operator does until no leader shows a member that has lost its disk: replaces it, under a new id.
+    /// Acts as an operator: replaces each member that the leader reports as having lost its data, under a new id.
     async fn replace_members(self) {
         let mut random = self.world().generator();
         while self.has_lost_disks() {
@@ -145,44 +150,44 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             };
             let new = self.new_node().await;
             let address = self.shared.program.address(new);
-            let replace = async move { raft.replace(old, new, address, PATIENCE).await };
-            if let Some(Ok(_)) = self.ask(2 * PATIENCE, replace).await {
-                self.seen.oracle.count(|coverage| coverage.members_replaced += 1);
+            let replace = async move { raft.replace(old, new, address, REPLACE_TIMEOUT).await };
+            if let Some(Ok(_)) = self.request_within(2 * REPLACE_TIMEOUT, replace).await {
+                self.observed.oracle.count(|coverage| coverage.members_replaced += 1);
             }
         }
     }
 
-    /// A node under an id that no membership has named.
+    /// Finds or starts a node whose id no membership has used.
     async fn new_node(&self) -> u64 {
         let known = self.hosts();
         let is_new = |id: &u64| {
-            self.seen.logs.lock().memberships.values().all(|membership| membership.store(*id).is_none())
+            self.observed.logs.lock().memberships.values().all(|membership| membership.store(*id).is_none())
         };
         if let Some(id) = known.iter().copied().find(is_new) {
             return id;
         }
         let id = known.last().map_or(1, |last| last + 1);
-        // If it is killed meanwhile, somebody starts it again later.
+        // If it is killed while starting, a later fault or the repair starts it again.
         let _ = self.try_start(id).await;
         id
     }
 }
 
-/// A log storage that shows which store it is, and every membership that comes into it.
-pub(super) struct WatchedLog<C: TypeConfig, L> {
+/// A log storage that reports its store id and every appended membership to [`Logs`].
+pub(super) struct ObservedLog<C: TypeConfig, L> {
     inner: L,
     node: u64,
     logs: Logs<C>,
     _in_use: InUse,
 }
 
-impl<C: TypeConfig, L> WatchedLog<C, L> {
+impl<C: TypeConfig, L> ObservedLog<C, L> {
     pub(super) fn new(inner: L, node: u64, logs: Logs<C>, in_use: InUse) -> Self {
         Self { inner, node, logs, _in_use: in_use }
     }
 }
 
-impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for WatchedLog<C, L> {
+impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for ObservedLog<C, L> {
     type Reader = L::Reader;
 
     fn reader(&self) -> L::Reader {

@@ -3,22 +3,22 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// Some day on which simulations begin.
-const FIRST_DAY: Duration = Duration::from_secs(1_700_000_000);
+/// The wall-clock time at which simulations start, since the Unix epoch.
+const START_TIME: Duration = Duration::from_secs(1_700_000_000);
 
-/// The machine that a process runs on. All clones are one.
+/// The machine that a process runs on. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Machine {
     state: Arc<Mutex<State>>,
 }
 
-/// In true time since the beginning.
+/// All times are true time since the start.
 #[derive(Debug, Default)]
 struct State {
-    /// For how long it has been suspended before.
+    /// The total length of completed suspensions.
     lost: Duration,
     suspended_since: Option<Duration>,
-    /// How far the time of day was set ahead.
+    /// The offset of the wall clock.
     ahead_ms: i64,
 }
 
@@ -34,7 +34,7 @@ impl Machine {
         }
     }
 
-    /// For how long it has been suspended until now.
+    /// The total time spent suspended so far.
     pub(super) fn lost(&self, elapsed: Duration) -> Duration {
         let state = self.lock();
         state.lost + state.suspended_since.map_or(Duration::ZERO, |since| elapsed - since)
@@ -44,9 +44,9 @@ impl Machine {
         self.lock().ahead_ms = ahead_ms;
     }
 
-    /// The time of day, when `shown` has passed since the beginning on a clock that is never suspended.
+    /// The wall-clock time, given the reading `shown` of a clock that is never suspended.
     pub(super) fn wall_clock(&self, shown: Duration) -> SystemTime {
-        let (time, ahead_ms) = (SystemTime::UNIX_EPOCH + FIRST_DAY + shown, self.lock().ahead_ms);
+        let (time, ahead_ms) = (SystemTime::UNIX_EPOCH + START_TIME + shown, self.lock().ahead_ms);
         let by = Duration::from_millis(ahead_ms.unsigned_abs());
         if ahead_ms < 0 { time - by } else { time + by }
     }

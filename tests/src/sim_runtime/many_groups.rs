@@ -1,4 +1,4 @@
-//! What is special about simulated hosts with many groups: groups begin, lose nodes and end, and all of them answer soon.
+//! Multi-Raft in a simulation: creating and deleting groups, and checking their liveness.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,20 +15,20 @@ use openconsensus::{
 
 use super::group::{RECOVERY_MAX, SimGroup};
 use super::hosts::{self, SimHosts, lock};
-use super::losses::WatchedLog;
+use super::losses::ObservedLog;
 use super::options::SimOptions;
-use super::oracle::WatchedStateMachine;
+use super::oracle::ObservedStateMachine;
 use super::program::{Disks, Process, Program, Start};
 use super::runtime::{Sim, SimRuntime};
 use crate::client::Outcome;
 use crate::faulty_log::FaultyLog;
 use crate::faulty_state_machine::FaultyStateMachine;
 
-/// How soon a new node is watched, and how often a client asks again that has got no answer.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The interval for discovering new nodes and for retrying writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A write goes through so many links and writes of disks, at most, after its group has found a leader.
-const WAYS: u32 = 20;
+/// An upper bound on the network hops and disk writes that a write needs once its group has a leader.
+const HOPS_MAX: u32 = 20;
 
 impl<C, G> SimHosts<C, G>
 where
@@ -38,11 +38,10 @@ where
     G::Log: MaybeSync,
     G::StateMachine: MaybeSync,
 {
-    /// Starts the hosts that `addresses` names, each with what `open` finds on its disk. `open` is called again when a host is started again. All
-    /// that it returns for one host must be the same store.
+    /// Starts the hosts in `addresses`. `open` returns the stores of a host and is called at every start, so it must
+    /// return the same storage for the same host each time.
     ///
-    /// The stores may be those of an application as they are, as long as they keep to the thread that polls them and ask nobody for time or
-    /// chance.
+    /// Production stores work unchanged if they stay on the polling thread and use no system clock or randomness.
     pub async fn start_all(
         sim: &Sim,
         options: SimOptions,
@@ -57,23 +56,24 @@ where
         hosts
     }
 
-    /// Host `id`, to do with it what an application does.
+    /// The handle of host `id`.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the host is not running.
     pub fn host(&self, id: u64) -> Host<C> {
         match self.running_host(id).map(|running| running.process) {
             Some(Process::Host(host)) => host,
-            Some(Process::Node(_)) | None => panic!("host {id} does not run"),
+            Some(Process::Node(_)) | None => panic!("host {id} is not running"),
         }
     }
 
-    /// Begins a group with a voter on each of `on`, and waits until it has a leader.
+    /// Bootstraps a group with one voter on each host in `on`, and waits for a leader.
     ///
     /// # Panics
     ///
-    /// When that takes longer than a minute of virtual time, or the group was begun before.
+    /// If that takes more than a minute of virtual time, or the group already exists.
+    #[doc(alias = "bootstrap")]
     pub async fn begin(&self, group: GroupId, on: &[u64]) -> SimGroup<C, G> {
         let members = on.iter().map(|host| (*host, self.shared.program.address(*host))).collect();
         let first = on[0];
@@ -84,14 +84,14 @@ where
         group
     }
 
-    /// Ends a group: removes its nodes and all that they have stored. All of its hosts must run.
+    /// Deletes a group's nodes and stores. All of its hosts must be running.
     ///
     /// # Panics
     ///
-    /// When the stores cannot be removed.
+    /// If the stores cannot be deleted.
     pub async fn end(&self, group: GroupId) {
-        if let Some(seen) = lock(&self.shared.groups).get(&group) {
-            seen.is_operated.store(false, Ordering::SeqCst);
+        if let Some(observed) = lock(&self.shared.groups).get(&group) {
+            observed.is_operated.store(false, Ordering::SeqCst);
         }
         for id in self.hosts_running() {
             let host = self.host(id);
@@ -101,19 +101,20 @@ where
         lock(&self.shared.groups).remove(&group);
     }
 
-    /// Insists that every group answers a write [soon](Self::soon). That is what clients may expect when all has been well for a moment, and
-    /// also when a host has just died: most groups rest, and their nodes must notice.
+    /// Asserts that every group applies a write within [`soon`](Self::soon). This must hold shortly after a repair, and
+    /// also right after a host dies, which quiesced groups have to detect.
     ///
     /// # Panics
     ///
-    /// When one does not.
+    /// If a group takes longer.
+    #[doc(alias = "assert_available")]
     pub async fn answer_soon(&self, command: impl Fn(GroupId) -> C::Command)
     where
         C::Command: Clone,
     {
         let limit = self.soon();
         let begin = self.world().elapsed();
-        let answer = async |group: SimGroup<C, G>| {
+        let write = async |group: SimGroup<C, G>| {
             loop {
                 let outcome = group.write_within(command(group.id()), limit).await;
                 let (id, took) = (group.id(), self.world().elapsed() - begin);
@@ -124,39 +125,40 @@ where
                 if matches!(outcome, Outcome::Applied(_)) {
                     return;
                 }
-                self.world().let_pass(PAUSE).await;
+                self.world().let_pass(POLL_INTERVAL).await;
             }
         };
-        join_all(self.groups().into_iter().map(answer)).await;
+        join_all(self.groups().into_iter().map(write)).await;
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// Waits until no group has anything to do: all its members rest.
+    /// Waits until all groups have quiesced.
     ///
     /// # Panics
     ///
-    /// When that takes longer than a minute of virtual time.
+    /// If that takes more than a minute of virtual time.
+    #[doc(alias = "quiesce")]
     pub async fn rest(&self) {
-        let rests = |group: SimGroup<C, S>| {
+        let is_quiesced = |group: SimGroup<C, S>| {
             let mut nodes = group.nodes().into_iter().map(|node| node.raft.metrics().latest());
-            // One that was removed waits for nothing but the removal of its stores.
+            // A removed node only waits for its stores to be deleted.
             nodes.all(|node| node.is_resting || node.standing == Standing::Removed)
         };
-        let all_rest = || self.groups().into_iter().all(rests).then_some(());
-        self.until(RECOVERY_MAX, "all groups to rest", all_rest).await;
+        let all_quiesced = || self.groups().into_iter().all(is_quiesced).then_some(());
+        self.until(RECOVERY_MAX, "all groups to quiesce", all_quiesced).await;
     }
 
-    /// Two election timeouts, and what links and disks take: so long may a group take to answer after the host of its leader has died, or its
-    /// leader alone.
+    /// The failover bound: two election timeouts, plus network and disk latency. A group must serve writes again within
+    /// this time after its leader, or the leader's host, has died.
     pub fn soon(&self) -> Duration {
         let options = &self.shared.options;
-        let on_its_way =
+        let hop_latency =
             options.link_faults.delay.end + options.log_latency.end + options.machine_latency.end;
-        2 * Duration::from_millis(options.config.election_timeout_ms_max()) + WAYS * on_its_way
+        2 * Duration::from_millis(options.config.election_timeout_ms_max()) + HOPS_MAX * hop_latency
     }
 
-    /// Watches all nodes of a host, also those that are opened later, until it runs no more.
+    /// Has the oracles watch every node of a host, including those opened later, until the host stops.
     pub(super) async fn watch_nodes(self, id: u64, host: Host<C>, runtime: SimRuntime) {
         let watched: Arc<Mutex<BTreeSet<GroupId>>> = Arc::default();
         while self.running_host(id).is_some_and(|running| running.runtime.is(&runtime)) {
@@ -164,28 +166,28 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                 let raft = host.get(group.id()).filter(|raft| raft.metrics().latest().fatal.is_none());
                 if let Some(raft) = raft.filter(|_| lock(&watched).insert(group.id())) {
                     let (watched, id) = (watched.clone(), group.id());
-                    // If it has failed, it may be opened again.
+                    // A failed node may be reopened, and must then be watched again.
                     group.watch(&raft, move || {
                         lock(&watched).remove(&id);
                     });
                 }
             }
-            self.world().let_pass(PAUSE).await;
+            self.world().let_pass(POLL_INTERVAL).await;
         }
     }
 
-    /// Opens the nodes again on host `id` that have failed, or could not be opened. Returns whether there are any.
+    /// Reopens the nodes on host `id` that have failed or could not be opened. Returns whether there were any.
     pub(super) fn reopen(&self, id: u64, host: &Host<C>) -> bool {
         let mut is_any = false;
         for group in self.groups() {
             let (host, name) = (host.clone(), group.id());
             let failed = host.get(name).is_none_or(|raft| raft.metrics().latest().fatal.is_some());
-            let Some(node) = group.seen.stored_on(id).filter(|_| failed) else { continue };
+            let Some(node) = group.observed.stored_on(id).filter(|_| failed) else { continue };
             is_any = true;
-            // Whoever wants to know why it cannot be opened asks again.
+            // An error is ignored, because the next call tries again.
             let mut opening: BoxFuture<'static, ()> =
                 Box::pin(async move { drop(host.open(name, node).await) });
-            // It begins now: a moment later the node may have been removed for good.
+            // Poll once now: by the time a spawned task runs, the node may have been deleted.
             if (&mut opening).now_or_never().is_none() {
                 self.world().spawn(opening);
             }
@@ -195,23 +197,23 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
-    /// Removes the stores of nodes that are no members any more.
-    pub(super) fn clear_away(&self) {
+    /// Deletes the stores of nodes that are no longer members.
+    pub(super) fn delete_removed_nodes(&self) {
         for node in self.nodes() {
             if let Some(Process::Host(host)) = self.running_host(node.host).map(|running| running.process)
-                && !self.seen.may_be_member(node.raft.id())
+                && !self.observed.may_be_member(node.raft.id())
             {
                 self.world().note(format_args!("group {} leaves n{}", self.id(), node.host));
-                self.seen.leaves(node.host);
+                self.observed.on_deleted(node.host);
                 let (group, id) = (self.id(), node.raft.id());
-                // If the host dies meanwhile, the node comes back with it, and is removed later.
+                // If the host dies meanwhile, the node restarts with it and is deleted later.
                 node.runtime.spawn(async move { drop(host.remove(group, id).await) });
             }
         }
     }
 }
 
-/// What runs on hosts with many groups.
+/// Runs a [`Host`] on each simulated host.
 struct ManyGroups<N, F> {
     addresses: BTreeMap<u64, N>,
     open: F,
@@ -230,7 +232,7 @@ where
         let Start { id, runtime, config, network, disks, groups } = start;
         let stores = (self.open)(id);
         let watched =
-            WatchedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
+            ObservedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
         let options = HostOptions::default().workers(runtime.generator().usize(1..=3));
         let start = async move {
             Host::start_with(id, config, runtime, network, watched, options).await.map(Process::Host)
@@ -251,8 +253,8 @@ where
     }
 }
 
-/// The stores of a host, on disks that fail, and with everything seen that comes into them.
-struct WatchedGroups<C: TypeConfig, G> {
+/// Wraps a host's stores with fault injection and the oracles.
+struct ObservedGroups<C: TypeConfig, G> {
     host: u64,
     inner: G,
     disks: Disks,
@@ -260,15 +262,15 @@ struct WatchedGroups<C: TypeConfig, G> {
     runtime: SimRuntime,
 }
 
-impl<C, G> Groups<C> for WatchedGroups<C, G>
+impl<C, G> Groups<C> for ObservedGroups<C, G>
 where
     C: TypeConfig<NodeId = u64>,
     G: Groups<C>,
     G::Log: MaybeSync,
     G::StateMachine: MaybeSync,
 {
-    type Log = WatchedLog<C, FaultyLog<G::Log>>;
-    type StateMachine = WatchedStateMachine<FaultyStateMachine<G::StateMachine>>;
+    type Log = ObservedLog<C, FaultyLog<G::Log>>;
+    type StateMachine = ObservedStateMachine<FaultyStateMachine<G::StateMachine>>;
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
         self.inner.load().await
@@ -276,25 +278,25 @@ where
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(Self::Log, Self::StateMachine)> {
         let (log, machine) = self.inner.open(group, id).await?;
-        let seen = lock(&self.groups).entry(group).or_default().clone();
-        seen.arrives(id);
-        Ok(self.disks.watched(id, log, machine, &seen))
+        let observed = lock(&self.groups).entry(group).or_default().clone();
+        observed.on_opened(id);
+        Ok(self.disks.watched(id, log, machine, &observed))
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
-        let seen = lock(&self.groups).get(&group).cloned().unwrap_or_default();
-        let _in_use = seen.use_stores(self.host, "deleted");
-        // Before anything of it is gone: nobody may open the node again.
-        seen.leaves(self.host);
-        if !seen.is_operated.load(Ordering::SeqCst) {
+        let observed = lock(&self.groups).get(&group).cloned().unwrap_or_default();
+        let _in_use = observed.use_stores(self.host, "deleted");
+        // Record this before deleting anything, so that the simulation never reopens the node.
+        observed.on_deleted(self.host);
+        if !observed.is_operated.load(Ordering::SeqCst) {
             return self.inner.remove(group).await;
         }
-        if let Some(node) = seen.last_on(self.host).filter(|node| seen.needs(*node)) {
-            seen.oracle.report(format!("node {node} is deleted, but its removal is not committed"));
+        if let Some(node) = observed.last_on(self.host).filter(|node| observed.needs(*node)) {
+            observed.oracle.report(format!("node {node} is deleted, but its removal is not committed"));
         }
         let removed = self.inner.remove(group).await;
         // Gives other calls time to overlap the deletion.
-        self.runtime.let_pass(PAUSE).await;
+        self.runtime.let_pass(POLL_INTERVAL).await;
         removed
     }
 

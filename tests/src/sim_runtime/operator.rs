@@ -27,7 +27,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     /// only with [`end`](Self::end).
     pub async fn operate(&self, duration: Duration) {
         self.shared.repeats_shutdowns.store(true, Ordering::SeqCst);
-        self.groups().iter().for_each(|group| group.seen.is_operated.store(true, Ordering::SeqCst));
+        self.groups().iter().for_each(|group| group.observed.is_operated.store(true, Ordering::SeqCst));
         let (world, hosts) = (self.world(), self.hosts());
         let mut random = world.generator();
         let mut calls = FuturesUnordered::new();
@@ -61,16 +61,16 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
 
     async fn drain(&self, host: &Host<C>) {
         self.world().note(format_args!("n{} is drained", host.id()));
-        let stored = |group: &SimGroup<C, S>| Some((group.clone(), group.seen.stored_on(host.id())?));
+        let stored = |group: &SimGroup<C, S>| Some((group.clone(), group.observed.stored_on(host.id())?));
         let before: Vec<_> = self.groups().iter().filter_map(stored).collect();
         let successor = |group: GroupId, membership: &Membership<C>| {
             self.group(group).newcomer(membership).filter(|_| !self.world().random().is_multiple_of(3))
         };
         let left = host.drain(4, TIMEOUT, successor).await;
         for (group, node) in before {
-            if !left.contains_key(&group.id()) && group.seen.needs(node) {
+            if !left.contains_key(&group.id()) && group.observed.needs(node) {
                 group
-                    .seen
+                    .observed
                     .oracle
                     .report(format!("a drain has reported success, but node {node} is a member"));
             }
@@ -84,8 +84,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         let Some(raft) = host.get(group) else { return };
         let id = raft.id();
         let membership = raft.metrics().latest().membership.membership.clone();
-        if self.seen.logs.has_replicated_removal(id) && !self.seen.may_be_member(id) {
-            self.seen.leaves(host.id());
+        if self.observed.logs.has_replicated_removal(id) && !self.observed.may_be_member(id) {
+            self.observed.on_deleted(host.id());
             return cancel_and_repeat(world, || async { drop(host.remove(group, id).await) }).await;
         }
         match (world.random() % 4, self.newcomer(&membership)) {
@@ -97,7 +97,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             _ => {
                 cancel(world, raft.shutdown()).await;
                 let reopen = || async {
-                    if self.seen.stored_on(host.id()) == Some(id) {
+                    if self.observed.stored_on(host.id()) == Some(id) {
                         drop(host.open(group, id).await);
                     }
                 };
@@ -109,7 +109,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     /// An unused node id on a host without a member, and its address.
     fn newcomer(&self, membership: &Membership<C>) -> Option<(u64, C::Node)> {
         let is_vacant = |host: &u64| membership.nodes().keys().all(|id| C::host(*id) != *host);
-        let mut ids = self.hosts().into_iter().filter(is_vacant).filter_map(|host| self.seen.name_on(host));
+        let mut ids = self.hosts().into_iter().filter(is_vacant).filter_map(|host| self.observed.id_on(host));
         let id = ids.find(|id| membership.store(*id).is_none())?;
         Some((id, self.shared.program.address(C::host(id))))
     }

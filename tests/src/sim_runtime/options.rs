@@ -1,4 +1,4 @@
-//! `SimOptions`: how the hosts of a simulation, their disks and the links between them are.
+//! `SimOptions`: the configuration of simulated nodes, disks and links.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,24 +7,24 @@ use openconsensus::{Config, Tuning};
 
 use crate::network::LinkFaults;
 
-/// How the nodes of a [`SimCluster`](super::SimCluster) or of [`SimHosts`](super::SimHosts) are made.
+/// The configuration of a [`SimCluster`](super::SimCluster) or of [`SimHosts`](super::SimHosts).
 #[derive(Clone, Debug)]
 pub struct SimOptions {
     /// Timeouts and limits of every node.
     pub config: Config,
-    /// Whether every host has a clock of its own ([`NodeClock::skewed`](super::NodeClock::skewed)), or all have the exact one.
+    /// Whether each host gets a [skewed](super::NodeClock::skewed) clock instead of an exact one.
     pub has_skewed_clocks: bool,
-    /// How long each half of a write of the log storage takes: before it reaches the disk, and before the node learns of it.
+    /// The latency of each half of a log write: until it reaches the disk, and from then until it returns.
     pub log_latency: Range<Duration>,
-    /// How long each half of a change of the state machine takes.
+    /// The same for a write of the state machine.
     pub machine_latency: Range<Duration>,
-    /// What goes wrong with messages all the time.
+    /// The baseline faults of every link.
     pub link_faults: LinkFaults,
 }
 
 impl Default for SimOptions {
-    /// A network without faults whose messages take up to 2 ms, disks that take up to 2 ms, skewed clocks, and small
-    /// limits, so that snapshots, purges and catching up are no rarity.
+    /// A reliable network and disks, each with up to 2 ms of latency, and skewed clocks. The limits are small, so that
+    /// snapshots, purges and catch-up are frequent.
     fn default() -> Self {
         let config = Config {
             snapshot_after_entries: Some(60),

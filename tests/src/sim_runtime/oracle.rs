@@ -1,4 +1,9 @@
-//! `Oracle`: watches all nodes of a simulated cluster for what must never happen.
+//! `Oracle`: checks the safety of one simulated group, from what an application can observe.
+//!
+//! - Metrics and leadership events: one leader per term, no regressing term or index, queues within their limits.
+//! - State machines: every node applies the same entry at each index, with the same response, and log time never
+//!   decreases.
+//! - Clients: a command is applied once for each acknowledged attempt, and at most once more for each unknown outcome.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -15,63 +20,62 @@ use super::comparing::NOT_DETERMINISTIC;
 use super::coverage::Coverage;
 use super::uses::InUse;
 
-/// What has been seen of a cluster, and what of it must not be. All clones are one.
+/// Collects observations of one group, and the violations among them. Clones share the data.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Oracle {
-    seen: Arc<Mutex<Seen>>,
+    observed: Arc<Mutex<Observed>>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
-    /// Who has led in each term.
+struct Observed {
+    /// The leader of each term.
     leaders: BTreeMap<Term, u64>,
-    /// What was applied at each index, on any node: the entry, and what it returned if it was a command.
+    /// The first application of each index, on any node.
     applied: BTreeMap<Index, Applied>,
     violations: Vec<String>,
-    /// What is counted as it happens.
+    /// The counts that the oracle keeps itself.
     counted: Coverage,
-    /// What each start of a node has counted.
+    /// The engine counters of each incarnation of a node.
     counters: BTreeMap<u64, Counters>,
-    /// What clients were told of each command, and how often it was applied.
+    /// The outcomes and applications of each command, keyed by its `Debug` text.
     commands: BTreeMap<String, Command>,
 }
 
-/// A command, under the text by which it shows itself: several attempts to write it, and commands that are equal, are one.
+/// The tally for one command. Retries and equal commands share it.
 #[derive(Debug, Default)]
 struct Command {
-    /// At how many indexes it was applied.
+    /// The number of indexes at which it was applied.
     applied: u64,
-    /// How many attempts were answered as applied.
-    certain: u64,
-    /// How many have no answer, or one that leaves it open.
+    /// The number of acknowledged attempts.
+    acknowledged: u64,
+    /// The number of attempts that are pending or have an unknown outcome.
     open: u64,
-    /// The simulation has attempted it. An application may write commands of its own.
-    is_asked: bool,
+    /// Whether a simulated client wrote it. The application's own commands are not checked.
+    is_tracked: bool,
 }
 
 #[derive(Debug)]
 struct Applied {
     node: u64,
     at: Stamp,
-    /// A command as it shows itself.
+    /// The `Debug` text of the entry.
     entry: String,
-    /// What the command returned, as it shows itself. A snapshot may have taken the place of applying it.
+    /// The `Debug` text of the response. `None` for an entry without one.
     response: Option<String>,
 }
 
 impl Oracle {
-    /// What was found to be wrong so far.
+    /// The violations so far.
     pub(super) fn violations(&self) -> Vec<String> {
         self.lock().violations.clone()
     }
 
-    /// What has happened so far.
     pub(super) fn coverage(&self) -> Coverage {
-        let seen = self.lock();
-        let sum = |count: fn(&Counters) -> u64| seen.counters.values().map(count).sum();
+        let observed = self.lock();
+        let sum = |count: fn(&Counters) -> u64| observed.counters.values().map(count).sum();
         Coverage {
-            leaders: seen.leaders.len() as u64,
-            entries_applied: seen.applied.len() as u64,
+            leaders: observed.leaders.len() as u64,
+            entries_applied: observed.applied.len() as u64,
             elections: sum(|counters| counters.elections_started),
             truncations: sum(|counters| counters.truncations),
             snapshots_built: sum(|counters| counters.snapshots_built),
@@ -79,11 +83,11 @@ impl Oracle {
             catch_up_reads: sum(|counters| counters.catch_up_reads),
             reads_by_lease: sum(|counters| counters.reads_by_lease),
             clock_jumps: sum(|counters| counters.clock_jumps),
-            ..seen.counted
+            ..observed.counted
         }
     }
 
-    /// Something has happened that is counted.
+    /// Updates the coverage.
     pub(super) fn count(&self, add: impl FnOnce(&mut Coverage)) {
         add(&mut self.lock().counted);
     }
@@ -97,18 +101,18 @@ impl Oracle {
         self.lock().violations.push(violation);
     }
 
-    /// Watches one start of a node until it stops.
+    /// Checks the metrics of one incarnation of a node, until it stops.
     pub(super) async fn watch<C: TypeConfig<NodeId = u64>>(self, mut watch: MetricsWatch<C>, limits: Config) {
         let mut before = watch.changed().await;
         let start = {
-            let mut seen = self.lock();
-            seen.counted.starts += 1;
-            seen.counted.starts
+            let mut observed = self.lock();
+            observed.counted.starts += 1;
+            observed.counted.starts
         };
         loop {
             let after = watch.changed().await;
             self.compare(&before, &after);
-            self.hold_against_limits(&after, &limits);
+            self.check_limits(&after, &limits);
             self.lock().counters.insert(start, after.counters);
             if let Some(fatal) = &after.fatal {
                 if let Fatal::Panicked(_) = fatal {
@@ -121,12 +125,14 @@ impl Oracle {
     }
 
     fn compare<C: TypeConfig<NodeId = u64>>(&self, before: &RaftMetrics<C>, after: &RaftMetrics<C>) {
-        let mut seen = self.lock();
+        let mut observed = self.lock();
         let id = after.id;
         if after.role == RoleName::Leader {
-            let leader = *seen.leaders.entry(after.term).or_insert(id);
+            let leader = *observed.leaders.entry(after.term).or_insert(id);
             if leader != id {
-                seen.violations.push(format!("nodes {leader} and {id} have both led in term {}", after.term));
+                observed
+                    .violations
+                    .push(format!("nodes {leader} and {id} have both led in term {}", after.term));
             }
         }
         let numbers = [
@@ -137,20 +143,24 @@ impl Oracle {
         ];
         for (what, before, after) in numbers {
             if after < before {
-                seen.violations.push(format!("node {id}: the {what} has fallen from {before} to {after}"));
+                observed
+                    .violations
+                    .push(format!("node {id}: the {what} has fallen from {before} to {after}"));
             }
         }
         if after.committed < after.applied.index {
             let (applied, committed) = (after.applied.index, after.committed);
-            seen.violations
+            observed
+                .violations
                 .push(format!("node {id} has applied {applied}, but only {committed} is committed"));
         }
     }
 
-    /// Whatever is slow or dead: what a node keeps stays below its limits.
-    fn hold_against_limits<C: TypeConfig<NodeId = u64>>(&self, metrics: &RaftMetrics<C>, limits: &Config) {
+    /// Checks that a node's memory use stays within its limits, however slow its disks and peers are.
+    fn check_limits<C: TypeConfig<NodeId = u64>>(&self, metrics: &RaftMetrics<C>, limits: &Config) {
         let queues = &metrics.queues;
-        // One command is let through alone, however large. What a node got as a follower was in flight once.
+        // A single command is always admitted, whatever its size. Entries received as a follower were bounded by the
+        // in-flight limit.
         let largest = limits.command_bytes_max + 256;
         let append = limits.tuning.append_bytes_max.max(largest);
         let admitted = limits.uncommitted_bytes_max.max(largest);
@@ -160,11 +170,11 @@ impl Oracle {
             ("admitted bytes", queues.admitted_bytes, admitted),
             ("uncommitted bytes", queues.uncommitted_bytes, in_log),
             (
-                "bytes before the state machine",
+                "bytes waiting to be applied",
                 queues.apply_backlog_bytes,
                 limits.tuning.apply_bytes_max.max(largest),
             ),
-            // What was on its way when the limit was reached still comes.
+            // Messages that were in flight when the limit was reached still arrive.
             (
                 "received bytes",
                 queues.received_bytes,
@@ -180,47 +190,52 @@ impl Oracle {
         }
     }
 
-    /// A client begins an attempt to write a command.
-    pub(super) fn attempted(&self, command: &str) {
-        let mut seen = self.lock();
-        let known = seen.commands.entry(command.to_owned()).or_default();
+    /// Records the start of a write attempt.
+    pub(super) fn record_attempt(&self, command: &str) {
+        let mut observed = self.lock();
+        let known = observed.commands.entry(command.to_owned()).or_default();
         known.open += 1;
-        known.is_asked = true;
+        known.is_tracked = true;
     }
 
-    /// What a client was told of an attempt: that it was applied must be true, and if it was told that it never will be, no
-    /// attempt may account for it any more.
-    pub(super) fn told<C: TypeConfig>(&self, command: &str, outcome: &Result<C::Response, WriteError<C>>) {
-        let mut seen = self.lock();
-        let (certain, open) = match outcome {
+    /// Records the result of an attempt. A success must match an application, and a definite failure can no longer
+    /// account for one.
+    pub(super) fn record_outcome<C: TypeConfig>(
+        &self,
+        command: &str,
+        outcome: &Result<C::Response, WriteError<C>>,
+    ) {
+        let mut observed = self.lock();
+        let (acknowledged, open) = match outcome {
             Ok(_) => (1, 0),
             Err(WriteError::Unknown { .. }) => (0, 1),
             Err(_) => (0, 0),
         };
         match outcome {
-            Err(WriteError::Busy { .. } | WriteError::Transferring) => seen.counted.writes_busy += 1,
-            Err(WriteError::NotLeader { .. }) => seen.counted.writes_not_leader += 1,
-            Err(WriteError::Dropped) => seen.counted.writes_dropped += 1,
-            Err(WriteError::Unknown { .. }) => seen.counted.writes_unknown += 1,
+            Err(WriteError::Busy { .. } | WriteError::Transferring) => observed.counted.writes_busy += 1,
+            Err(WriteError::NotLeader { .. }) => observed.counted.writes_not_leader += 1,
+            Err(WriteError::Dropped) => observed.counted.writes_dropped += 1,
+            Err(WriteError::Unknown { .. }) => observed.counted.writes_unknown += 1,
             Ok(_) | Err(_) => {}
         }
-        let known = seen.commands.entry(command.to_owned()).or_default();
-        known.certain += certain;
+        let known = observed.commands.entry(command.to_owned()).or_default();
+        known.acknowledged += acknowledged;
         known.open = known.open + open - 1;
-        seen.check_command(command);
+        observed.check_command(command);
     }
 
-    /// Watches what one start of a node tells of its leadership until it stops.
+    /// Checks the order of the leadership events of one incarnation of a node, until it stops.
     pub(super) async fn watch_leadership(self, node: u64, mut watch: LeadershipWatch) {
         let mut open: Option<(Term, bool)> = None;
         let mut last = 0;
         while let Some(event) = watch.next().await {
-            let mut seen = self.lock();
-            let is_right = match event {
+            let mut observed = self.lock();
+            let is_in_order = match event {
                 LeadershipEvent::Started { term, .. } => {
-                    let leader = *seen.leaders.entry(term).or_insert(node);
+                    let leader = *observed.leaders.entry(term).or_insert(node);
                     if leader != node {
-                        seen.violations
+                        observed
+                            .violations
                             .push(format!("nodes {leader} and {node} have both led in term {term}"));
                     }
                     let is_next = open.is_none() && last < term;
@@ -229,40 +244,39 @@ impl Oracle {
                 }
                 LeadershipEvent::Ready { term } => open.replace((term, true)) == Some((term, false)),
                 LeadershipEvent::Stopped { term } => {
-                    seen.counted.leaderships_told += 1;
+                    observed.counted.leaderships_told += 1;
                     open.take().is_some_and(|(open, _)| open == term)
                 }
                 _ => false,
             };
-            if !is_right {
-                seen.violations.push(format!("node {node} tells {event:?} out of order: {open:?}"));
+            if !is_in_order {
+                observed.violations.push(format!("node {node} reports {event:?} out of order: {open:?}"));
             }
         }
         if open.is_some() {
-            self.report(format!("node {node} has stopped and has not told the end of {open:?}"));
+            self.report(format!("node {node} has stopped without reporting the end of {open:?}"));
         }
     }
 
     fn on_applied(&self, node: u64, at: Stamp, entry: String, response: Option<String>) {
-        let mut seen = self.lock();
+        let mut observed = self.lock();
         let index = at.log_id.index;
-        let Some(first) = seen.applied.get(&index) else {
+        let Some(first) = observed.applied.get(&index) else {
             let before =
-                seen.applied.range(..index).next_back().filter(|(_, before)| at.time < before.at.time);
+                observed.applied.range(..index).next_back().filter(|(_, before)| at.time < before.at.time);
             if let Some((_, before)) = before {
-                let violation = format!("the time of the log falls between {before:?} and {at:?}");
-                seen.violations.push(violation);
+                let violation = format!("log time decreases between {before:?} and {at:?}");
+                observed.violations.push(violation);
             }
             if response.is_some() {
                 // The caller of a `Session` knows only the command, not its number.
-                let command =
-                    entry.rsplit_once(" as write ").map(|(command, _)| shown_in_any_session(command));
+                let command = entry.rsplit_once(" as write ").map(|(command, _)| any_session_key(command));
                 for shown in command.into_iter().chain([entry.clone()]) {
-                    seen.commands.entry(shown.clone()).or_default().applied += 1;
-                    seen.check_command(&shown);
+                    observed.commands.entry(shown.clone()).or_default().applied += 1;
+                    observed.check_command(&shown);
                 }
             }
-            seen.applied.insert(index, Applied { node, at, entry, response });
+            observed.applied.insert(index, Applied { node, at, entry, response });
             return;
         };
         let is_same_response = first.response.is_none() || response.is_none() || first.response == response;
@@ -277,41 +291,41 @@ impl Oracle {
         if is_same_entry {
             violation += &format!("; one command had two responses, so {NOT_DETERMINISTIC}");
         }
-        seen.violations.push(violation);
+        observed.violations.push(violation);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Seen {
-    /// A command was applied as often as its clients were told, and as often more as nobody knows.
+impl Observed {
+    /// Checks that a command was applied at least once per acknowledgement, and at most once more per unknown outcome.
     fn check_command(&mut self, command: &str) {
-        let known = self.commands.get(command).filter(|known| known.is_asked);
-        let Some(Command { applied, certain, open, .. }) = known else { return };
-        if *applied < *certain || certain + open < *applied {
+        let known = self.commands.get(command).filter(|known| known.is_tracked);
+        let Some(Command { applied, acknowledged, open, .. }) = known else { return };
+        if *applied < *acknowledged || acknowledged + open < *applied {
             self.violations.push(format!(
-                "{command} was applied {applied} times; {certain} attempts were answered as applied, and of {open} \
-                 nobody knows"
+                "{command} was applied {applied} times; {acknowledged} attempts were acknowledged, and {open} \
+                 have an unknown outcome"
             ));
         }
     }
 }
 
-/// A command in a session. All requests for one write show the same.
-pub(super) fn shown_in_session(write: &SessionWrite, command: &impl Debug) -> String {
+/// The key of a session write, which is the same for all its retries.
+pub(super) fn session_key(write: &SessionWrite, command: &impl Debug) -> String {
     format!("{command:?} as write {} of session {}", write.number, write.session)
 }
 
 /// A command, given as its `Debug` text, under any number of any session.
-pub(super) fn shown_in_any_session(command: &str) -> String {
+pub(super) fn any_session_key(command: &str) -> String {
     format!("{command} in a session")
 }
 
-/// A state machine whose every entry the oracle sees.
+/// A state machine that reports every applied entry to the oracle.
 #[derive(Debug)]
-pub(super) struct WatchedStateMachine<S> {
+pub(super) struct ObservedStateMachine<S> {
     inner: S,
     node: u64,
     oracle: Oracle,
@@ -319,13 +333,13 @@ pub(super) struct WatchedStateMachine<S> {
     _in_use: InUse,
 }
 
-impl<S> WatchedStateMachine<S> {
+impl<S> ObservedStateMachine<S> {
     pub(super) fn new(inner: S, node: u64, oracle: Oracle, may_block: bool, in_use: InUse) -> Self {
         Self { inner, node, oracle, may_block, _in_use: in_use }
     }
 }
 
-impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for WatchedStateMachine<S> {
+impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for ObservedStateMachine<S> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         self.inner.applied_state().await
     }
@@ -344,13 +358,12 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
 
     async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         let entries = batch.entries().clone();
-        // Commands of sessions that were carried out before have no response.
+        // A duplicate session write is not applied again, and has no response.
         let commands: Vec<Stamp> = batch.commands().map(|(at, _)| at).collect();
         let responses = self.inner.apply(batch).await?;
         if responses.len() != commands.len() {
             let (node, responses, commands) = (self.node, responses.len(), commands.len());
-            self.oracle
-                .report(format!("node {node} has answered {commands} commands with {responses} responses"));
+            self.oracle.report(format!("node {node} returned {responses} responses for {commands} commands"));
         }
         let mut next = commands.iter().zip(&responses).peekable();
         for entry in entries.iter() {
@@ -359,7 +372,7 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
             let is_joint = entry.payload.membership().is_some_and(Membership::is_joint);
             self.oracle.count(|coverage| coverage.joint_memberships += u64::from(is_joint));
             let shown = match &entry.payload {
-                Payload::InSession(in_session) => shown_in_session(&in_session.write, &in_session.command),
+                Payload::InSession(in_session) => session_key(&in_session.write, &in_session.command),
                 payload => format!("{payload:?}"),
             };
             self.oracle.on_applied(self.node, entry.stamp(), shown, response);
@@ -391,14 +404,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_and_responses_that_differ_are_noticed() {
+    fn detects_differing_entries_and_responses() {
         let apply = |node, log_id, entry: &str, response: Option<&str>, oracle: &Oracle| {
             let at = Stamp { log_id, time: LogTime::from_millis(70) };
             oracle.on_applied(node, at, entry.into(), response.map(Into::into));
             oracle.violations().len()
         };
         let oracle = Oracle::default();
-        oracle.attempted("add 1");
+        oracle.record_attempt("add 1");
         assert_eq!(apply(1, LogId::new(1, 5), "add 1", Some("1"), &oracle), 0);
         assert_eq!(apply(2, LogId::new(1, 5), "add 1", Some("1"), &oracle), 0);
         assert_eq!(apply(3, LogId::new(2, 5), "add 1", Some("1"), &oracle), 1);
@@ -407,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_falls_is_noticed() {
+    fn detects_decreasing_log_time() {
         let oracle = Oracle::default();
         let apply = |index, time| {
             let at = Stamp { log_id: LogId::new(1, index), time: LogTime::from_millis(time) };

@@ -7,11 +7,11 @@ use openconsensus::{
     StartError, TypeConfig,
 };
 
-use super::group::Seen;
+use super::group::Observed;
 use super::hosts::Groups;
-use super::losses::WatchedLog;
+use super::losses::ObservedLog;
 use super::options::SimOptions;
-use super::oracle::WatchedStateMachine;
+use super::oracle::ObservedStateMachine;
 use super::runtime::SimRuntime;
 use crate::faulty_log::FaultyLog;
 use crate::faulty_state_machine::FaultyStateMachine;
@@ -21,12 +21,11 @@ use crate::store_faults::StoreFaults;
 /// The group of a node that runs without a [`Host`].
 pub(super) const ONLY_GROUP: GroupId = 0;
 
-/// What runs on the hosts of a simulation. `S` is how their stores are read.
+/// What the simulated hosts run. `S` is the handle for reading their stores.
 pub(super) trait Program<C: TypeConfig<NodeId = u64>, S>: MaybeSend + MaybeSync + 'static {
-    /// Opens what a host has stored, and starts what runs there.
+    /// Opens a host's stores and starts its process.
     fn start(&self, start: Start<C>) -> (S, BoxFuture<'static, Result<Process<C>, StartError>>);
 
-    /// How a host is reached.
     fn address(&self, host: u64) -> C::Node;
 
     /// Whether it is a [`Host`] for many groups. Such hosts keep their disks.
@@ -36,7 +35,7 @@ pub(super) trait Program<C: TypeConfig<NodeId = u64>, S>: MaybeSend + MaybeSync 
     fn replace_disk(&self, host: u64, copied: Option<u64>);
 }
 
-/// One start of a host.
+/// The arguments for starting a host.
 pub(super) struct Start<C: TypeConfig<NodeId = u64>> {
     pub(super) id: u64,
     pub(super) runtime: SimRuntime,
@@ -46,7 +45,7 @@ pub(super) struct Start<C: TypeConfig<NodeId = u64>> {
     pub(super) groups: Groups<C>,
 }
 
-/// What runs on a host.
+/// The handle of a running host.
 #[derive(Clone)]
 pub(super) enum Process<C: TypeConfig> {
     Node(Raft<C>),
@@ -75,7 +74,7 @@ impl<C: TypeConfig> Process<C> {
         }
     }
 
-    /// What the network gives messages for this host to.
+    /// The receiver of the host's incoming messages.
     pub(super) fn receiver(&self) -> Arc<dyn Receiver<C>> {
         match self {
             Self::Node(raft) => Arc::new(raft.clone()),
@@ -84,7 +83,7 @@ impl<C: TypeConfig> Process<C> {
     }
 }
 
-/// What may go wrong with the stores of a host. All of its nodes have it in common.
+/// The fault controls of a host's stores, shared by all its nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Disks {
     host: u64,
@@ -94,7 +93,7 @@ pub(super) struct Disks {
     may_block: bool,
 }
 
-type Watched<C, L, M> = (WatchedLog<C, FaultyLog<L>>, WatchedStateMachine<FaultyStateMachine<M>>);
+type Watched<C, L, M> = (ObservedLog<C, FaultyLog<L>>, ObservedStateMachine<FaultyStateMachine<M>>);
 
 impl Disks {
     pub(super) fn new(world: &SimRuntime, options: &SimOptions, host: u64) -> Self {
@@ -107,22 +106,32 @@ impl Disks {
         Self { host, log, machine, may_block: seed & 1 == 0 }
     }
 
-    /// How many writes were made to fail.
+    /// The number of injected write failures so far.
     pub(super) fn failed(&self) -> u64 {
         self.log.failed() + self.machine.failed()
     }
 
-    /// The stores of a node on these disks. What comes into them is seen.
-    pub(super) fn watched<C, L, M>(&self, node: u64, log: L, machine: M, seen: &Seen<C>) -> Watched<C, L, M>
+    /// Wraps a node's stores with fault injection and the oracles.
+    pub(super) fn watched<C, L, M>(
+        &self,
+        node: u64,
+        log: L,
+        machine: M,
+        observed: &Observed<C>,
+    ) -> Watched<C, L, M>
     where
         C: TypeConfig<NodeId = u64>,
         L: RaftLogStorage<C> + MaybeSync,
         M: RaftStateMachine<C> + MaybeSync,
     {
-        let in_use = seen.use_stores(self.host, "opened");
-        let log =
-            WatchedLog::new(FaultyLog::new(log, self.log.clone()), node, seen.logs.clone(), in_use.clone());
+        let in_use = observed.use_stores(self.host, "opened");
+        let log = ObservedLog::new(
+            FaultyLog::new(log, self.log.clone()),
+            node,
+            observed.logs.clone(),
+            in_use.clone(),
+        );
         let machine = FaultyStateMachine::new(machine, self.machine.clone());
-        (log, WatchedStateMachine::new(machine, node, seen.oracle.clone(), self.may_block, in_use))
+        (log, ObservedStateMachine::new(machine, node, observed.oracle.clone(), self.may_block, in_use))
     }
 }

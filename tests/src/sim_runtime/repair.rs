@@ -1,4 +1,4 @@
-//! What is done when everything that went wrong is over.
+//! Heals the injected faults.
 
 use openconsensus::{AsyncRuntime, MaybeSend, MaybeSync, TypeConfig};
 
@@ -7,8 +7,8 @@ use super::hosts::SimHosts;
 use super::program::Process;
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// Repairs everything: links, disks, hosts that stand still or do not run. Nodes that their stores have stopped are
-    /// started again. Members that have lost their disks are still being replaced when it returns.
+    /// Heals all links and disks, and resumes or restarts every host and failed node. Members that have lost their
+    /// disks may still await replacement when this returns.
     pub async fn repair(&self) {
         self.world().note(format_args!("everything is repaired"));
         self.network().heal();
@@ -23,7 +23,10 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.restart_failed().await;
         for id in self.hosts() {
             if self.running_host(id).is_none() {
-                self.until(RECOVERY_MAX, "a start to end", || (!self.is_changing(id)).then_some(())).await;
+                self.until(RECOVERY_MAX, "a start to end", || {
+                    (!self.is_starting_or_stopping(id)).then_some(())
+                })
+                .await;
             }
             if self.running_host(id).is_none() {
                 self.start(id).await;
@@ -46,7 +49,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
     }
 
-    /// Starts nodes again that have stopped because a store has failed.
+    /// Restarts the nodes that stopped because a store failed.
     pub(super) async fn restart_failed(&self) {
         for id in self.hosts_running() {
             match self.running_host(id).map(|running| running.process) {
@@ -54,7 +57,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                     self.repair_disks(id);
                     self.resume(id);
                     self.stop(id).await;
-                    self.world().spawn(self.clone().start_alone(id));
+                    self.world().spawn(self.clone().start_detached(id));
                 }
                 Some(Process::Host(host)) => {
                     self.reopen(id, &host);
@@ -64,13 +67,14 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
     }
 
-    /// Starts a host beside the caller: it may be killed meanwhile, and its stores may fail.
-    pub(super) async fn start_alone(self, id: u64) {
-        if self.running_host(id).is_some() || self.is_changing(id) {
+    /// Starts a host from a background task. The host may be killed meanwhile, and its stores may fail.
+    pub(super) async fn start_detached(self, id: u64) {
+        if self.running_host(id).is_some() || self.is_starting_or_stopping(id) {
             return;
         }
         self.repair_disks(id);
-        // A store that was made to fail is noted; somebody starts the host again later.
+        // `try_start` records unexpected errors. After an injected one, a later fault or the repair starts the host
+        // again.
         let _ = self.try_start(id).await;
     }
 }

@@ -31,8 +31,8 @@ pub struct Sim {
 
 /// The runtime of one process in a [`Sim`]: its tasks and its clock. A clone is another handle to the same process.
 ///
-/// Which of the tasks that are ready runs next is chosen by the seed of the simulation. Time passes only when none is,
-/// up to the next timer. A task can be woken from another thread too, but when that happens is not up to the seed.
+/// The seed chooses which ready task runs next. When none is ready, time jumps to the next timer. Other threads may
+/// wake tasks, but that makes the run nondeterministic.
 #[derive(Clone)]
 pub struct SimRuntime {
     executor: Arc<Executor>,
@@ -42,12 +42,12 @@ pub struct SimRuntime {
 }
 
 impl Sim {
-    /// The simulation of `seed`. Its trace is a hash only.
+    /// Creates a simulation that keeps only a hash of its trace.
     pub fn new(seed: u64) -> Self {
         Self::with_trace(seed, TraceText::None)
     }
 
-    /// As [`new`](Self::new), with the trace as text too.
+    /// Like [`new`](Self::new), and also keeps the trace as text.
     pub fn with_trace(seed: u64, text: TraceText) -> Self {
         let executor = Executor::new(seed, text);
         let process = executor.add_process("world".into());
@@ -72,39 +72,39 @@ impl Sim {
         self.world.executor.seed
     }
 
-    /// What is outside of all nodes: a process with an exact clock, which is never killed. For clients, networks, disks
-    /// and whoever makes things go wrong.
+    /// The runtime for everything outside the nodes, such as clients, networks, disks and fault injection. It has an
+    /// exact clock and is never killed.
     pub fn world(&self) -> SimRuntime {
         self.world.clone()
     }
 
-    /// Runs `main` to its end, and every other task as far as it comes meanwhile.
+    /// Runs all tasks until `main` completes.
     ///
     /// # Panics
     ///
-    /// When `main` or a task panics; when nothing can happen any more; when tasks wake each other for ever without any
-    /// time passing.
+    /// If `main` or a task panics, on a deadlock, or on a livelock in which tasks wake each other without time
+    /// advancing.
     pub fn run<T>(&self, main: impl Future<Output = T>) -> T {
         self.world.executor.run(main, self.deadlock_timeout)
     }
 
-    /// How much true time has passed.
+    /// The true time since the start.
     pub fn elapsed(&self) -> Duration {
         self.world.executor.elapsed()
     }
 
-    /// How often a task was chosen and polled.
+    /// The number of polls so far.
     pub fn decisions(&self) -> u64 {
         self.world.executor.decisions()
     }
 
-    /// A hash over all that has happened: every decision of the scheduler and every note, each with its time.
+    /// A hash of every scheduler decision and every note, with their times.
     pub fn trace_hash(&self) -> u64 {
         self.world.executor.with_trace(|trace| trace.hash())
     }
 
-    /// All that has happened, a line for each event, with the seconds since the beginning. Empty unless it was asked for
-    /// by [`with_trace`](Self::with_trace).
+    /// The trace as text, one line per event. Empty unless the simulation was created by
+    /// [`with_trace`](Self::with_trace).
     pub fn trace(&self) -> String {
         self.world.executor.with_trace(|trace| trace.text().to_owned())
     }
@@ -124,14 +124,13 @@ impl fmt::Debug for Sim {
 }
 
 impl SimRuntime {
-    /// Another process of the same simulation. `name` stands for it in the trace.
+    /// Creates another process in the same simulation. `name` identifies it in the trace.
     pub fn process(&self, name: impl Into<String>, clock: NodeClock) -> Self {
         let process = self.executor.add_process(name.into());
         Self { executor: self.executor.clone(), process, clock, machine: Machine::default() }
     }
 
-    /// Kills the process: all of its tasks are dropped where they stand, between two polls, and it runs no others from
-    /// now on.
+    /// Kills the process: drops its tasks at their current await points, and any that it spawns later.
     pub fn kill(&self) {
         self.executor.kill(self.process);
     }
@@ -146,14 +145,13 @@ impl SimRuntime {
         self.executor.is_killed(self.process)
     }
 
-    /// None of its tasks runs until [`resume`](Self::resume), while time goes on, on its clock too: as when a process is
-    /// stopped by a signal.
+    /// Stops polling the process's tasks until [`resume`](Self::resume), like `SIGSTOP`. Its clock keeps running.
     pub fn pause(&self) {
         self.executor.pause(self.process);
     }
 
-    /// As [`pause`](Self::pause), but its clock stands still until [`resume`](Self::resume), and only its
-    /// [`wall_clock`](AsyncRuntime::wall_clock) goes on: as when a machine is suspended.
+    /// Like [`pause`](Self::pause), but also stops the monotonic clock, as suspending a machine does. The
+    /// [`wall_clock`](AsyncRuntime::wall_clock) keeps running.
     pub fn suspend(&self) {
         self.pause();
         self.machine.suspend(self.elapsed());
@@ -165,17 +163,18 @@ impl SimRuntime {
         self.executor.resume(self.process);
     }
 
-    /// Sets its [`wall_clock`](AsyncRuntime::wall_clock) to so much more or less than it would show. No other clock changes.
+    /// Sets the offset of the [`wall_clock`](AsyncRuntime::wall_clock). The monotonic clock is unaffected.
     pub fn set_wall_clock(&self, ahead_ms: i64) {
         self.machine.set_wall_clock(ahead_ms);
     }
 
-    /// Resolves when `duration` has passed on the clock of this process.
+    /// Sleeps for `duration` on the clock of this process.
+    #[doc(alias = "sleep")]
     pub async fn let_pass(&self, duration: Duration) {
         self.any().let_pass(duration).await;
     }
 
-    /// A random number that the seed of the simulation chooses.
+    /// The next random number of the simulation.
     pub fn random(&self) -> u64 {
         self.executor.random()
     }
@@ -195,22 +194,22 @@ impl SimRuntime {
         self.executor.elapsed()
     }
 
-    /// Shows [`elapsed`](Self::elapsed): the clock for a [`Recorder`](crate::linearizability::Recorder).
+    /// A reader of [`elapsed`](Self::elapsed), to use as the clock of a [`Recorder`](crate::linearizability::Recorder).
     pub fn clock(&self) -> impl Fn() -> Duration + Send + Sync + 'static + use<> {
         self.executor.clock()
     }
 
-    /// The same process for those who do not care what runs them. What they note is added to the trace.
+    /// A type-erased handle to this process, whose notes go to the trace.
     pub fn any(&self) -> AnyRuntime {
         AnyRuntime::with_notes(self.clone(), self.clone())
     }
 
-    /// The true time at which a timer for `deadline` goes off.
+    /// The true time at which a timer for `deadline` fires.
     fn timer(&self, deadline: Instant) -> Duration {
         let now = self.executor.elapsed();
         let shown = deadline.saturating_duration_since(self.executor.origin);
-        // It goes off earlier on its own clock if the machine is suspended before.
-        let due = (self.clock.when_shown(shown) + self.machine.lost(now)).max(now);
+        // If the machine is suspended later, the timer fires early by its own clock.
+        let due = (self.clock.true_time_of(shown) + self.machine.lost(now)).max(now);
         let NodeClock { lateness_max, early_share, .. } = self.clock;
         if lateness_max.is_zero() && early_share == 0.0 {
             return due;
@@ -230,11 +229,11 @@ impl AsyncRuntime for SimRuntime {
 
     fn now(&self) -> Instant {
         let elapsed = self.executor.elapsed();
-        self.executor.origin + self.clock.shown_at(elapsed - self.machine.lost(elapsed))
+        self.executor.origin + self.clock.local_at(elapsed - self.machine.lost(elapsed))
     }
 
     fn wall_clock(&self) -> SystemTime {
-        self.machine.wall_clock(self.clock.shown_at(self.executor.elapsed()))
+        self.machine.wall_clock(self.clock.local_at(self.executor.elapsed()))
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static {

@@ -1,4 +1,4 @@
-//! One simulation for many seeds: what fails is repeated with its trace, and says how to repeat it.
+//! Runs a simulation for many seeds, and reruns a failing seed to capture its trace.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,42 +8,43 @@ use crate::panics::{Caught, catch};
 use super::runtime::Sim;
 use super::trace::TraceText;
 
-/// So many of the last lines of a trace are printed; all of it is in a file.
+/// The number of trailing trace lines to print. The whole trace goes to a file.
 const LINES_MAX: usize = 200;
 
-/// What one seed has come to.
+/// The summary of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeedRun {
     /// The seed.
     pub seed: u64,
-    /// How much virtual time has passed.
+    /// The virtual time that passed.
     pub elapsed: Duration,
-    /// How often the scheduler has chosen a task.
+    /// The number of polls.
     pub decisions: u64,
     /// See [`Sim::trace_hash`].
     pub trace_hash: u64,
 }
 
-/// A seed with which a simulation has failed.
+/// A failed run.
 #[derive(Clone, Debug)]
 pub struct SeedFailure {
-    /// What was seen until then.
+    /// The run up to the failure.
     pub run: SeedRun,
-    /// What the panic said.
+    /// The panic message.
     pub panic: String,
-    /// All that has happened.
+    /// The trace up to the failure.
     pub trace: String,
 }
 
-/// Runs `simulation` with each of the seeds 1 to `seeds`; the first of them twice, to see that it can be repeated.
+/// Runs `simulation` with the seeds `1..=seeds`. The first seed runs twice, to check determinism.
 ///
-/// The environment variable `SEEDS` asks for another number of seeds, `SEED` for one alone. With `SIM_TRACE=all` the trace
-/// of a failure also has every decision of the scheduler. `repeat` is the command that runs this test, for the message.
+/// The environment variable `SEEDS` overrides the number of seeds, and `SEED` selects a single one. `SIM_TRACE=all`
+/// adds scheduler decisions to the trace of a failure. `repeat` is the command that runs this test, for the failure
+/// message.
 ///
 /// # Panics
 ///
-/// When a simulation panics, with the seed, the command that repeats it, and the end of its trace; and when the first
-/// seed does not do the same twice.
+/// If a simulation panics, with its seed, the command that reproduces it and the end of its trace. Also if the two runs
+/// of the first seed differ.
 pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
     let seeds = match (number("SEED"), number("SEEDS")) {
         (Some(seed), _) => seed..=seed,
@@ -53,18 +54,18 @@ pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
     let first = *seeds.start();
     for seed in seeds {
         match run_seed(seed, &simulation) {
-            Ok(run) if seed == first => check_repeats(run, &simulation),
+            Ok(run) if seed == first => assert_deterministic(run, &simulation),
             Ok(_) => {}
             Err(failure) => panic!("{}", failure.describe(repeat)),
         }
     }
 }
 
-/// Runs `simulation` with one seed. When it panics it is run once more with the trace as text.
+/// Runs `simulation` with one seed. If it panics, runs it again to capture the trace.
 ///
 /// # Errors
 ///
-/// What a panic said, and the trace up to it.
+/// The panic message and the trace up to it.
 pub fn run_seed(seed: u64, simulation: impl Fn(&Sim)) -> Result<SeedRun, SeedFailure> {
     let (run, panic, _) = attempt(seed, TraceText::None, &simulation);
     let Some(panic) = panic else { return Ok(run) };
@@ -76,18 +77,15 @@ pub fn run_seed(seed: u64, simulation: impl Fn(&Sim)) -> Result<SeedRun, SeedFai
     let trace = if again == run {
         trace
     } else {
-        format!("{trace}the repetition was another run: {again:?}, {run:?}\n")
+        format!("{trace}the rerun differed from the failed run: {again:?}, {run:?}\n")
     };
     Err(SeedFailure { run, panic, trace })
 }
 
-/// Insists that a seed does the same once more.
-fn check_repeats(run: SeedRun, simulation: impl Fn(&Sim)) {
+/// Asserts that a second run of the seed is identical.
+fn assert_deterministic(run: SeedRun, simulation: impl Fn(&Sim)) {
     let (again, ..) = attempt(run.seed, TraceText::None, simulation);
-    assert_eq!(
-        again, run,
-        "the same seed has done something else: something but the seed decides what happens"
-    );
+    assert_eq!(again, run, "two runs of the same seed differ: the simulation is not deterministic");
 }
 
 fn attempt(seed: u64, text: TraceText, simulation: impl Fn(&Sim)) -> (SeedRun, Option<String>, String) {
@@ -95,8 +93,8 @@ fn attempt(seed: u64, text: TraceText, simulation: impl Fn(&Sim)) -> (SeedRun, O
     let result = catch(|| simulation(&sim));
     let (elapsed, decisions, trace_hash) = (sim.elapsed(), sim.decisions(), sim.trace_hash());
     let run = SeedRun { seed, elapsed, decisions, trace_hash };
-    let said = |Caught { message, place }| format!("{message}, at {place}");
-    (run, result.err().map(said), sim.trace())
+    let describe = |Caught { message, place }| format!("{message}, at {place}");
+    (run, result.err().map(describe), sim.trace())
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -105,7 +103,8 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 impl SeedFailure {
-    /// What has failed, the command that repeats it, and the end of the trace, all of which is written to a file.
+    /// Formats the failure with the end of its trace and the command that reproduces it. Writes the whole trace to a
+    /// temporary file.
     pub fn describe(&self, repeat: &str) -> String {
         let Self { run, panic, trace } = self;
         let lines: Vec<&str> = trace.lines().collect();

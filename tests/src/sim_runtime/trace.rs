@@ -9,7 +9,7 @@ pub enum TraceText {
     /// Nothing: the fastest.
     #[default]
     None,
-    /// Messages, writes, requests and their answers, faults.
+    /// Messages, writes, requests, responses and faults.
     Events,
     /// Also every decision of the scheduler.
     All,
@@ -26,7 +26,7 @@ impl Trace {
         Self { hash: Hash(0x9E37_79B9_7F4A_7C15), text: String::new(), level }
     }
 
-    /// The scheduler has chosen a task, whose name is made only where somebody reads it.
+    /// Records a scheduler decision. `name` is called only if the text is kept.
     pub(super) fn decision(&mut self, now: Duration, task: u64, name: impl FnOnce() -> String) {
         self.hash.add(now.as_nanos() as u64);
         self.hash.add(task);
@@ -35,7 +35,7 @@ impl Trace {
         }
     }
 
-    /// Something has happened that a reader wants to see.
+    /// Records an event.
     pub(super) fn event(&mut self, now: Duration, what: fmt::Arguments<'_>) {
         self.hash.add(now.as_nanos() as u64);
         // Writing into a hash does not fail.
@@ -46,7 +46,7 @@ impl Trace {
     }
 
     fn line(&mut self, now: Duration, what: fmt::Arguments<'_>) {
-        // Nor does writing into a string.
+        // Writing to a `String` does not fail.
         let _ = writeln!(self.text, "{:>12.6} {what}", now.as_secs_f64());
     }
 
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_of_an_event_is_in_the_hash() {
+    fn hash_covers_time_and_text() {
         let hash = |ms, text: &str| {
             let mut trace = Trace::new(TraceText::None);
             trace.event(Duration::from_millis(ms), format_args!("{text}"));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_has_what_was_asked_for_and_does_not_change_the_hash() {
+    fn text_level_does_not_change_hash() {
         let run = |level| {
             let mut trace = Trace::new(level);
             trace.decision(Duration::from_millis(1500), 3, || "n1#3".into());

@@ -1,4 +1,4 @@
-//! `KvWorkload`: clients of the key-value store that record what they asked for and what they were told.
+//! `KvWorkload`: key-value clients that record their history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,26 +11,27 @@ use super::group::SimGroup;
 use crate::client::Outcome;
 use crate::linearizability::{History, KvAction, KvRequest, KvResponse, Recorder};
 
-/// How long the clients may take to come to an end.
-const END_MAX: Duration = Duration::from_secs(60);
+/// How long the clients may take to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Clients of a group of simulated key-value stores, each with one request after the other: writes, compare-and-set and deletions
-/// through the leader, reads on any node, half of them by lease. All of it is recorded, to be checked for linearizability.
+/// Clients of a simulated key-value group, which record a history for the linearizability checker. Each has one request
+/// in flight at a time: a put, delete or compare-and-set through the leader, or a read on any node. Half of the reads
+/// use leases.
 pub struct KvWorkload<S> {
     group: SimGroup<Kv, S>,
     recorder: Recorder<KvRequest, KvResponse>,
-    is_over: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
     running: Arc<AtomicU64>,
 }
 
-/// What the clients of a [`KvWorkload`] do.
+/// The parameters of a [`KvWorkload`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkloadOptions {
-    /// How many there are.
+    /// The number of clients.
     pub clients: u64,
-    /// How many keys they share.
+    /// The number of keys that they share.
     pub keys: u64,
-    /// How long a client does nothing between two requests, at most.
+    /// The maximum pause between two requests of a client.
     pub pause_max: Duration,
 }
 
@@ -42,23 +43,23 @@ impl Default for WorkloadOptions {
 }
 
 impl<S: Clone + MaybeSend + MaybeSync + 'static> KvWorkload<S> {
-    /// Starts the clients. `look` reads the value of a key in the stores of a host.
+    /// Starts the clients. `read_key` reads the value of a key from the stores of a host.
     pub fn start(
         group: &SimGroup<Kv, S>,
         options: WorkloadOptions,
-        look: impl Fn(&S, &str) -> Option<Vec<u8>> + MaybeSend + MaybeSync + 'static,
+        read_key: impl Fn(&S, &str) -> Option<Vec<u8>> + MaybeSend + MaybeSync + 'static,
     ) -> Self {
-        let look = Arc::new(look);
+        let read_key = Arc::new(read_key);
         let workload = Self {
             group: group.clone(),
             recorder: Recorder::with_clock(group.world().clock()),
-            is_over: Arc::default(),
+            is_stopped: Arc::default(),
             running: Arc::new(AtomicU64::new(options.clients)),
         };
         for number in 0..options.clients {
             let client = Client {
                 group: group.clone(),
-                look: look.clone(),
+                read_key: read_key.clone(),
                 recorder: workload.recorder.clone(),
                 random: group.world().generator(),
                 number,
@@ -67,9 +68,9 @@ impl<S: Clone + MaybeSend + MaybeSync + 'static> KvWorkload<S> {
                 last_read: vec![None; options.keys as usize],
                 options,
             };
-            let (is_over, running) = (workload.is_over.clone(), workload.running.clone());
+            let (is_stopped, running) = (workload.is_stopped.clone(), workload.running.clone());
             group.world().spawn(async move {
-                client.run(&is_over).await;
+                client.run(&is_stopped).await;
                 running.fetch_sub(1, Ordering::SeqCst);
             });
         }
@@ -81,29 +82,29 @@ impl<S: Clone + MaybeSend + MaybeSync + 'static> KvWorkload<S> {
         self.recorder.counts().returned
     }
 
-    /// Lets every client end the request that it is at, and returns what all of them were told.
+    /// Lets every client finish its current request, and returns the history.
     ///
     /// # Panics
     ///
-    /// When a client does not come to an end within a minute of virtual time.
+    /// If a client does not finish within a minute of virtual time.
     pub async fn stop(self) -> History<KvRequest, KvResponse> {
-        self.is_over.store(true, Ordering::SeqCst);
+        self.is_stopped.store(true, Ordering::SeqCst);
         let has_ended = || (self.running.load(Ordering::SeqCst) == 0).then_some(());
-        self.group.until(END_MAX, "all clients to end", has_ended).await;
+        self.group.until(STOP_TIMEOUT, "all clients to end", has_ended).await;
         self.recorder.history()
     }
 }
 
 struct Client<S, F> {
     group: SimGroup<Kv, S>,
-    look: Arc<F>,
+    read_key: Arc<F>,
     recorder: Recorder<KvRequest, KvResponse>,
     random: fastrand::Rng,
     number: u64,
     writes: u64,
     /// Every other client writes in a session.
     session: Option<SessionNumbers>,
-    /// What it has last read of each key: what a compare-and-set may expect.
+    /// The last value read from each key, which the next compare-and-set expects.
     last_read: Vec<Option<String>>,
     options: WorkloadOptions,
 }
@@ -113,8 +114,8 @@ where
     S: Clone + MaybeSend + MaybeSync + 'static,
     F: Fn(&S, &str) -> Option<Vec<u8>>,
 {
-    async fn run(mut self, is_over: &AtomicBool) {
-        while !is_over.load(Ordering::SeqCst) {
+    async fn run(mut self, is_stopped: &AtomicBool) {
+        while !is_stopped.load(Ordering::SeqCst) {
             let key = self.random.usize(..self.last_read.len());
             match self.random.u8(0..10) {
                 0..=3 => self.read(key).await,
@@ -133,7 +134,7 @@ where
         }
     }
 
-    /// A value that nobody else writes, so that a read says which write it has seen.
+    /// A unique value, so that a read identifies the write that it saw.
     fn next_value(&mut self) -> String {
         self.writes += 1;
         format!("{}.{}", self.number, self.writes)
@@ -142,7 +143,7 @@ where
     async fn read(&mut self, key: usize) {
         let name = format!("k{key}");
         let by_lease = self.random.bool();
-        // A lease is worth most to a leader that may not be one any more.
+        // Lease reads are most likely to be stale on a leader that may have been deposed.
         let leader = if by_lease && self.random.bool() { self.group.some_leader() } else { None };
         let Some(node) = leader.or_else(|| self.group.some_node()) else { return };
         let call = self.recorder.call(self.number, KvRequest::get(&*name));
@@ -152,7 +153,7 @@ where
             call.absent();
             return;
         };
-        self.last_read[key] = (self.look)(&stores, &name).map(text);
+        self.last_read[key] = (self.read_key)(&stores, &name).map(text);
         self.group.world().note(format_args!(
             "client {} of group {} reads {name} at n{node}: {:?}",
             self.number,
@@ -168,14 +169,14 @@ where
         let shown = format!("client {} of group {}: {command:?}", self.number, self.group.id());
         self.group.world().note(format_args!("{shown}"));
         let call = self.recorder.call(self.number, KvRequest { key: name, action });
-        let patience = Duration::from_millis(self.random.u64(20..3000));
+        let timeout = Duration::from_millis(self.random.u64(20..3000));
         let outcome = match &self.session {
-            Some(session) => self.group.write_once(session, command, patience).await,
-            None => self.group.write_within(command, patience).await,
+            Some(session) => self.group.write_once(session, command, timeout).await,
+            None => self.group.write_within(command, timeout).await,
         };
         self.group.world().note(format_args!("{shown}: {outcome:?}"));
         match outcome {
-            Outcome::Applied(response) => call.returned(told(response)),
+            Outcome::Applied(response) => call.returned(to_model_response(response)),
             Outcome::Absent => call.absent(),
             Outcome::Unknown => call.unknown(),
         }
@@ -197,13 +198,13 @@ fn command(key: &str, action: &KvAction) -> kv::Command {
     }
 }
 
-/// What a client learns from a response.
-fn told(response: kv::Response) -> KvResponse {
+/// Converts a response for the history.
+fn to_model_response(response: kv::Response) -> KvResponse {
     match response {
         kv::Response::Previous(previous) => KvResponse::Previous(previous.map(text)),
         kv::Response::Compared { set, actual } => KvResponse::Compared { set, actual: actual.map(text) },
         kv::Response::Batch(_) | kv::Response::Long { .. } => {
-            unreachable!("nobody writes batches or long values")
+            unreachable!("the workload writes no batches or long values")
         }
     }
 }
