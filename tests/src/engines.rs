@@ -1,8 +1,12 @@
-//! A synchronous harness: pure engines with model disks, state machines and a network, in virtual time.
+//! The engine harness: sans-I/O engines with model disks, state machines and a network, stepped by a test in virtual
+//! time.
 //!
-//! Nothing here is async and nothing waits. A test says what happens: which node's timer runs out, which message is
-//! lost or comes twice, whose disk is slow, who crashes. After every step the properties that Raft promises are checked
-//! over all nodes, so that a test need not say them.
+//! Nothing is async or random. The test decides which timer fires, which message is lost or duplicated, which disk is
+//! slow and which node crashes. After every step the [`Oracle`] checks Raft's safety properties across all nodes, so
+//! tests need not assert them.
+//!
+//! [`simulation`](crate::simulation) drives the same nodes and oracle with random faults from a seed.
+//! [`sim_runtime`](crate::sim_runtime) runs whole nodes, including the driver.
 
 mod cluster;
 mod disk;
@@ -30,7 +34,7 @@ pub use node::Image;
 pub use oracle::Oracle;
 pub use priorities::Priorities;
 
-/// Commands and responses are numbers, nodes have no address.
+/// The harness's `TypeConfig`: commands and responses are numbers, and nodes have no address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Test;
 
@@ -45,12 +49,12 @@ impl TypeConfig for Test {
     }
 
     fn command_bytes(command: &u64) -> u64 {
-        // Small numbers have the size of numbers; see `sized_command` for others.
+        // A plain number counts as 8 bytes. `sized_command` encodes other sizes.
         (*command >> SIZE_SHIFT).max(8)
     }
 }
 
-/// Where the size of a command stands in its number.
+/// A command's size is stored in the bits from this one up.
 const SIZE_SHIFT: u32 = 40;
 
 /// Takes the effects as the real driver does, so that tests depend on the engine's dirty flags.
@@ -60,7 +64,7 @@ pub fn collect(engine: &mut Engine<Test>, now: Instant) -> Effects<Test> {
     effects
 }
 
-/// A command that counts as so many bytes, below 2²⁴, and differs from others by its `number`, below 2⁴⁰.
+/// A command that counts as `bytes` bytes (below 2²⁴) and is identified by `number` (below 2⁴⁰).
 pub fn sized_command(number: u64, bytes: u64) -> u64 {
     bytes << SIZE_SHIFT | number
 }
@@ -70,17 +74,17 @@ pub fn number_of(command: u64) -> u64 {
     command & ((1 << SIZE_SHIFT) - 1)
 }
 
-/// Nodes by their ids.
+/// A node map with these ids.
 pub fn nodes(ids: impl IntoIterator<Item = u64>) -> BTreeMap<u64, ()> {
     ids.into_iter().map(|id| (id, ())).collect()
 }
 
-/// A log whose entries have these terms, one digit or letter each as in the figures of the paper: the first is the
-/// membership of `voters`, the others are commands that differ between terms and places.
+/// A log whose entries have these terms, as in the figures of the Raft paper. The first entry is the membership with
+/// the voters `1..=voters`. The others are commands that are unique to their term and index.
 pub fn log_of(voters: u64, terms: &[Term]) -> Vec<Entry<Test>> {
-    let entry = |(place, term): (usize, &Term)| {
-        let log_id = LogId::new(*term, place as u64 + 1);
-        let payload = match place {
+    let entry = |(offset, term): (usize, &Term)| {
+        let log_id = LogId::new(*term, offset as u64 + 1);
+        let payload = match offset {
             0 => Payload::Membership(Membership::of_voters(nodes(1..=voters))),
             _ => Payload::Command(command_at(log_id)),
         };
@@ -89,16 +93,17 @@ pub fn log_of(voters: u64, terms: &[Term]) -> Vec<Entry<Test>> {
     terms.iter().enumerate().map(entry).collect()
 }
 
-/// What the state machines of nodes 1 to `voters` begin with when their group is split off by the first entry of another one, and node 1 leads it.
+/// The initial state of a group with the voters `1..=voters` and leader 1, split off by the first entry of another
+/// group.
 pub fn split_off(voters: u64) -> Image {
     let at = Stamp { log_id: LogId::new(1, 1), time: LogTime::ZERO };
     let nodes = (1..=voters).map(|id| (id, id)).collect();
     let old = Membership::of_voters(self::nodes(1..=voters));
-    let applied = AppliedState::split_off(&old, at, &nodes, 1).expect("all members have a node beside them");
+    let applied = AppliedState::split_off(&old, at, &nodes, 1).expect("every member has a counterpart");
     Image { applied, commands: Vec::new() }
 }
 
-/// The command that [`log_of`] puts there.
+/// The command that [`log_of`] puts at `log_id`.
 pub fn command_at(log_id: LogId) -> u64 {
     log_id.term * 1_000_000 + log_id.index
 }

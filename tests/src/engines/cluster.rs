@@ -1,4 +1,4 @@
-//! Several nodes: how they begin, what a test can see of them, and what clients ask.
+//! `Cluster`: setup, inspection and client requests.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
@@ -14,23 +14,23 @@ use super::node::{Image, Node};
 use super::oracle::Oracle;
 use super::{Disk, Test, log_of};
 
-/// Longer than any election timeout of the default configuration.
+/// An upper bound on the election timeouts of the default configuration.
 pub const ELECTION_TIMEOUT_MS: u64 = 300;
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Not answered, or appended and nothing committed at its place.
+    /// No reply yet, or appended but nothing is committed at its index.
     Open,
-    /// Never appended.
+    /// Rejected, because the node is not the leader.
     NotLeader,
-    /// Never appended: too much is not committed.
+    /// Rejected by the limit on uncommitted bytes.
     Busy,
-    /// Never appended: its condition does not hold.
+    /// Rejected, because its precondition failed.
     Outdated,
     /// Committed.
     Applied,
-    /// Another entry was committed in its place.
+    /// Another entry was committed at its index.
     Dropped,
 }
 
@@ -41,24 +41,24 @@ pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     /// The time on every node's clock.
     pub now: Instant,
-    /// What was seen, and must not be contradicted.
+    /// The safety oracle.
     pub oracle: Oracle,
     pub(super) config: ValidConfig,
-    /// In the order in which it was sent.
-    pub(super) letters: VecDeque<Letter>,
-    /// Links, from and to, that lose everything.
+    /// The messages in flight, oldest first.
+    pub(super) in_flight: VecDeque<Letter>,
+    /// The links that drop all messages, as `(from, to)`.
     pub(super) cut: BTreeSet<(u64, u64)>,
-    /// Nodes are on hosts that watch each other, so that they may rest.
-    pub(super) may_rest: bool,
+    /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
+    pub(super) may_quiesce: bool,
     next_request: u64,
-    /// The latest campaign that each node has asked votes for.
+    /// The id of each node's latest campaign.
     pub(super) campaigns: BTreeMap<u64, u64>,
-    /// What was committed anywhere when a read was asked for.
+    /// The highest committed index at the time each read was requested.
     pub(super) reads: BTreeMap<RequestId, Index>,
 }
 
 impl Cluster {
-    /// Voters 1 to `voters`, all with the same membership as their only entry, followers of nobody in term 1.
+    /// The voters `1..=voters` in term 1, without a leader. Each log holds only the membership.
     pub fn of(voters: u64) -> Self {
         Self::with_logs(voters, &(1..=voters).map(|id| (id, &[1][..])).collect::<Vec<_>>())
     }
@@ -70,9 +70,9 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`with_config`](Self::with_config), with nodes that may rest.
+    /// Like [`with_config`](Self::with_config), with nodes on hosts, so that they can quiesce.
     pub fn of_hosts(voters: u64, config: Config) -> Self {
-        let mut cluster = Self { may_rest: true, ..Self::empty(config) };
+        let mut cluster = Self { may_quiesce: true, ..Self::empty(config) };
         cluster.place_logs(voters, &(1..=voters).map(|id| (id, &[1][..])).collect::<Vec<_>>());
         cluster
     }
@@ -99,43 +99,44 @@ impl Cluster {
         }
     }
 
-    /// Nobody yet.
+    /// A cluster without nodes.
     pub fn empty(config: Config) -> Self {
         Self {
             nodes: BTreeMap::new(),
             now: Instant::now(),
             oracle: Oracle::default(),
             config: config.validate().expect("the configuration of a test is valid"),
-            letters: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
-            may_rest: false,
+            may_quiesce: false,
             next_request: 0,
             campaigns: BTreeMap::new(),
             reads: BTreeMap::new(),
         }
     }
 
-    /// A node that has never run.
+    /// Adds and starts a node with an empty disk.
     pub fn add_fresh(&mut self, id: u64) {
         self.place(id, Disk::default());
         self.restart(id);
     }
 
-    /// The nodes of a group that was split off with this state. They are on hosts and have never run, and node 1 is to lead them first.
+    /// Adds, without starting them, the nodes of a group that was split off with `state`. They run on hosts, and node 1
+    /// is the first leader.
     pub fn place_split_off(&mut self, state: &Image) {
-        self.may_rest = true;
+        self.may_quiesce = true;
         self.oracle.saw_split_off(&state.applied, 1);
         for id in state.applied.membership.membership.nodes().keys() {
             self.replace(Node::split_off(*id, state.clone()));
         }
     }
 
-    /// A node that is down, with this disk and an empty state machine.
+    /// Adds a stopped node with this disk and an empty state machine.
     pub fn place(&mut self, id: u64, disk: Disk) {
         self.replace(Node::new(id, disk));
     }
 
-    /// A node that is down, in the place of the one that had this id, if there was one: that has lost its disk.
+    /// Adds a stopped node. If the id exists, the old node counts as having lost its disk.
     pub fn replace(&mut self, node: Node) {
         match self.nodes.get(&node.id) {
             Some(before) => self.oracle.loses_store(before),
@@ -144,80 +145,80 @@ impl Cluster {
         self.nodes.insert(node.id, node);
     }
 
-    // ---- what a test can see
+    // ---- inspection
 
-    /// A node. Panics when there is none of this id, as everything here does.
+    /// Node `id`. Like all methods here, panics if there is no such node.
     pub fn node(&self, id: u64) -> &Node {
         &self.nodes[&id]
     }
 
-    /// A node, to be changed.
+    /// Node `id`, mutably.
     pub fn node_mut(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).unwrap_or_else(|| panic!("there is no node {id}"))
     }
 
-    /// What a living node says of itself.
+    /// The metrics of a running node.
     pub fn metrics(&self, id: u64) -> RaftMetrics<Test> {
         self.node(id).metrics(self.now)
     }
 
-    /// The role of a living node.
+    /// The role of a running node.
     pub fn role(&self, id: u64) -> RoleName {
         self.metrics(id).role
     }
 
-    /// The term of a living node.
+    /// The term of a running node.
     pub fn term(&self, id: u64) -> Term {
         self.metrics(id).term
     }
 
-    /// Whether the node lives and leads.
+    /// Whether the node is running and is a leader.
     pub fn is_leader(&self, id: u64) -> bool {
         self.node(id).is_alive() && self.role(id) == RoleName::Leader
     }
 
-    /// The membership in force on a living node.
+    /// The effective membership of a running node.
     pub fn membership(&self, id: u64) -> Membership<Test> {
         self.node(id).engine().membership().clone()
     }
 
-    /// The commit index of a living node.
+    /// The commit index of a running node.
     pub fn committed(&self, id: u64) -> Index {
         self.metrics(id).committed
     }
 
-    /// The terms of the entries behind the purged one.
+    /// The terms of the entries in the node's log.
     pub fn terms(&self, id: u64) -> Vec<Term> {
         self.node(id).view.terms()
     }
 
-    /// What the state machine has applied.
+    /// The commands that the node has applied.
     pub fn commands(&self, id: u64) -> Vec<u64> {
         self.node(id).machine.commands.iter().map(|(_, command)| *command).collect()
     }
 
-    /// How the node names the latest campaign that it has asked votes for.
+    /// The id of the node's latest campaign.
     pub fn campaign_of(&self, id: u64) -> u64 {
         self.campaigns[&id]
     }
 
-    /// The leader of the latest term, if it lives.
+    /// The running leader with the highest term.
     pub fn leader(&self) -> Option<u64> {
         let leaders = self.alive().filter(|id| self.is_leader(*id));
         leaders.max_by_key(|id| self.term(*id))
     }
 
-    /// The nodes that live.
+    /// The ids of the running nodes.
     pub fn alive(&self) -> impl Iterator<Item = u64> {
         self.nodes.values().filter(|node| node.is_alive()).map(|node| node.id)
     }
 
-    /// The answer to a request, if there is one.
+    /// The reply to a request, if it has one yet.
     pub fn reply(&self, request: RequestId) -> Option<&Reply<Test>> {
         self.nodes.values().find_map(|node| node.replies.get(&request))
     }
 
-    /// What became of a write, by the term that was committed at its index.
+    /// The outcome of a write, judged by the entry that is committed at its index.
     pub fn outcome(&self, request: RequestId) -> Outcome {
         match self.reply(request) {
             Some(Reply::Appended { first }) => match self.oracle.committed_at(first.index) {
@@ -229,11 +230,11 @@ impl Cluster {
             Some(Reply::Busy { .. }) => Outcome::Busy,
             Some(Reply::Outdated { .. }) => Outcome::Outdated,
             None | Some(Reply::WriteUnanswered) => Outcome::Open,
-            Some(other) => panic!("a write was answered by {other:?}"),
+            Some(other) => panic!("unexpected reply to a write: {other:?}"),
         }
     }
 
-    /// A line for each node, for messages of failures.
+    /// Describes every node, for failure messages.
     pub fn describe(&self) -> String {
         let line = |node: &Node| match &node.engine {
             None => format!("node {}: crashed, disk {:?}\n", node.id, node.disk.hard_state),
@@ -262,14 +263,15 @@ impl Cluster {
         self.nodes.values().map(line).collect()
     }
 
-    /// What is on its way, oldest first.
+    /// The messages in flight, oldest first.
+    #[doc(alias = "messages")]
     pub fn letters(&self) -> impl Iterator<Item = &Letter> {
-        self.letters.iter()
+        self.in_flight.iter()
     }
 
-    // ---- requests of clients
+    // ---- client requests
 
-    /// A name for a request that the test steps in itself.
+    /// Allocates a request id, for an input that the test builds itself.
     pub fn request(&mut self) -> RequestId {
         self.next_request += 1;
         RequestId(self.next_request)
@@ -287,21 +289,21 @@ impl Cluster {
         request
     }
 
-    /// Names a read that the test steps in itself.
+    /// Registers a read for the staleness check, for an input that the test builds itself.
     pub fn read_later(&mut self) -> RequestId {
         let request = self.request();
         self.reads.insert(request, self.oracle.committed());
         request
     }
 
-    /// Asks a node for a linearizable read; the answer is checked against what was committed before.
+    /// Requests a linearizable read. Its read index must cover everything that is committed now.
     pub fn read(&mut self, id: u64) -> RequestId {
         let request = self.read_later();
         self.step(id, Input::Read { request });
         request
     }
 
-    /// Asks a node for a linearizable read for which a lease will do; checked like any other.
+    /// Like [`read`](Self::read), but by lease.
     pub fn read_by_lease(&mut self, id: u64) -> RequestId {
         let request = self.read_later();
         self.step(id, Input::ReadByLease { request });
@@ -316,19 +318,20 @@ impl Cluster {
         request
     }
 
-    /// Whoever node `id` asks who it is answers at once, be it there or not. Most tests are not about that.
+    /// Responds at once to the identity requests of node `id`, even for nodes that do not exist. Most tests are not
+    /// about identity.
     pub fn introduce_newcomers(&mut self, id: u64) {
-        let is_question = |letter: &Letter| {
-            letter.from == id && matches!(letter.body(), Some(Body::IdentityRequest { .. }))
+        let is_identity_request = |envelope: &Letter| {
+            envelope.from == id && matches!(envelope.body(), Some(Body::IdentityRequest { .. }))
         };
-        for letter in self.intercept(is_question) {
-            let Some(Body::IdentityRequest { question }) = letter.body() else { continue };
+        for envelope in self.intercept(is_identity_request) {
+            let Some(Body::IdentityRequest { question }) = envelope.body() else { continue };
             let (question, who) = (*question, Introduction::default());
-            self.receive(id, letter.to, Message::new(0, Body::IdentityResponse { question, who }));
+            self.receive(id, envelope.to, Message::new(0, Body::IdentityResponse { question, who }));
         }
     }
 
-    /// Asks a node to hand over leadership.
+    /// Requests a leadership transfer.
     pub fn transfer(&mut self, id: u64, target: Option<u64>) -> RequestId {
         let request = self.request();
         self.step(id, Input::TransferLeadership { request, target });
@@ -342,17 +345,17 @@ impl Cluster {
         request
     }
 
-    /// Somebody asks node `id` to purge its log.
+    /// Requests a log purge.
     pub fn purge_log(&mut self, id: u64, upto: Index) -> RequestId {
         let request = self.request();
         self.step(id, Input::PurgeLog { request, upto });
         request
     }
 
-    // ---- common beginnings
+    // ---- common steps
 
-    /// Makes `id` the leader, with its first entry committed everywhere it can be. A leader that lives is not heard
-    /// meanwhile, as if it had been paused.
+    /// Elects `id` and commits its first entry on all reachable nodes. Skips an election timeout first, so that a
+    /// current leader does not block the election.
     pub fn elect(&mut self, id: u64) {
         self.skip(ELECTION_TIMEOUT_MS);
         self.step(id, Input::ForceCampaign);
@@ -360,7 +363,7 @@ impl Cluster {
         assert!(self.is_leader(id), "node {id} was not elected: {:#?}", self.metrics(id));
     }
 
-    /// Makes `id` the leader, asking as often as it takes: a voter may have to learn a higher term first.
+    /// Like [`elect`](Self::elect), with up to five campaigns, because the node may have to learn a higher term first.
     pub fn elect_until(&mut self, id: u64) {
         for _ in 0..5 {
             self.skip(ELECTION_TIMEOUT_MS);
@@ -373,14 +376,14 @@ impl Cluster {
         panic!("node {id} was not elected:\n{}", self.describe());
     }
 
-    /// Time passes until a leader has been elected.
+    /// Runs until any node is elected, and returns it.
     pub fn elect_any(&mut self) -> u64 {
         self.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |cluster| cluster.leader().is_some());
         self.settle();
         self.leader().expect("a leader was elected")
     }
 
-    /// Heals everything, and checks that the cluster comes to rest with one leader and equal logs.
+    /// Heals all faults, and asserts that the cluster converges on one leader and equal logs.
     pub fn recover(&mut self) {
         self.heal();
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
@@ -396,9 +399,9 @@ impl Cluster {
         let last = self.metrics(leader).last;
         for id in membership.nodes().keys() {
             let metrics = self.metrics(*id);
-            let is_at_rest =
+            let has_converged =
                 metrics.last == last && metrics.applied == last && metrics.leader == Some(leader);
-            assert!(is_at_rest, "node {id} is not at rest with leader {leader}:\n{}", self.describe());
+            assert!(has_converged, "node {id} has not converged with leader {leader}:\n{}", self.describe());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A model of the log storage: what is on it, and whether what it is asked for makes sense.
+//! A model of the log store, which panics on any write that breaks the storage contract.
 
 use std::ops::Range;
 
@@ -7,14 +7,14 @@ use openconsensus::{AppliedState, Entries, Entry, HardState, Index, LogId, Term}
 
 use super::Test;
 
-/// What a node has on its disk, or would have if everything that it has handed over were durable.
+/// The contents of a log store.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    /// The last one that was saved.
+    /// The latest saved hard state.
     pub hard_state: HardState<Test>,
     /// The last entry that was purged.
     pub purged: LogId,
-    /// Consecutive entries behind `purged`.
+    /// The consecutive entries after `purged`.
     entries: Vec<Entry<Test>>,
 }
 
@@ -24,12 +24,13 @@ impl Disk {
         Self { hard_state, purged: LogId::ZERO, entries }
     }
 
-    /// Does what a log storage has to do, and panics where an engine must not ask for it.
+    /// Applies a write. Panics if it breaks the storage contract.
+    #[doc(alias = "apply")]
     pub fn carry_out(&mut self, write: &LogWrite<Test>) {
         self.carry_out_parts(write, usize::MAX);
     }
 
-    /// Of how many parts a write consists: the hard state, the truncation, the purge, and each entry.
+    /// The number of parts in a write: one each for the hard state, the truncation, the purge and every entry.
     pub fn parts_of(write: &LogWrite<Test>) -> usize {
         usize::from(write.hard_state.is_some())
             + usize::from(write.truncate.is_some())
@@ -37,7 +38,7 @@ impl Disk {
             + write.append.len()
     }
 
-    /// Does the first `parts` of a write, as a crash in the middle of it leaves it.
+    /// Applies only the first `parts` of a write, as a crash in the middle of it would.
     pub fn carry_out_parts(&mut self, write: &LogWrite<Test>, mut parts: usize) {
         let mut is_done = |is_part: bool| {
             let is_done = is_part && 0 < parts;
@@ -65,8 +66,8 @@ impl Disk {
                 return;
             }
             let (entry_id, last) = (entry.log_id, self.last());
-            assert_eq!(entry_id.index, last.index + 1, "append of {entry_id} behind {last}");
-            assert!(last.term <= entry_id.term, "append of {entry_id} behind {last}");
+            assert_eq!(entry_id.index, last.index + 1, "append of {entry_id} after {last}");
+            assert!(last.term <= entry_id.term, "append of {entry_id} after {last}");
             self.entries.push(entry.clone());
         }
         if !write.append.is_empty() {
@@ -76,7 +77,7 @@ impl Disk {
 
     fn save(&mut self, hard_state: HardState<Test>) {
         let before = self.hard_state;
-        assert!(before.term <= hard_state.term, "the term falls: {before:?} to {hard_state:?}");
+        assert!(before.term <= hard_state.term, "the term regresses from {before:?} to {hard_state:?}");
         if before.term == hard_state.term && before.voted_for.is_some() {
             assert_eq!(
                 before.voted_for, hard_state.voted_for,
@@ -87,28 +88,28 @@ impl Disk {
         self.hard_state = HardState { commit: before.commit.max(hard_state.commit), ..hard_state };
     }
 
-    /// Removes what is at or before `upto`.
+    /// Removes the entries up to and including `upto`.
     pub fn purge(&mut self, upto: LogId) {
-        assert!(self.purged.index <= upto.index, "the purged index falls from {} to {upto}", self.purged);
+        assert!(self.purged.index <= upto.index, "the purged index regresses from {} to {upto}", self.purged);
         let replaced = self.id_at(upto.index);
         let gone = (upto.index - self.purged.index).min(self.entries.len() as u64);
         self.entries.drain(..gone as usize);
         if replaced.is_some_and(|replaced| replaced != upto) {
             assert!(
                 self.entries.is_empty(),
-                "entries behind {replaced:?} are kept behind {upto}: {:?}",
+                "entries that follow {replaced:?} survive a purge up to {upto}: {:?}",
                 self.terms()
             );
         }
         self.purged = upto;
     }
 
-    /// The last entry, or the purged one when there is none behind it.
+    /// The id of the last entry, or of the last purged entry if the log is empty.
     pub fn last(&self) -> LogId {
         self.entries.last().map_or(self.purged, |entry| entry.log_id)
     }
 
-    /// The name of the entry at `index`, from the purged one to the last.
+    /// The log id at `index`, which may be the last purged index.
     pub fn id_at(&self, index: Index) -> Option<LogId> {
         if index == self.purged.index {
             return Some(self.purged);
@@ -118,35 +119,35 @@ impl Disk {
 
     /// The entry at `index`, if it is there.
     pub fn at(&self, index: Index) -> Option<&Entry<Test>> {
-        let place = index.checked_sub(self.purged.index + 1)?;
-        self.entries.get(place as usize)
+        let offset = index.checked_sub(self.purged.index + 1)?;
+        self.entries.get(offset as usize)
     }
 
-    /// Whether it has this entry, or a snapshot in place of it.
+    /// Whether the log has this entry, or has been purged beyond its index.
     pub fn covers(&self, id: LogId) -> bool {
         id.index < self.purged.index || self.id_at(id.index) == Some(id)
     }
 
-    /// The entries behind the purged one.
+    /// The entries that have not been purged.
     pub fn entries(&self) -> &[Entry<Test>] {
         &self.entries
     }
 
-    /// The terms of the entries behind the purged one.
+    /// The terms of those entries.
     pub fn terms(&self) -> Vec<Term> {
         self.entries.iter().map(|entry| entry.log_id.term).collect()
     }
 
-    /// The entries of `range`, at least the first, then as many as `bytes_max` allows.
+    /// Reads entries of `range` up to `bytes_max`, but at least one.
     pub fn read(&self, range: Range<Index>, bytes_max: u64) -> Entries<Test> {
         let Some(start) = range.start.checked_sub(self.purged.index + 1) else { return Entries::empty() };
-        let behind = self.entries.get(start as usize..).unwrap_or_default();
-        let count = range.end.saturating_sub(range.start).min(behind.len() as u64);
-        let entries: Entries<Test> = behind[..count as usize].to_vec().into();
+        let suffix = self.entries.get(start as usize..).unwrap_or_default();
+        let count = range.end.saturating_sub(range.start).min(suffix.len() as u64);
+        let entries: Entries<Test> = suffix[..count as usize].to_vec().into();
         entries.limit_bytes(bytes_max)
     }
 
-    /// What a driver finds when it starts a node on this disk.
+    /// The state that a driver would recover from this disk.
     pub fn recover(
         &self,
         id: u64,

@@ -1,4 +1,4 @@
-//! What a driver does with effects, at once or when a test says so: disks, state machines, snapshots, crashes.
+//! A synchronous driver: executes effects immediately, or when the test completes them.
 
 use openconsensus::engine::{Apply, Effects, Input, Reply, RequestId, SnapshotEffect, SnapshotId};
 use openconsensus::{AnyError, Body, ValidConfig};
@@ -8,12 +8,12 @@ use super::node::{Installation, Work};
 use super::{Cluster, Host, Test};
 
 impl Cluster {
-    /// One input, and everything that its effects ask for. Messages are on their way afterwards.
+    /// Steps one input and executes its effects. Messages stay in flight.
     pub fn step(&mut self, id: u64, input: Input<Test>) {
         self.step_all(id, [input]);
     }
 
-    /// Several inputs, and then the effects of all of them: what a busy driver does.
+    /// Steps several inputs before executing their effects, as a busy driver does.
     pub fn step_all(&mut self, id: u64, inputs: impl IntoIterator<Item = Input<Test>>) {
         let now = self.now;
         let node = self.node_mut(id);
@@ -23,11 +23,11 @@ impl Cluster {
         for input in inputs {
             node.step(now, input);
         }
-        self.carry_out(id);
+        self.execute_effects(id);
         self.oracle.check(&self.nodes);
     }
 
-    pub(super) fn carry_out(&mut self, id: u64) {
+    pub(super) fn execute_effects(&mut self, id: u64) {
         let now = self.now;
         loop {
             let node = self.nodes.get_mut(&id).expect("the node was stepped");
@@ -46,25 +46,25 @@ impl Cluster {
                 if let Body::VoteRequest { campaign, .. } = message.body {
                     self.campaigns.insert(id, campaign);
                 }
-                self.letters.push_back(Letter { from: id, to, what: What::Message(message) });
+                self.in_flight.push_back(Letter { from: id, to, what: What::Message(message) });
             }
             for (request, reply) in replies {
                 self.take_reply(id, request, reply);
             }
-            let mut has_news = !reads.is_empty();
+            let mut has_new_inputs = !reads.is_empty();
             for read in reads {
                 let node = self.node_mut(id);
                 let entries = node.disk.read(read.range, read.bytes_max);
-                let engine = node.engine.as_mut().expect("the node lives");
+                let engine = node.engine.as_mut().expect("the node is running");
                 engine.step(now, Input::LogRead { read: read.id, entries });
             }
             let node = self.node_mut(id);
             node.to_do.extend(apply.map(Work::Apply));
-            has_news |= !snapshots.is_empty();
+            has_new_inputs |= !snapshots.is_empty();
             for snapshot in snapshots {
                 self.take_snapshot_effect(id, snapshot);
             }
-            if !has_news && !self.work(id) {
+            if !has_new_inputs && !self.work(id) {
                 self.node_mut(id).tell_host(now);
                 return;
             }
@@ -83,11 +83,11 @@ impl Cluster {
         node.durable().check_reply(&reply).unwrap_or_else(|violation| panic!("{violation}"));
         if let (Reply::InstallFinished(response), Some(arrival)) = (&reply, node.arrivals.remove(&request)) {
             let what = What::SnapshotAnswer { id: arrival.id, response: Some(*response) };
-            self.letters.push_back(Letter { from: id, to: arrival.from, what });
+            self.in_flight.push_back(Letter { from: id, to: arrival.from, what });
             return;
         }
         let twice = node.replies.insert(request, reply);
-        assert!(twice.is_none(), "request {request:?} is answered twice, first by {twice:?}");
+        assert!(twice.is_none(), "request {request:?} got a second reply after {twice:?}");
     }
 
     fn take_snapshot_effect(&mut self, id: u64, effect: SnapshotEffect<Test>) {
@@ -97,7 +97,7 @@ impl Cluster {
             SnapshotEffect::Send { id: snapshot, .. } if node.is_snapshot_damaged => {
                 let last = node.snapshot.as_ref().map(|image| image.applied.last_applied);
                 let now = self.now;
-                let engine = self.node_mut(id).engine.as_mut().expect("the node lives");
+                let engine = self.node_mut(id).engine.as_mut().expect("the node is running");
                 engine.step(now, Input::SnapshotUnreadable { id: snapshot, last });
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
@@ -111,7 +111,7 @@ impl Cluster {
                     part: Default::default(),
                 };
                 let what = What::Snapshot { id: snapshot, request, image };
-                self.letters.push_back(Letter { from: id, to: peer, what });
+                self.in_flight.push_back(Letter { from: id, to: peer, what });
             }
             SnapshotEffect::Install { id, request, snapshot: announced } => {
                 node.to_do.push_back(Work::Install(Installation { id, request, announced }));
@@ -120,24 +120,24 @@ impl Cluster {
         }
     }
 
-    /// Nobody wants this snapshot any more: it is not sent, and an installation that has not begun does not begin.
+    /// Cancels the transfer of a snapshot, and its installation if that has not started.
     fn discard(&mut self, id: u64, snapshot: SnapshotId) {
         let now = self.now;
-        let is_sent = |letter: &Letter| match &letter.what {
-            What::Snapshot { id: sent, .. } => letter.from == id && *sent == snapshot,
+        let is_sent = |envelope: &Letter| match &envelope.what {
+            What::Snapshot { id: sent, .. } => envelope.from == id && *sent == snapshot,
             What::Message(_) | What::SnapshotAnswer { .. } => false,
         };
-        self.letters.retain(|letter| !is_sent(letter));
+        self.in_flight.retain(|envelope| !is_sent(envelope));
         let node = self.node_mut(id);
         let waiting = node.to_do.len();
         node.to_do.retain(|work| !matches!(work, Work::Install(installation) if installation.id == snapshot));
         if node.to_do.len() < waiting {
-            let engine = node.engine.as_mut().expect("the node lives");
+            let engine = node.engine.as_mut().expect("the node is running");
             engine.step(now, Input::SnapshotInstalled { id: snapshot, installed: false });
         }
     }
 
-    /// Does one piece of the work of the disk or of the state machine, and tells the engine. False when there is none.
+    /// Completes one job of the disk or the state machine, and notifies the engine. Returns `false` if none is ready.
     fn work(&mut self, id: u64) -> bool {
         let node = self.node_mut(id);
         if !node.is_disk_slow && !node.writes.is_empty() {
@@ -172,7 +172,7 @@ impl Cluster {
         let node = self.node_mut(id);
         let write = node.writes.pop_front().expect("a write is in flight");
         node.disk.carry_out(&write);
-        let engine = node.engine.as_mut().expect("the node lives");
+        let engine = node.engine.as_mut().expect("the node is running");
         engine.step(now, Input::Persisted { write: write.id });
     }
 
@@ -180,7 +180,7 @@ impl Cluster {
         let now = self.now;
         let node = self.node_mut(id);
         let last = node.apply(apply);
-        let engine = node.engine.as_mut().expect("the node lives");
+        let engine = node.engine.as_mut().expect("the node is running");
         engine.step(now, Input::Applied { last });
     }
 
@@ -189,11 +189,11 @@ impl Cluster {
         let node = self.node_mut(id);
         let (snapshot, image) = node.to_build.pop_front().expect("a snapshot is to be built");
         let meta = image.meta();
-        // A later one may have been installed meanwhile.
+        // A newer snapshot may have been installed meanwhile.
         if node.snapshot_index() <= meta.last.index {
             node.replace_snapshot(image);
         }
-        let engine = node.engine.as_mut().expect("the node lives");
+        let engine = node.engine.as_mut().expect("the node is running");
         engine.step(now, Input::SnapshotBuilt { id: snapshot, meta });
     }
 
@@ -205,23 +205,23 @@ impl Cluster {
         let image = node.arrivals[&request].image.clone();
         assert_eq!(image.meta(), announced.meta);
         let applied = node.machine.applied.last_applied;
-        assert!(applied.index <= announced.meta.last.index, "node {id} would go back from {applied}");
+        assert!(applied.index <= announced.meta.last.index, "node {id} would regress from {applied}");
         node.machine = image.clone();
         node.replace_snapshot(image);
         self.oracle.state_replaced(id);
         let node = self.node_mut(id);
-        let engine = node.engine.as_mut().expect("the node lives");
+        let engine = node.engine.as_mut().expect("the node is running");
         engine.step(now, Input::SnapshotInstalled { id: snapshot, installed: true });
     }
 
-    /// The oldest write of a slow disk is done.
+    /// Completes the oldest write of a slow disk.
     pub fn complete_write(&mut self, id: u64) {
         self.finish_write(id);
-        self.carry_out(id);
+        self.execute_effects(id);
         self.oracle.check(&self.nodes);
     }
 
-    /// All writes of a slow disk are done, and the engine is told of the last one only. Returns how many there were.
+    /// Completes all writes of a slow disk, and notifies the engine of the last one only. Returns their number.
     pub fn complete_all_writes_at_once(&mut self, id: u64) -> usize {
         let node = self.node_mut(id);
         let writes: Vec<_> = node.writes.drain(..).collect();
@@ -233,17 +233,17 @@ impl Cluster {
         writes.len()
     }
 
-    /// Whether the node's disk has writes that are not done.
+    /// Whether the node has pending writes.
     pub fn has_writes(&self, id: u64) -> bool {
         !self.node(id).writes.is_empty()
     }
 
-    /// The disk is slow from now on: writes are done only by [`complete_write`](Self::complete_write).
+    /// Makes the disk slow: writes stay pending until [`complete_write`](Self::complete_write).
     pub fn slow_disk(&mut self, id: u64) {
         self.node_mut(id).is_disk_slow = true;
     }
 
-    /// Everything that waits is done, and nothing waits from now on.
+    /// Completes all pending work, and makes every component of the node fast again.
     pub fn speed_up(&mut self, id: u64) {
         let node = self.node_mut(id);
         node.is_disk_slow = false;
@@ -252,43 +252,43 @@ impl Cluster {
         node.is_installing_slow = false;
         if node.is_alive() {
             self.work(id);
-            self.carry_out(id);
+            self.execute_effects(id);
             self.oracle.check(&self.nodes);
         }
     }
 
-    /// Installing the snapshot that has arrived fails: its stream broke off.
+    /// Fails the current snapshot installation, as an interrupted stream does.
     pub fn fail_installing(&mut self, id: u64) {
         let installation = self.node_mut(id).installing.take().expect("a snapshot is being installed");
         self.step(id, Input::SnapshotInstalled { id: installation.id, installed: false });
     }
 
-    /// The snapshot that is being built cannot be: its disk is full.
+    /// Fails the current snapshot build, as a full disk does.
     pub fn fail_building(&mut self, id: u64) {
         let (snapshot, _) = self.node_mut(id).to_build.pop_front().expect("a snapshot is being built");
         let error = AnyError::error("no space left on the device");
         self.step(id, Input::SnapshotBuildFailed { id: snapshot, error });
     }
 
-    /// A node loses everything that is not on its disk.
+    /// Crashes a node and its host. All volatile state is lost.
     pub fn crash(&mut self, id: u64) {
-        // Whoever was sending a snapshot here sees the connection end.
+        // The senders of incoming snapshots see their connections close.
         for arrival in std::mem::take(&mut self.node_mut(id).arrivals).into_values() {
             let what = What::SnapshotAnswer { id: arrival.id, response: None };
-            self.letters.push_back(Letter { from: id, to: arrival.from, what });
+            self.in_flight.push_back(Letter { from: id, to: arrival.from, what });
         }
         self.node_mut(id).crash();
         self.node_mut(id).host = None;
     }
 
-    /// As [`crash`](Self::crash), but its host lives, and other nodes on it.
+    /// Like [`crash`](Self::crash), but the node's host keeps sending heartbeats.
     pub fn crash_alone(&mut self, id: u64) {
         let host = self.node(id).host.clone();
         self.crash(id);
         self.node_mut(id).host = host;
     }
 
-    /// Starts a node from what is on its disk.
+    /// Starts a node from its disk.
     pub fn restart(&mut self, id: u64) {
         let config = self.config.clone();
         self.restart_with(id, &config);
@@ -296,15 +296,15 @@ impl Cluster {
 
     /// As [`restart`](Self::restart), with a configuration of its own.
     pub fn restart_with(&mut self, id: u64, config: &ValidConfig) {
-        let (now, may_rest) = (self.now, self.may_rest);
+        let (now, may_quiesce) = (self.now, self.may_quiesce);
         let node = self.node_mut(id);
-        if may_rest && node.host.is_none() {
+        if may_quiesce && node.host.is_none() {
             node.host = Some(Host::new(config, node.starts, now));
         }
-        node.start(config, now).unwrap_or_else(|error| panic!("node {id} refuses to start: {error}"));
+        node.start(config, now).unwrap_or_else(|error| panic!("node {id} fails to start: {error}"));
         self.oracle.restarted(&self.nodes[&id]);
         self.oracle.saw_entries(&self.nodes[&id].view, 0);
-        self.carry_out(id);
+        self.execute_effects(id);
         self.oracle.check(&self.nodes);
     }
 }

@@ -1,4 +1,4 @@
-//! The host of a node. It watches others while the node rests, as a host with many groups does.
+//! A model of a Multi-Raft host, which exchanges heartbeats with other hosts while its node is quiesced.
 
 use std::time::{Duration, Instant};
 
@@ -7,18 +7,18 @@ use openconsensus::{Body, Message, Rest, ValidConfig};
 
 use super::Test;
 
-/// The one group that there is.
+/// The only group.
 const GROUP: u64 = 0;
 
-/// A host with one node, which may rest.
+/// A host with one node, which may quiesce.
 #[derive(Clone, Debug)]
 pub struct Host {
     beats: Beats<Test>,
     process: u64,
     interval: Duration,
-    /// When the next beats are due.
+    /// When the next host heartbeats are due.
     pub ticks_at: Instant,
-    /// The hosts have been told that the node rests.
+    /// Whether the node is registered as quiesced.
     is_watching: bool,
 }
 
@@ -34,13 +34,13 @@ impl Host {
         }
     }
 
-    /// What the engine must be told before it is stepped.
+    /// For a quiesced node, the input that says when its leader's host was last heard. Step it before any other input.
     pub fn news(&self, engine: &Engine<Test>) -> Option<Input<Test>> {
         let leader = engine.leader().filter(|_| engine.is_resting())?;
         Some(Input::LeaderLives { at: self.beats.heard(leader)? })
     }
 
-    /// The effects of a step were taken. Returns whether the node has come to rest by it.
+    /// Call after taking effects, to track whether the node is quiesced. Returns whether it has just quiesced.
     pub fn look(&mut self, now: Instant, engine: &Engine<Test>) -> bool {
         if self.is_watching == engine.is_resting() {
             return false;
@@ -55,24 +55,24 @@ impl Host {
         self.is_watching
     }
 
-    /// It is time for the next beats. Returns to whom, and what the node must be told.
+    /// Runs a heartbeat interval. Returns the hosts to send a heartbeat to, and the inputs for the node.
     pub fn tick(&mut self, now: Instant) -> (Vec<u64>, Vec<Input<Test>>) {
         self.ticks_at = now + self.interval;
         let Tick { beats, silent } = self.beats.tick(now);
-        (beats.into_iter().map(|(host, ())| host).collect(), told(silent))
+        (beats.into_iter().map(|(host, ())| host).collect(), silence_inputs(silent))
     }
 
-    /// What it says to other hosts.
+    /// This host's heartbeat.
     pub fn beat(&self) -> Message<Test> {
         Message::new(0, Body::Rest(Rest::Beat { process: self.process }))
     }
 
-    /// Another host says that it lives. Returns what the node must be told.
+    /// Receives another host's heartbeat. Returns the inputs for the node.
     pub fn hear(&mut self, now: Instant, host: u64, process: u64) -> Vec<Input<Test>> {
-        told(self.beats.receive(now, host, process))
+        silence_inputs(self.beats.receive(now, host, process))
     }
 }
 
-fn told(silent: Vec<Silent<Test>>) -> Vec<Input<Test>> {
+fn silence_inputs(silent: Vec<Silent<Test>>) -> Vec<Input<Test>> {
     silent.into_iter().map(|Silent { host, heard_at, .. }| Input::HostSilent { host, heard_at }).collect()
 }

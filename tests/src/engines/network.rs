@@ -6,36 +6,38 @@ use openconsensus::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Res
 use super::node::{Arrival, Image};
 use super::{Cluster, Test};
 
-/// Something on its way from one node to another.
+/// A message or snapshot in flight.
+#[doc(alias = "Envelope")]
 #[derive(Clone, Debug)]
 pub struct Letter {
-    /// Who sent it.
+    /// The sender.
     pub from: u64,
-    /// Who is to get it.
+    /// The recipient.
     pub to: u64,
-    /// What it is.
+    /// The payload.
     pub what: What,
 }
 
-/// What is on its way.
+/// The payload of a [`Letter`].
+#[doc(alias = "Payload")]
 #[derive(Clone, Debug)]
 pub enum What {
     /// A message.
     Message(Message<Test>),
-    /// A snapshot with its bytes, and how the sender names the transfer.
+    /// A snapshot with its data.
     Snapshot {
-        /// How the sender names the transfer.
+        /// The sender's id for the transfer.
         id: SnapshotId,
-        /// What is announced.
+        /// The metadata.
         request: InstallSnapshot<Test>,
-        /// The bytes.
+        /// The data.
         image: Box<Image>,
     },
-    /// What became of a snapshot; `None` when it did not arrive.
+    /// The result of a snapshot transfer.
     SnapshotAnswer {
-        /// How the sender names the transfer.
+        /// The sender's id for the transfer.
         id: SnapshotId,
-        /// What the receiver said.
+        /// The receiver's response, or `None` if the transfer failed.
         response: Option<InstallSnapshotResponse>,
     },
 }
@@ -57,12 +59,12 @@ impl Letter {
         }
     }
 
-    /// Whether it carries entries or probes.
+    /// Whether it is an append, with or without entries.
     pub fn is_append(&self) -> bool {
         matches!(self.body(), Some(Body::Append { .. }))
     }
 
-    /// Whether it answers an append.
+    /// Whether it is an append response.
     pub fn is_append_response(&self) -> bool {
         matches!(self.body(), Some(Body::AppendResponse { .. }))
     }
@@ -72,83 +74,84 @@ impl Letter {
         matches!(self.body(), Some(Body::Heartbeat { .. }))
     }
 
-    /// Whether it answers a heartbeat.
+    /// Whether it is a heartbeat response.
     pub fn is_heartbeat_response(&self) -> bool {
         matches!(self.body(), Some(Body::HeartbeatResponse { .. }))
     }
 
-    /// Whether it asks for a vote or a pre-vote.
+    /// Whether it is a vote or pre-vote request.
     pub fn is_vote_request(&self) -> bool {
         matches!(self.body(), Some(Body::VoteRequest { .. }))
     }
 
-    /// Whether it answers such a question.
+    /// Whether it is a vote or pre-vote response.
     pub fn is_vote_response(&self) -> bool {
         matches!(self.body(), Some(Body::VoteResponse { .. }))
     }
 
-    /// Whether it is a snapshot on its way.
+    /// Whether it is a snapshot.
     pub fn is_snapshot(&self) -> bool {
         matches!(self.what, What::Snapshot { .. })
     }
 }
 
 impl Cluster {
-    /// Loses everything between these nodes, in both directions, until [`heal`](Self::heal).
+    /// Drops all messages between two nodes, in both directions, until [`heal`](Self::heal).
     pub fn cut(&mut self, one: u64, other: u64) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Loses everything from `from` to `to` from now on.
+    /// Drops all messages from `from` to `to`, until [`heal`](Self::heal).
     pub fn cut_one_way(&mut self, from: u64, to: u64) {
         self.cut.insert((from, to));
     }
 
-    /// Cuts `ids` off from all other nodes, and what is under way between them with it.
+    /// Partitions `ids` from all other nodes, and drops the messages in flight on cut links.
     pub fn isolate(&mut self, ids: &[u64]) {
         let others: Vec<u64> = self.nodes.keys().copied().filter(|id| !ids.contains(id)).collect();
         for (one, other) in ids.iter().flat_map(|id| others.iter().map(move |other| (*id, *other))) {
             self.cut(one, other);
         }
         let cut = self.cut.clone();
-        let lost = self.intercept(|letter| cut.contains(&(letter.from, letter.to)));
-        lost.into_iter().for_each(|letter| self.lose(letter));
+        let lost = self.intercept(|envelope| cut.contains(&(envelope.from, envelope.to)));
+        lost.into_iter().for_each(|envelope| self.lose(envelope));
     }
 
-    /// Loses nothing any more.
+    /// Heals all links.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// Takes what is under way and fits, out of the network: it is lost unless the test delivers it.
-    pub fn intercept(&mut self, fits: impl Fn(&Letter) -> bool) -> Vec<Letter> {
-        let letters = std::mem::take(&mut self.letters).into_iter();
-        let (taken, kept): (Vec<Letter>, Vec<Letter>) = letters.partition(|letter| fits(letter));
-        self.letters = kept.into();
+    /// Removes and returns the messages in flight that satisfy `matches`. They are lost unless the test delivers them.
+    pub fn intercept(&mut self, matches: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+        let in_flight = std::mem::take(&mut self.in_flight).into_iter();
+        let (taken, kept): (Vec<Letter>, Vec<Letter>) = in_flight.partition(|envelope| matches(envelope));
+        self.in_flight = kept.into();
         taken
     }
 
-    /// Loses everything that is under way.
+    /// Drops all messages in flight.
     pub fn lose_all(&mut self) {
         let lost = self.intercept(|_| true);
-        lost.into_iter().for_each(|letter| self.lose(letter));
+        lost.into_iter().for_each(|envelope| self.lose(envelope));
     }
 
-    /// Hands a letter over, be it the first time or not.
-    pub fn deliver(&mut self, letter: Letter) {
-        let is_there = self.nodes.get(&letter.to).is_some_and(|node| node.is_alive() || node.host.is_some());
-        let is_lost = !is_there || self.cut.contains(&(letter.from, letter.to));
-        self.arrive(letter, is_lost);
+    /// Delivers a message, possibly a duplicate, unless its link is cut or its recipient is down.
+    pub fn deliver(&mut self, envelope: Letter) {
+        let is_there =
+            self.nodes.get(&envelope.to).is_some_and(|node| node.is_alive() || node.host.is_some());
+        let is_lost = !is_there || self.cut.contains(&(envelope.from, envelope.to));
+        self.arrive(envelope, is_lost);
     }
 
-    /// The letter does not arrive. Whoever sends a snapshot learns of it.
-    pub fn lose(&mut self, letter: Letter) {
-        self.arrive(letter, true);
+    /// Drops a message. The sender of a snapshot is notified of the failure.
+    pub fn lose(&mut self, envelope: Letter) {
+        self.arrive(envelope, true);
     }
 
-    fn arrive(&mut self, letter: Letter, is_lost: bool) {
-        let Letter { from, to, what } = letter;
+    fn arrive(&mut self, envelope: Letter, is_lost: bool) {
+        let Letter { from, to, what } = envelope;
         match what {
             What::Message(Message { body: Body::Rest(Rest::Beat { process }), .. }) if !is_lost => {
                 let now = self.now;
@@ -173,43 +176,43 @@ impl Cluster {
         }
     }
 
-    /// Sends a letter that was taken off its way, behind all others.
-    pub fn put_back(&mut self, letter: Letter) {
-        self.letters.push_back(letter);
+    /// Puts a message at the end of the queue.
+    pub fn put_back(&mut self, envelope: Letter) {
+        self.in_flight.push_back(envelope);
     }
 
-    /// Takes what was sent first out of the network.
+    /// Removes the oldest message in flight.
     pub fn take_oldest(&mut self) -> Option<Letter> {
-        self.letters.pop_front()
+        self.in_flight.pop_front()
     }
 
-    /// Delivers what was sent first, if there is anything.
+    /// Delivers the oldest message in flight, if any.
     pub fn deliver_oldest(&mut self) {
-        if let Some(letter) = self.letters.pop_front() {
-            self.deliver(letter);
+        if let Some(envelope) = self.in_flight.pop_front() {
+            self.deliver(envelope);
         }
     }
 
-    /// A message of `from` arrives at `to`, whether anybody has sent it or not.
+    /// Delivers `message` to `to` as if `from` had sent it.
     pub fn receive(&mut self, to: u64, from: u64, message: Message<Test>) {
         self.step(to, Input::Receive { from, message });
     }
 
-    /// Delivers everything that is under way, and what follows from it, until nothing is. No time passes.
+    /// Delivers messages until none is in flight. No time passes.
     pub fn settle(&mut self) {
         self.settle_but(|_| false);
     }
 
-    /// As [`settle`](Self::settle), but loses what fits.
+    /// Like [`settle`](Self::settle), but drops the messages that satisfy `is_lost`.
     pub fn settle_but(&mut self, is_lost: impl Fn(&Letter) -> bool) {
         for _ in 0..100_000 {
-            let Some(letter) = self.letters.pop_front() else { return };
-            if is_lost(&letter) {
-                self.lose(letter);
+            let Some(envelope) = self.in_flight.pop_front() else { return };
+            if is_lost(&envelope) {
+                self.lose(envelope);
             } else {
-                self.deliver(letter);
+                self.deliver(envelope);
             }
         }
-        panic!("the nodes talk without end: {:#?}", self.letters);
+        panic!("the nodes never stop sending: {:#?}", self.in_flight);
     }
 }

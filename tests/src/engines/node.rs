@@ -14,14 +14,14 @@ use super::{Disk, Durable, Host, Test};
 /// The state of a state machine: the commands that it has applied, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Image {
-    /// What has been applied, and the membership there.
+    /// The last applied entry and the membership at that point.
     pub applied: AppliedState<Test>,
     /// The commands, in order.
     pub commands: Vec<(LogId, u64)>,
 }
 
 impl Image {
-    /// What a snapshot of this state covers.
+    /// The metadata of a snapshot of this state.
     pub fn meta(&self) -> SnapshotMeta<Test> {
         SnapshotMeta::of(&self.applied, None)
     }
@@ -31,7 +31,7 @@ impl Image {
 #[derive(Clone, Debug)]
 pub struct Arrival {
     pub from: u64,
-    /// How the sender names the transfer.
+    /// The sender's id for the transfer.
     pub id: SnapshotId,
     pub image: Image,
 }
@@ -60,35 +60,35 @@ pub struct Node {
     pub engine: Option<Engine<Test>>,
     /// What survives a crash.
     pub disk: Disk,
-    /// What the disk will be when all writes are done: the log as the engine sees it.
+    /// The disk once all pending writes complete: the log as the engine sees it.
     pub view: Disk,
-    /// Handed over and not done.
+    /// The pending writes.
     pub writes: VecDeque<LogWrite<Test>>,
-    /// Writes are done only when a test says so.
+    /// Whether writes stay pending until the test completes them.
     pub is_disk_slow: bool,
     pub machine: Image,
-    /// The state machine does nothing until a test says so.
+    /// Whether the state machine is stalled.
     pub is_machine_slow: bool,
-    /// What the state machine has to do, in order.
+    /// The state machine's job queue.
     pub to_do: VecDeque<Work>,
     pub snapshot: Option<Image>,
-    /// The snapshot on the disk cannot be read. Nobody knows before it is to be sent, or the node starts.
+    /// Whether the stored snapshot is corrupt. That is detected only when it is sent or the node starts.
     pub is_snapshot_damaged: bool,
-    /// Whatever snapshot is written to the disk is damaged.
+    /// Whether every new snapshot gets corrupted.
     pub damages_snapshots: bool,
-    /// Snapshots are written out only when a test says so.
+    /// Whether snapshot builds are stalled.
     pub is_building_slow: bool,
-    /// Views of the state that are being written out, beside everything else.
+    /// The states being written as snapshots, concurrently with other work.
     pub to_build: VecDeque<(SnapshotId, Image)>,
-    /// Snapshots are installed only when a test says so.
+    /// Whether snapshot installations are stalled.
     pub is_installing_slow: bool,
-    /// What is being installed; nothing else is done meanwhile.
+    /// The installation in progress, which blocks the state machine.
     pub installing: Option<Installation>,
-    /// Snapshots whose bytes are here, by the request that they were announced with.
+    /// The data of received snapshots, by request id.
     pub arrivals: BTreeMap<RequestId, Arrival>,
     pub replies: BTreeMap<RequestId, Reply<Test>>,
     pub starts: u64,
-    /// Where nodes may rest.
+    /// The node's host, in clusters that can quiesce.
     pub host: Option<Host>,
 }
 
@@ -125,7 +125,7 @@ impl Node {
         Self { snapshot: Some(state.clone()), machine: state, ..Self::new(id, disk) }
     }
 
-    /// A node that is down and has a copy of everything that this one has durably.
+    /// A stopped node with a copy of this node's durable state.
     #[must_use]
     pub fn copy_as(&self, id: u64) -> Self {
         Self {
@@ -147,20 +147,20 @@ impl Node {
         self.starts += 1;
         let applied = self.machine.applied.clone();
         if !self.disk.covers(applied.last_applied) {
-            // The crash came between installing a snapshot and resetting the log behind it.
+            // The node crashed after installing a snapshot, but before resetting its log.
             self.disk.purge(applied.last_applied);
         }
         self.view = self.disk.clone();
-        // The state machine is persistent, so it has what a damaged snapshot covered.
-        let sound = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged);
-        let snapshot = sound.map_or(LogId::ZERO, |image| image.applied.last_applied);
+        // The state machine is persistent, so it still has what a corrupt snapshot covered.
+        let intact = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged);
+        let snapshot = intact.map_or(LogId::ZERO, |image| image.applied.last_applied);
         let recovered = self.disk.recover(self.id, seed, applied, snapshot);
         let recovered = Recovered { is_watched: self.host.is_some(), ..recovered };
         self.engine = Some(Engine::new(config.clone(), recovered, now)?);
         Ok(())
     }
 
-    /// Steps the engine, if the node lives. One at rest hears first what its host knows of its leader.
+    /// Steps the engine if it is running. A quiesced one first learns when its host last heard from the leader's.
     pub fn step(&mut self, now: Instant, input: Input<Test>) {
         let Some(engine) = &mut self.engine else { return };
         if let Some(news) = self.host.as_ref().and_then(|host| host.news(engine)) {
@@ -169,7 +169,7 @@ impl Node {
         engine.step(now, input);
     }
 
-    /// Tells the host whether the node rests. Returns whether it has just come to rest.
+    /// Tells the host whether the node is quiesced. Returns whether it has just quiesced.
     pub fn tell_host(&mut self, now: Instant) -> bool {
         match (&mut self.host, &self.engine) {
             (Some(host), Some(engine)) => host.look(now, engine),
@@ -187,18 +187,18 @@ impl Node {
         self.view = self.disk.clone();
     }
 
-    /// Loses the state too, down to the snapshot: what happens to a state machine in memory.
+    /// Resets the state machine to its snapshot, as a crash does to an in-memory one.
     pub fn lose_state(&mut self) {
         self.machine = self.snapshot.clone().unwrap_or_default();
     }
 
-    /// The current snapshot is this one from now on.
+    /// Makes `image` the current snapshot.
     pub fn replace_snapshot(&mut self, image: Image) {
         self.snapshot = Some(image);
         self.is_snapshot_damaged = self.damages_snapshots;
     }
 
-    /// What the current snapshot contains, which is as durable as the log.
+    /// The last index of the current snapshot, which is durable.
     pub fn snapshot_index(&self) -> Index {
         self.snapshot.as_ref().map_or(0, |image| image.applied.last_applied.index)
     }
@@ -213,7 +213,7 @@ impl Node {
         Durable { id: self.id, disk: &self.disk, view: &self.view, snapshot: self.snapshot_index() }
     }
 
-    /// Whether it lives and leads in `term`.
+    /// Whether the node is running and is the leader of `term`.
     pub fn leads_in(&self, term: Term) -> bool {
         let leads = |engine: &Engine<Test>| engine.role() == RoleName::Leader && engine.term() == term;
         self.engine.as_ref().is_some_and(leads)
@@ -231,7 +231,7 @@ impl Node {
         self.engine().metrics(now)
     }
 
-    /// Applies what it was handed, reading what is not in memory any more from the disk.
+    /// Applies entries, reading from the disk those that are no longer in memory.
     pub fn apply(&mut self, apply: Apply<Test>) -> LogId {
         let in_memory = apply.entries.range();
         let from_disk_to = if in_memory.is_empty() { apply.range.end } else { in_memory.start };

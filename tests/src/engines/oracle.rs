@@ -1,5 +1,18 @@
-//! What must hold after every step, over all nodes: the five properties of figure 3 of the paper, durability of what is
-//! promised, and the rules of changes of membership.
+//! The safety oracle, which checks all nodes after every step.
+//!
+//! | property | checked by |
+//! | --- | --- |
+//! | Election Safety, with a real quorum of votes | `check_elected` |
+//! | Leader Append-Only | `saw_write` |
+//! | Log Matching | `saw_entries` |
+//! | Leader Completeness | `assert_complete` |
+//! | State Machine Safety | `check_committed`, `check_applied` |
+//! | a committed entry is durable on a quorum | `note_committed`, `check_matched` |
+//! | votes and acknowledgements survive a crash | `saw_message`, `restarted` |
+//! | one membership change at a time, and overlapping quorums | `check_one_change`, `check_intersection` |
+//! | leadership events match the role | `saw_leadership` |
+//!
+//! The first five are Figure 3 of the Raft paper. Section numbers refer to that paper.
 
 mod counted;
 mod quorums;
@@ -18,59 +31,59 @@ use quorums::check_intersection;
 use super::node::Node;
 use super::{Disk, Test};
 
-/// Remembers what was seen, and panics when something contradicts it. Everything is looked at once, when it is new: the
-/// cost of a step does not grow with the logs.
+/// Records what nodes do, and panics on a safety violation. Each entry is checked once, when it is new, so the cost of
+/// a step does not grow with the logs.
 #[derive(Debug, Default)]
 pub struct Oracle {
     leaders: BTreeMap<Term, u64>,
-    /// Who has granted a vote, by term and candidate.
+    /// The nodes that granted a vote, by term and candidate.
     votes: BTreeMap<(Term, u64), BTreeSet<u64>>,
-    /// Every entry that ever stood in a log: the one before it, and what it carries.
+    /// Every entry that was ever in a log, with its predecessor and its payload.
     entries: BTreeMap<LogId, (LogId, Payload<Test>)>,
-    /// What is committed, and how many commands there are up to it.
+    /// Each committed entry, with the number of commands up to and including it.
     committed: BTreeMap<Index, (LogId, usize)>,
     seen: BTreeMap<u64, Seen>,
     promised: BTreeMap<u64, Promised>,
-    /// What nodes had before they lost their disks. It was acknowledged, so a leader may count it.
+    /// The contents of lost disks. A leader may still count what they had acknowledged.
     lost: Vec<Lost>,
-    /// What each node has said of its leadership since it was started.
-    told: BTreeMap<u64, Told>,
+    /// The leadership events of each node since its last start.
+    leaderships: BTreeMap<u64, Leaderships>,
 }
 
-/// What a node has said of its leadership.
+/// The leaderships that a node has reported.
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct Leaderships {
     starts: u64,
     last_term: Term,
-    /// The leadership that goes on, and whether it is ready.
+    /// The current leadership: its term, the index at which it becomes ready, and whether it is ready.
     open: Option<(Term, Index, bool)>,
 }
 
-/// What a node has said, and must still know after a crash.
+/// The promises that a node must still keep after a crash.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promised {
-    /// The last entry that it has acknowledged, and has not been told to remove since.
+    /// The last entry that it has acknowledged and not truncated since.
     acknowledged: LogId,
-    /// The latest term in which it has voted or asked for votes, and for whom.
+    /// Its latest vote, as term and candidate. A vote request counts as a vote for itself.
     vote: Option<(Term, u64)>,
 }
 
-/// A node when it was last looked at.
+/// A node's state at its last check.
 #[derive(Clone, Debug, Default)]
 struct Seen {
     term: Term,
     committed: Index,
     applied: Index,
-    /// How many of the commands that its state machine has applied were compared.
+    /// The number of applied commands that have been checked.
     commands: usize,
-    /// The entry of the membership in force.
+    /// The log id of the effective membership.
     membership: LogId,
-    /// What it knows of its peers as the leader of `term`.
+    /// The match index of each peer, if the node is the leader of `term`.
     matched: BTreeMap<u64, Index>,
 }
 
 impl Oracle {
-    /// A group is split off with this state. All its nodes have voted for its first leader by that.
+    /// Records a group that was split off with `state`. The split counts as a vote of all its voters for `leader`.
     pub fn saw_split_off(&mut self, state: &AppliedState<Test>, leader: u64) {
         let MembershipAt { log_id, membership } = &state.membership;
         self.entries.insert(*log_id, (LogId::ZERO, Payload::Membership(membership.clone())));
@@ -94,25 +107,26 @@ impl Oracle {
         self.committed.get(&index).map(|(id, _)| *id)
     }
 
-    /// What an entry carries that has ever stood in a log.
+    /// The payload of an entry that was ever in a log.
     pub fn payload_of(&self, id: LogId) -> Option<&Payload<Test>> {
         self.entries.get(&id).map(|(_, payload)| payload)
     }
 
-    /// Who has led in `term`, if anybody has.
+    /// The leader of `term`, if it had one.
     pub fn leader_of(&self, term: Term) -> Option<u64> {
         self.leaders.get(&term).copied()
     }
 
-    /// The latest term in which anybody has led.
+    /// The highest term that had a leader, and that leader.
     pub fn latest_leader(&self) -> Option<(Term, u64)> {
         self.leaders.last_key_value().map(|(term, leader)| (*term, *leader))
     }
 
-    /// A node starts over: its cursors may be lower than before a crash, but it has forgotten nothing that it has said.
+    /// Checks a restarted node. Its commit and applied indexes may have dropped, but its vote and its acknowledged
+    /// entries must have survived.
     pub fn restarted(&mut self, node: &Node) {
         self.seen.remove(&node.id);
-        self.told.remove(&node.id);
+        self.leaderships.remove(&node.id);
         let (id, state) = (node.id, node.disk.hard_state);
         let Some(Promised { acknowledged, vote }) = self.promised.get(&id) else { return };
         assert!(
@@ -129,54 +143,65 @@ impl Oracle {
         }
     }
 
-    /// The disk of a node was lost or replaced by an older one: what it had promised is forgotten, which no oracle excuses
-    /// in anything that runs by itself.
+    /// Forgets the promises of a node whose disk the test has wiped or rolled back. No other loss of a promise is
+    /// excused.
     pub fn loses_disk(&mut self, id: u64) {
         self.promised.remove(&id);
         self.seen.remove(&id);
     }
 
-    /// A node says what has become of its leadership: each leadership begins and ends once, in order, is told whole, and is
-    /// ready when the first entry of its term is applied. Returns how many became ready.
+    /// Checks a node's leadership events. Each leadership starts and stops exactly once, in term order, and becomes
+    /// ready only once the first entry of its term is applied. Returns the number that became ready.
     pub fn saw_leadership(&mut self, id: u64, engine: &Engine<Test>, events: &[LeadershipEvent]) -> u64 {
-        let told = self.told.entry(id).or_default();
+        let leaderships = self.leaderships.entry(id).or_default();
         let mut ready = 0;
         for event in events {
             match *event {
                 LeadershipEvent::Started { term, ready_at } => {
-                    assert_eq!(told.open, None, "node {id} begins to lead in {term} before it has ended");
-                    assert!(told.last_term < term, "node {id} begins to lead in {term} again");
+                    assert_eq!(
+                        leaderships.open, None,
+                        "node {id} starts leading in {term} before its last leadership stopped"
+                    );
+                    assert!(leaderships.last_term < term, "node {id} starts leading in {term} again");
                     let leader = *self.leaders.entry(term).or_insert(id);
                     assert_eq!(leader, id, "nodes {leader} and {id} both lead in term {term}");
-                    *told = Told {
-                        starts: told.starts + 1,
+                    *leaderships = Leaderships {
+                        starts: leaderships.starts + 1,
                         last_term: term,
                         open: Some((term, ready_at, false)),
                     };
                 }
                 LeadershipEvent::Ready { term } => {
-                    let Some((open, ready_at, false)) = told.open else {
-                        panic!("node {id} is ready in {term}: {told:?}");
+                    let Some((open, ready_at, false)) = leaderships.open else {
+                        panic!("node {id} is ready in {term}: {leaderships:?}");
                     };
-                    assert_eq!(open, term, "node {id} is ready in another term than it leads in");
+                    assert_eq!(open, term, "node {id} is ready in a term that it does not lead");
                     let applied = engine.applied().index;
                     assert!(
                         ready_at <= applied,
                         "node {id} is ready at {ready_at}, but has applied {applied}"
                     );
-                    told.open = Some((term, ready_at, true));
+                    leaderships.open = Some((term, ready_at, true));
                     ready += 1;
                 }
                 LeadershipEvent::Stopped { term } => {
-                    let open = told.open.take().map(|(open, ..)| open);
-                    assert_eq!(open, Some(term), "node {id} ends what it has not begun");
+                    let open = leaderships.open.take().map(|(open, ..)| open);
+                    assert_eq!(open, Some(term), "node {id} stops a leadership that it has not started");
                 }
-                event => panic!("node {id} says {event:?}, which nobody here knows"),
+                event => panic!("node {id} reports the unknown event {event:?}"),
             }
         }
         let leads_in = (engine.role() == RoleName::Leader).then(|| engine.term());
-        assert_eq!(told.open.map(|(term, ..)| term), leads_in, "what node {id} says of its leadership");
-        assert_eq!(told.starts, engine.counters().elections_won, "node {id} has kept a leadership to itself");
+        assert_eq!(
+            leaderships.open.map(|(term, ..)| term),
+            leads_in,
+            "the events of node {id} contradict its role"
+        );
+        assert_eq!(
+            leaderships.starts,
+            engine.counters().elections_won,
+            "node {id} has not reported a leadership"
+        );
         ready
     }
 
@@ -185,29 +210,30 @@ impl Oracle {
         *vote = (*vote).max(Some((term, candidate)));
     }
 
-    /// The state of a node's state machine was replaced by another.
+    /// Records that a snapshot has replaced a node's state, so that all its commands are checked again.
     pub fn state_replaced(&mut self, id: u64) {
         if let Some(seen) = self.seen.get_mut(&id) {
             seen.commands = 0;
         }
     }
 
-    /// Log Matching (5.3): an entry with the same index and term is the same, and so is all that stands before it.
-    /// Looks at the entries of `log` at and after `from`.
+    /// Log Matching (5.3): entries with the same index and term have the same payload and the same predecessor, and so
+    /// by induction the same prefix. Checks the entries of `log` from index `from` on.
     pub fn saw_entries(&mut self, log: &Disk, from: Index) {
         for index in from.max(log.purged.index + 1)..=log.last().index {
             let before = log.id_at(index - 1).expect("the log is contiguous");
             let entry = log.at(index).expect("the log is contiguous");
             let known = self.entries.entry(entry.log_id).or_insert_with(|| (before, entry.payload.clone()));
-            assert_eq!(known.0, before, "Log Matching: {} stands behind two entries", entry.log_id);
-            assert_eq!(known.1, entry.payload, "Log Matching: {} is two entries", entry.log_id);
+            assert_eq!(known.0, before, "Log Matching: {} has two predecessors", entry.log_id);
+            assert_eq!(known.1, entry.payload, "Log Matching: {} has two payloads", entry.log_id);
         }
     }
 
-    /// Leader Append-Only (5.3): a leader never removes an entry. `write` was handed over and is in the node's view.
+    /// Leader Append-Only (5.3): a leader never truncates its log. Also checks that a purge stays within the snapshot.
+    /// `write` must already be in the node's `view`.
     pub fn saw_write(&mut self, node: &Node, write: &LogWrite<Test>) {
         if let (RoleName::Leader, Some(from)) = (node.engine().role(), write.truncate) {
-            panic!("Leader Append-Only (5.3): node {} leads and cuts its log from {from} on", node.id);
+            panic!("Leader Append-Only (5.3): leader {} truncates its log from {from}", node.id);
         }
         if let (Some(from), Some(promised)) = (write.truncate, self.promised.get_mut(&node.id))
             && from <= promised.acknowledged.index
@@ -227,7 +253,7 @@ impl Oracle {
         }
     }
 
-    /// A message of node `from` leaves: what it promises must be on the disk of its sender.
+    /// Checks that whatever an outgoing message promises is durable on its sender, and records the promise.
     pub fn saw_message(&mut self, nodes: &BTreeMap<u64, Node>, from: u64, to: u64, message: &Message<Test>) {
         let (sender, term) = (&nodes[&from], message.term);
         sender.durable().check_message(to, message).unwrap_or_else(|violation| panic!("{violation}"));
@@ -242,7 +268,10 @@ impl Oracle {
             Body::AppendResponse { result: AppendResult::Matched { matched } } => {
                 let leader = nodes.get(&to).filter(|node| node.leads_in(term));
                 if let Some(id) = leader.and_then(|leader| leader.view.id_at(*matched)) {
-                    assert!(sender.has_durably(id), "node {from} acknowledges {id}, which its disk has not");
+                    assert!(
+                        sender.has_durably(id),
+                        "node {from} acknowledges {id}, which is not on its disk"
+                    );
                 }
                 if let Some(id) = sender.view.id_at(*matched) {
                     let acknowledged = &mut self.promised.entry(from).or_default().acknowledged;
@@ -253,26 +282,26 @@ impl Oracle {
         }
     }
 
-    /// Looks at all nodes.
+    /// Checks all nodes.
     pub fn check(&mut self, nodes: &BTreeMap<u64, Node>) {
         for id in nodes.keys() {
             self.check_node(*id, nodes);
         }
     }
 
-    /// Looks at one node, which may have changed.
+    /// Checks one node after a step.
     pub fn check_node(&mut self, id: u64, nodes: &BTreeMap<u64, Node>) {
         let node = &nodes[&id];
         let Some(engine) = &node.engine else { return };
         let (role, term, committed) = (engine.role(), engine.term(), engine.committed());
         let applied = engine.applied().index;
-        assert_eq!(engine.last(), node.view.last(), "node {id}: every entry is handed to the disk at once");
+        assert_eq!(engine.last(), node.view.last(), "node {id}: an entry was not passed to the disk");
         assert!(applied <= committed, "node {id}: {applied} is applied, {committed} committed");
         let mut seen = self.seen.remove(&id).unwrap_or_default();
-        assert!(seen.term <= term, "node {id}: the term falls from {} to {term}", seen.term);
+        assert!(seen.term <= term, "node {id}: term regresses from {} to {term}", seen.term);
         let before = seen.committed;
-        assert!(before <= committed, "node {id}: commit falls from {before} to {committed}");
-        assert!(seen.applied <= applied, "node {id}: applied falls from {} to {applied}", seen.applied);
+        assert!(before <= committed, "node {id}: commit regresses from {before} to {committed}");
+        assert!(seen.applied <= applied, "node {id}: applied regresses from {} to {applied}", seen.applied);
         if role == RoleName::Leader && self.leaders.get(&term) != Some(&id) {
             self.check_elected(node, term);
         }
@@ -284,7 +313,7 @@ impl Oracle {
         if seen.membership != membership {
             self.check_one_change(node);
             check_intersection(node, nodes);
-            // Who was no member before is a new one, whatever a node of its name may have had.
+            // A peer that has just joined starts afresh, even if an earlier member had its id.
             if let Some((_, Payload::Membership(before))) = self.entries.get(&seen.membership) {
                 seen.matched.retain(|peer, _| before.is_member(*peer));
             }
@@ -299,7 +328,7 @@ impl Oracle {
         self.seen.insert(id, Seen { term, committed, applied, commands, membership, matched });
     }
 
-    /// Election Safety (5.2), a quorum for it that counts who votes in the membership in force on the winner, and Leader
+    /// Checks a new leader: Election Safety (5.2), votes from a quorum of its effective membership, and Leader
     /// Completeness (5.4).
     fn check_elected(&mut self, leader: &Node, term: Term) {
         let id = leader.id;
@@ -322,13 +351,21 @@ impl Oracle {
         }
     }
 
-    /// What one node holds to be committed, a quorum has durably and no other node ever contradicts.
-    /// `ruling` is the entry of the membership that was in force on it before its last step.
-    fn check_committed(&mut self, node: &Node, before: Index, ruling: LogId, nodes: &BTreeMap<u64, Node>) {
+    /// Checks the entries that `node` has committed since index `before`: no node has committed another entry at their
+    /// index, and a quorum has them durably. `prior_membership` is the node's effective membership before its last
+    /// step.
+    fn check_committed(
+        &mut self,
+        node: &Node,
+        before: Index,
+        prior_membership: LogId,
+        nodes: &BTreeMap<u64, Node>,
+    ) {
         let committed = node.engine().committed();
         let mut next = node.view.id_at(committed);
         assert!(next.is_some(), "node {} lacks committed {committed}", node.id);
-        // Backwards, from entry to entry: the first of them may have been applied and purged in the same step.
+        // Follow the recorded predecessors, because the earliest entries may have been applied and purged in the same
+        // step.
         let mut new = Vec::new();
         while let Some(id) = next.filter(|id| before < id.index) {
             match self.committed_at(id.index) {
@@ -344,19 +381,25 @@ impl Oracle {
             next = self.entries.get(&id).map(|(before, _)| *before);
         }
         for id in new.into_iter().rev() {
-            self.note_committed(id, node, ruling, nodes);
+            self.note_committed(id, node, prior_membership, nodes);
         }
     }
 
-    /// An entry is known to be committed for the first time, by `node`.
-    fn note_committed(&mut self, id: LogId, node: &Node, ruling: LogId, nodes: &BTreeMap<u64, Node>) {
+    /// Checks and records an entry that `node` is the first to commit.
+    fn note_committed(
+        &mut self,
+        id: LogId,
+        node: &Node,
+        prior_membership: LogId,
+        nodes: &BTreeMap<u64, Node>,
+    ) {
         let has_quorum = |membership: &Membership<Test>| {
             membership
                 .is_quorum(|voter| nodes.get(&voter).is_some_and(|node| self.has_had(membership, node, id)))
         };
         let membership = node.engine().membership();
-        // A leader commits, and then appends the next membership in the same step.
-        let before = match self.payload_of(ruling) {
+        // A leader may commit under one membership and append the next in the same step, so either quorum is enough.
+        let before = match self.payload_of(prior_membership) {
             Some(Payload::Membership(before)) => before,
             _ => membership,
         };
@@ -376,21 +419,21 @@ impl Oracle {
         }
     }
 
-    /// The state machine of a node has changed, and the engine does not know it yet.
+    /// Checks a node's state machine after an apply, before the engine is notified.
     pub fn saw_state(&mut self, node: &Node) {
         let compared = self.seen.get(&node.id).map_or(0, |seen| seen.commands);
         let commands = self.check_applied(node, compared);
         self.seen.entry(node.id).or_default().commands = commands;
     }
 
-    /// State Machine Safety (5.4.3): all nodes apply the committed commands, each of them, in order. Returns how many
-    /// have been compared.
+    /// State Machine Safety (5.4.3): every node applies exactly the committed commands, in order. Skips the first
+    /// `compared` commands, and returns the number checked in total.
     fn check_applied(&self, node: &Node, compared: usize) -> usize {
         let commands = &node.machine.commands;
         let compared = if commands.len() < compared { 0 } else { compared };
-        for (place, (log_id, command)) in commands.iter().enumerate().skip(compared) {
+        for (position, (log_id, command)) in commands.iter().enumerate().skip(compared) {
             let known = self.committed.get(&log_id.index);
-            let number = place + 1;
+            let number = position + 1;
             assert_eq!(
                 known,
                 Some(&(*log_id, number)),
@@ -407,13 +450,13 @@ impl Oracle {
         commands.len()
     }
 
-    /// At most one change of membership is under way (thesis 4.1).
+    /// At most one membership change is uncommitted (thesis 4.1).
     fn check_one_change(&self, node: &Node) {
         let committed = self.committed();
         let open = node.view.entries().iter().rev().take_while(|entry| committed < entry.log_id.index);
         let changes = open.filter(|entry| matches!(entry.payload, Payload::Membership(_)));
         let changes: Vec<LogId> = changes.map(|entry| entry.log_id).collect();
-        assert!(changes.len() <= 1, "node {} has changes {changes:?} under way at once", node.id);
+        assert!(changes.len() <= 1, "node {} has several uncommitted memberships: {changes:?}", node.id);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Virtual time: which timers run out, and what arrives meanwhile.
+//! Advances virtual time, and fires timers.
 
 use std::time::{Duration, Instant};
 
@@ -8,19 +8,19 @@ use super::node::Node;
 use super::{Cluster, Letter, What};
 
 impl Cluster {
-    /// The next timer of a node runs out, and no other node notices that time has passed.
+    /// Advances to a node's next deadline, and fires only that node's timer.
     pub fn time_out(&mut self, id: u64) {
         let deadline = self.node(id).engine().next_deadline().expect("a node always has a deadline");
         self.now = self.now.max(deadline);
         self.step(id, Input::Timeout);
     }
 
-    /// Time passes and all timers run; everything that is sent arrives at once.
+    /// Advances time by `ms`, firing all timers and delivering messages without delay.
     pub fn run(&mut self, ms: u64) {
         self.run_but(ms, |_| false);
     }
 
-    /// As [`run`](Self::run), but loses what fits.
+    /// Like [`run`](Self::run), but drops the messages that satisfy `is_lost`.
     pub fn run_but(&mut self, ms: u64, is_lost: impl Fn(&Letter) -> bool) {
         let end = self.now + Duration::from_millis(ms);
         self.settle_but(&is_lost);
@@ -34,10 +34,10 @@ impl Cluster {
             self.step(id, Input::Timeout);
             self.settle_but(&is_lost);
         }
-        panic!("timers run out without end:\n{}", self.describe());
+        panic!("timers fire endlessly:\n{}", self.describe());
     }
 
-    /// Whose timer runs out next, and when.
+    /// The earliest deadline, and its node.
     fn next_deadline(&self) -> Option<(Instant, u64)> {
         let deadline = |node: &Node| {
             let engine = node.engine.as_ref().and_then(Engine::next_deadline);
@@ -47,19 +47,19 @@ impl Cluster {
         self.nodes.values().filter_map(deadline).min()
     }
 
-    /// The host of a node sends its beats, if they are due.
+    /// Sends the heartbeats of a node's host, if they are due.
     fn tick_host(&mut self, id: u64) {
         let now = self.now;
         let node = self.node_mut(id);
         let Some(host) = node.host.as_mut().filter(|host| host.ticks_at <= now) else { return };
         let (others, inputs) = host.tick(now);
         let beat = host.beat();
-        let letter = |to| Letter { from: id, to, what: What::Message(beat.clone()) };
-        self.letters.extend(others.into_iter().map(letter));
+        let envelope = |to| Letter { from: id, to, what: What::Message(beat.clone()) };
+        self.in_flight.extend(others.into_iter().map(envelope));
         self.step_all(id, inputs);
     }
 
-    /// Time passes and all timers run, but nothing arrives.
+    /// Advances time by `ms` and then fires each node's timer once. Delivers nothing.
     pub fn run_timers(&mut self, ms: u64) {
         self.now += Duration::from_millis(ms);
         let alive: Vec<u64> = self.alive().collect();
@@ -68,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes without any timer being looked at: what a pause of all processes would do.
+    /// Advances time without firing timers, as if all processes were paused.
     pub fn skip(&mut self, ms: u64) {
         self.now += Duration::from_millis(ms);
     }
@@ -81,6 +81,6 @@ impl Cluster {
             }
             self.run(1);
         }
-        assert!(is_true(self), "after {ms} ms there is still not {what}");
+        assert!(is_true(self), "still waiting for {what} after {ms} ms");
     }
 }

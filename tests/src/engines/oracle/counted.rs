@@ -8,7 +8,7 @@ use super::Oracle;
 use crate::engines::node::Node;
 use crate::engines::{Disk, Test};
 
-/// What was on a disk that was lost.
+/// The contents of a lost disk.
 #[derive(Debug)]
 pub(super) struct Lost {
     id: u64,
@@ -17,13 +17,13 @@ pub(super) struct Lost {
 }
 
 impl Oracle {
-    /// The whole store of a node is lost. What it had there has been counted, or may still be.
+    /// Records that a node's store is lost. A leader may have counted its entries, or may still do so.
     pub fn loses_store(&mut self, node: &Node) {
         self.loses_disk(node.id);
         self.lost.push(Lost { id: node.id, disk: node.disk.clone(), snapshot: node.snapshot_index() });
     }
 
-    /// Whether the entry is on the disk of `node` that `membership` names, or was until that disk was lost.
+    /// Whether the entry is durable in the store that `membership` lists for `node`, or was until that store was lost.
     pub(super) fn has_had(&self, membership: &Membership<Test>, node: &Node, id: LogId) -> bool {
         let store = membership.store(node.id).unwrap_or(node.disk.hard_state.store);
         if store == node.disk.hard_state.store {
@@ -34,7 +34,8 @@ impl Oracle {
         lost.any(|lost| id.index <= lost.snapshot || lost.disk.covers(id))
     }
 
-    /// What a leader knows of its peers is on their disks, and never falls as long as it is.
+    /// Checks a leader's match indexes: each is durable on the peer, and none decreases while the peer still has that
+    /// entry.
     pub(super) fn check_matched(
         &self,
         leader: &Node,
@@ -53,16 +54,16 @@ impl Oracle {
             let has_before = leader.view.id_at(before).is_some_and(|id| peer.has_durably(id));
             assert!(
                 before < matched || !has_before,
-                "leader {} takes back what node {} matches: {before} to {matched}",
+                "leader {} lowers the match index of node {} from {before} to {matched}",
                 leader.id,
                 peer.id
             );
-            // In a later term the peer may have had to remove what it had when it said so.
+            // In a later term, the peer may have truncated what it acknowledged.
             let is_of_this_term = peer.disk.hard_state.term <= leader.engine().term();
             if let Some(id) = leader.view.id_at(matched).filter(|_| is_of_this_term) {
                 assert!(
                     self.has_had(leader.engine().membership(), peer, id),
-                    "leader {} counts {id} on node {}, which has it not",
+                    "leader {} counts {id} on node {}, which does not have it",
                     leader.id,
                     peer.id
                 );

@@ -1,4 +1,4 @@
-//! Who could elect whom: no two nodes may be electable by quorums without a common voter.
+//! Checks that no two nodes could be elected by disjoint quorums.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use openconsensus::Membership;
 use crate::engines::Test;
 use crate::engines::node::Node;
 
-/// Two nodes that could both be elected now, each by its own membership, need a voter in common (thesis 4.1).
+/// If two nodes could be elected now, each under its own membership, all their quorums must intersect (thesis 4.1).
 pub(super) fn check_intersection(node: &Node, nodes: &BTreeMap<u64, Node>) {
     let Some(own) = Quorums::of(node, nodes) else { return };
     for other in nodes.values().filter(|other| other.is_alive() && other.id != node.id) {
         let Some(others) = Quorums::of(other, nodes) else { continue };
         assert!(
-            own.all_meet(&others),
+            own.all_intersect(&others),
             "nodes {} by {} and {} by {} could both be elected in one term",
             node.id,
             own.membership,
@@ -23,7 +23,7 @@ pub(super) fn check_intersection(node: &Node, nodes: &BTreeMap<u64, Node>) {
     }
 }
 
-/// Who could elect a node.
+/// The quorums that could elect a node.
 struct Quorums<'a> {
     membership: &'a Membership<Test>,
     /// Voters whose logs would let them vote for it, now or after a crash.
@@ -34,7 +34,7 @@ impl<'a> Quorums<'a> {
     /// `None` when the node cannot be elected.
     fn of(candidate: &'a Node, nodes: &BTreeMap<u64, Node>) -> Option<Self> {
         let membership = candidate.engine.as_ref()?.membership();
-        // Nobody votes for the store of another node, nor on it.
+        // A node on the wrong store can neither win nor grant a vote.
         let has_own_store =
             |node: &Node| membership.store(node.id).is_none_or(|store| store == node.disk.hard_state.store);
         if !has_own_store(candidate) {
@@ -51,8 +51,8 @@ impl<'a> Quorums<'a> {
         membership.is_quorum(|id| willing.contains(&id)).then_some(Self { membership, willing })
     }
 
-    /// Whether no quorum of this and quorum of `other` are without a common voter.
-    fn all_meet(&self, other: &Self) -> bool {
+    /// Whether every quorum of `self` intersects every quorum of `other`.
+    fn all_intersect(&self, other: &Self) -> bool {
         (0..1_u32 << self.willing.len()).all(|set| {
             let votes =
                 |id| self.willing.iter().position(|voter| *voter == id).is_some_and(|at| set >> at & 1 == 1);
