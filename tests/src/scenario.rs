@@ -23,21 +23,21 @@ use std::path::Path;
 
 use crate::panics::catch;
 use script::Script;
-use stage::Stage;
+use stage::Interpreter;
 
-/// The environment variable that makes [`check`] rewrite what is expected.
+/// The environment variable that makes [`check`] rewrite the expected output.
 pub const REWRITE: &str = "REWRITE";
 
-/// A script that cannot be played: its form is wrong, a command makes no sense, or a property of Raft was broken.
+/// Why a script cannot be run: a syntax error, an invalid command, or a violation of Raft's safety properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptError {
-    /// The file, as it was named.
+    /// The file name.
     pub file: String,
     /// The line, counted from 1.
     pub line: usize,
     /// What is wrong.
     pub what: String,
-    /// What would be right.
+    /// How to fix it.
     pub right: String,
 }
 
@@ -55,41 +55,41 @@ impl fmt::Display for ScriptError {
 
 impl std::error::Error for ScriptError {}
 
-/// A script, ready to be played.
+/// A parsed script.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     script: Script,
 }
 
 impl Scenario {
-    /// Reads a script; `file` is its name in messages.
+    /// Parses a script. `file` is its name in error messages.
     ///
     /// # Errors
     ///
-    /// Where its form is wrong: no comment at the beginning, output without a command, no command at all.
+    /// If the script does not start with a comment, has output without a command, or has no command.
     pub fn parse(file: &str, text: &str) -> Result<Self, ScriptError> {
         Ok(Self { script: Script::parse(file, text)? })
     }
 
-    /// Plays the script from the beginning, and returns its text with what came of each command. The same script gives
-    /// the same text.
+    /// Runs the script, and returns its text with the actual output of each command. The result is deterministic.
     ///
     /// # Errors
     ///
-    /// The first command that is unknown, that makes no sense where it stands, or that breaks a property of Raft.
+    /// The first command that is unknown or invalid, or that violates a safety property.
     pub fn play(&self) -> Result<String, ScriptError> {
-        let mut stage = Stage::new();
+        let mut interpreter = Interpreter::new();
         let mut outputs = Vec::new();
         for command in self.script.commands() {
             let fail =
                 |what: &str, right: &str| ScriptError::new(&self.script.file, command.line, what, right);
-            match catch(|| stage.play(&command.text)) {
+            match catch(|| interpreter.play(&command.text)) {
                 Ok(Ok(lines)) => outputs.push(lines),
-                Ok(Err(complaint)) => return Err(fail(&complaint.what, &complaint.right)),
+                Ok(Err(error)) => return Err(fail(&error.what, &error.right)),
                 Err(panic) => {
-                    let so_far: String = stage.lines.iter().map(|line| format!("\n  {line}")).collect();
-                    let right =
-                        format!("either the engine is wrong, or the script forges what no node says{so_far}");
+                    let so_far: String = interpreter.lines.iter().map(|line| format!("\n  {line}")).collect();
+                    let right = format!(
+                        "either the engine has a bug, or the script forges an impossible message{so_far}"
+                    );
                     return Err(fail(&format!("`{}` breaks: {}", command.text, panic.message), &right));
                 }
             }
@@ -103,13 +103,13 @@ impl Scenario {
     }
 }
 
-/// Plays the script in a file and compares what comes with what stands in it. With the environment variable
-/// [`REWRITE`] set to `1` it writes what came into the file instead; comments and commands stay as they are.
+/// Runs the script at `path` and compares its output with the expected output in the file. If the environment variable
+/// [`REWRITE`] is `1`, updates the expected output instead, and keeps comments and commands.
 ///
 /// # Errors
 ///
-/// A text for people: the file cannot be read or written, the script cannot be played, it expects nothing, or where
-/// what came differs from what was expected. A script that cannot be played is never rewritten.
+/// A readable message if the file cannot be read or written, the script fails, it expects no output, or its output
+/// differs. A script that fails is never rewritten.
 pub fn check(path: &Path) -> Result<(), String> {
     let name = path.display().to_string();
     let text = std::fs::read_to_string(path).map_err(|error| format!("{name} cannot be read: {error}"))?;
@@ -121,17 +121,17 @@ pub fn check(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// The text as it should be. An error when it is not, unless it `is_rewriting`.
+/// Returns the script with its actual output. Unless `is_rewriting`, it is an error if that differs from `text`.
 fn compare(name: &str, text: &str, is_rewriting: bool) -> Result<String, String> {
     let scenario = Scenario::parse(name, text).map_err(|error| error.to_string())?;
     let actual = scenario.play().map_err(|error| error.to_string())?;
-    let again = format!("`{REWRITE}=1` in the environment of this test writes what came into the file");
+    let again = format!("run this test with `{REWRITE}=1` to write the actual output into the file");
     if !is_rewriting && !scenario.expects_anything() {
-        return Err(format!("{name}: no output is expected; {again}, to be read before it is kept"));
+        return Err(format!("{name}: no output is expected; {again}, then review it"));
     }
     if !is_rewriting && actual != text {
         let difference = script::difference(text, &actual);
-        return Err(format!("{name} differs, `-` is expected and `+` came:\n{difference}{again}"));
+        return Err(format!("{name} differs (`-` expected, `+` actual):\n{difference}{again}"));
     }
     Ok(actual)
 }
@@ -140,34 +140,37 @@ fn compare(name: &str, text: &str, is_rewriting: bool) -> Result<String, String>
 mod tests {
     use super::*;
 
-    const STORY: &str = "# A story.\nnodes 1..3\n  1,2,3: term 1 commit 1 log 1@1={1,2,3}\ncampaign 1\n";
+    const SCRIPT: &str = "# A story.\nnodes 1..3\n  1,2,3: term 1 commit 1 log 1@1={1,2,3}\ncampaign 1\n";
 
     #[test]
-    fn a_script_that_expects_nothing_fails() {
+    fn script_without_expected_output_fails() {
         let error = compare("story.txt", "# A story.\nnodes 1..3\n", false).unwrap_err();
-        assert!(error.starts_with("story.txt: no output is expected; `REWRITE=1`"), "{error}");
+        assert!(
+            error.starts_with("story.txt: no output is expected; run this test with `REWRITE=1`"),
+            "{error}"
+        );
     }
 
     #[test]
-    fn a_command_without_its_output_fails_and_is_shown() {
-        let error = compare("story.txt", STORY, false).unwrap_err();
+    fn missing_output_is_reported() {
+        let error = compare("story.txt", SCRIPT, false).unwrap_err();
         let shown = "    4   campaign 1\n    5 +   1: becomes candidate, term 2, votes for 1\n";
         assert!(error.contains(shown), "{error}");
     }
 
     #[test]
-    fn output_that_is_wrong_fails_and_is_shown_beside_what_came() {
-        let right = compare("story.txt", STORY, true).unwrap();
+    fn wrong_output_is_reported_as_a_diff() {
+        let right = compare("story.txt", SCRIPT, true).unwrap();
         assert_eq!(compare("story.txt", &right, false), Ok(right.clone()));
-        let wrong = right.replace("votes for 1", "votes for 2");
-        let error = compare("story.txt", &wrong, false).unwrap_err();
+        let invalid = right.replace("votes for 1", "votes for 2");
+        let error = compare("story.txt", &invalid, false).unwrap_err();
         let shown = "    5 -   1: becomes candidate, term 2, votes for 2\n    \
                      6 +   1: becomes candidate, term 2, votes for 1\n";
         assert!(error.contains(shown), "{error}");
     }
 
     #[test]
-    fn a_command_that_changes_nothing_says_so() {
+    fn command_without_effect_prints_nothing_changes() {
         let text = compare("story.txt", "# A story.\nfresh 1\ncampaign 1\nsettle\nlog\n", true).unwrap();
         assert!(
             text.ends_with("campaign 1\n  nothing changes\nsettle\n  0 messages\nlog\n  1: empty\n"),
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_cannot_be_played_is_not_rewritten() {
+    fn invalid_script_is_not_rewritten() {
         let error = compare("story.txt", "# A story.\nnodes 1..3\nsing\n", true).unwrap_err();
         assert!(error.starts_with("story.txt:3: `sing` is not a command"), "{error}");
     }

@@ -1,4 +1,4 @@
-//! What a command has changed: nodes as they were and as they are, and the difference in words.
+//! Describes how a command has changed each node.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use crate::engines::{Cluster, Test};
 
 use super::show;
 
-/// A node as it was last looked at.
+/// A node's state at the last report.
 #[derive(Clone, Debug)]
 pub(super) struct View {
     /// `None` after a crash.
-    living: Option<RaftMetrics<Test>>,
+    running: Option<RaftMetrics<Test>>,
     log: Vec<LogId>,
-    /// Writes in flight, each with its number of the order of starts.
+    /// The pending writes. Their ids are unique only within one start of the node.
     writes: Vec<WriteId>,
     starts: u64,
 }
@@ -24,7 +24,7 @@ impl View {
     pub(super) fn of(cluster: &Cluster, id: u64) -> Self {
         let node = cluster.node(id);
         Self {
-            living: node.is_alive().then(|| node.metrics(cluster.now)),
+            running: node.is_alive().then(|| node.metrics(cluster.now)),
             log: node.view.entries().iter().map(|entry| entry.log_id).collect(),
             writes: node.writes.iter().map(|write| write.id).collect(),
             starts: node.starts,
@@ -32,18 +32,18 @@ impl View {
     }
 }
 
-/// One line for all that has changed on a node, and one for each write that its disk has before it since.
+/// One line with a node's changes, and one for each newly pending write.
 pub(super) fn lines(cluster: &Cluster, id: u64, before: Option<&View>, after: &View) -> Vec<String> {
     let mut lines = Vec::new();
     let node = cluster.node(id);
-    let Some(now) = &after.living else {
-        if before.is_none_or(|before| before.living.is_some()) {
+    let Some(now) = &after.running else {
+        if before.is_none_or(|before| before.running.is_some()) {
             lines.push(format!("{id}: is down"));
         }
         return lines;
     };
     let then = before.filter(|before| before.starts == after.starts);
-    match then.and_then(|before| Some((before, before.living.as_ref()?))) {
+    match then.and_then(|before| Some((before, before.running.as_ref()?))) {
         None => lines.push(state(cluster, id)),
         Some((before, then)) => {
             let parts = parts(then, now, &before.log, &after.log);
@@ -59,7 +59,7 @@ pub(super) fn lines(cluster: &Cluster, id: u64, before: Option<&View>, after: &V
     lines
 }
 
-/// What has changed, in a fixed order.
+/// The changes between two states of a node, in a fixed order.
 fn parts(
     then: &RaftMetrics<Test>,
     now: &RaftMetrics<Test>,
@@ -73,8 +73,8 @@ fn parts(
     if then.term != now.term {
         parts.push(format!("term {}", now.term));
     }
-    let is_told = then.leader != now.leader || now.leader.is_some() && then.term != now.term;
-    if now.role == RoleName::Follower && is_told {
+    let has_new_leader = then.leader != now.leader || now.leader.is_some() && then.term != now.term;
+    if now.role == RoleName::Follower && has_new_leader {
         match now.leader {
             Some(leader) => parts.push(format!("follows {leader}")),
             None if then.role == RoleName::Follower => parts.push("follows nobody".to_string()),
@@ -119,9 +119,9 @@ fn log_changes(
     log_then: &[LogId],
     log_now: &[LogId],
 ) -> Option<String> {
-    let is_purged = |id: &&LogId| now.purged.index < id.index;
+    let is_retained = |id: &&LogId| now.purged.index < id.index;
     let removed: Vec<LogId> =
-        log_then.iter().filter(is_purged).filter(|id| !log_now.contains(id)).copied().collect();
+        log_then.iter().filter(is_retained).filter(|id| !log_now.contains(id)).copied().collect();
     let is_new = |id: &&LogId| then.purged.index < id.index && !log_then.contains(id);
     let added: Vec<LogId> = log_now.iter().filter(is_new).copied().collect();
     let mut words = Vec::new();
@@ -134,10 +134,11 @@ fn log_changes(
     (!words.is_empty()).then(|| format!("log {}", words.join(" ")))
 }
 
-/// Peers that a leader sends to in another way than before; those that a leader begins with are left out.
+/// The changes in the replication state of a leader's peers. A new leader's initial states are omitted.
 fn peer_changes(then: &RaftMetrics<Test>, now: &RaftMetrics<Test>) -> Vec<String> {
-    let leads_on = then.role == RoleName::Leader && now.role == RoleName::Leader && then.term == now.term;
-    if !leads_on {
+    let is_same_leadership =
+        then.role == RoleName::Leader && now.role == RoleName::Leader && then.term == now.term;
+    if !is_same_leadership {
         return Vec::new();
     }
     let mut changes: BTreeMap<u64, String> = BTreeMap::new();
@@ -163,7 +164,7 @@ fn peer_changes(then: &RaftMetrics<Test>, now: &RaftMetrics<Test>) -> Vec<String
     changes.into_values().collect()
 }
 
-/// One line about a node: everything that matters, and nothing that is as one expects.
+/// Describes a node in one line, omitting values that are at their defaults.
 pub(super) fn state(cluster: &Cluster, id: u64) -> String {
     let node = cluster.node(id);
     if !node.is_alive() {
@@ -193,7 +194,7 @@ pub(super) fn state(cluster: &Cluster, id: u64) -> String {
     format!("{id}: {}", parts.join(", "))
 }
 
-/// The membership in force, with the entry that it came with.
+/// Describes the effective membership, its log id, and whether it is committed.
 pub(super) fn membership(at: &MembershipAt<Test>, committed: Index) -> String {
     let state = if at.log_id.index <= committed { "committed" } else { "not committed" };
     format!("{} by {}, {state}", show::membership(&at.membership), show::id(at.log_id))

@@ -9,18 +9,18 @@ use crate::engines::{ELECTION_TIMEOUT_MS, Test};
 
 use super::network::Except;
 use super::show;
-use super::stage::{Sent, Stage};
-use super::words::{Members, Result, Words, log_id, numbers, wrong};
+use super::stage::{Interpreter, Sent};
+use super::words::{Members, Result, Words, invalid, log_id, numbers};
 
-impl Stage {
+impl Interpreter {
     pub(super) fn campaign(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         self.cluster.step(id, Input::ForceCampaign);
         Ok(())
     }
 
     pub(super) fn elect(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         self.cluster.skip(ELECTION_TIMEOUT_MS.max(self.config.election_timeout_ms_max()));
         self.cluster.step(id, Input::ForceCampaign);
         self.settle_but(&Except::default())?;
@@ -32,29 +32,29 @@ impl Stage {
     }
 
     pub(super) fn write(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let commands = words.numbers("a command")?;
         let what = format!("write {}", show::nodes(commands.iter().copied()));
         let request = self.cluster.write_many(id, &commands);
-        self.ask_to_write(request, what);
+        self.track_write(request, what);
         Ok(())
     }
 
     pub(super) fn read(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         if words.take("by") {
             words.expect("lease")?;
             let request = self.cluster.read_by_lease(id);
-            self.ask(request, format!("read by lease at {id}"));
+            self.track(request, format!("read by lease at {id}"));
         } else {
             let request = self.cluster.read(id);
-            self.ask(request, format!("read at {id}"));
+            self.track(request, format!("read at {id}"));
         }
         Ok(())
     }
 
     pub(super) fn change(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let kind = words.next("a kind of change")?;
         let named = words.next("a node")?;
         let members = match kind {
@@ -77,16 +77,16 @@ impl Stage {
                 let voters = members.map(|members| members.voters).unwrap_or_default();
                 MembershipChange::Set { voters, nodes }
             }
-            other => return wrong(format!("`{other}` is not a change of membership"), words.usage()),
+            other => return invalid(format!("`{other}` is not a change of membership"), words.usage()),
         };
         let expected = match words.take("expecting") {
             true => Some(log_id(words.next("an entry")?)?),
             false => None,
         };
         let request = self.cluster.request();
-        self.ask(request, format!("{kind} {named}"));
+        self.track(request, format!("{kind} {named}"));
         self.cluster.step(id, Input::ChangeMembership { request, change, expected });
-        // Where the cluster has an id, the script is about who they are.
+        // If the cluster has an id, the script tests identities and delivers these messages itself.
         if self.cluster.membership(id).cluster().is_none() {
             self.cluster.introduce_newcomers(id);
         }
@@ -94,14 +94,14 @@ impl Stage {
     }
 
     pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let target = match words.take("to") {
             true => Some(words.number("a node")?),
             false => None,
         };
         let request = self.cluster.transfer(id, target);
         let what = target.map_or("transfer".to_string(), |target| format!("transfer to {target}"));
-        self.ask(request, what);
+        self.track(request, what);
         Ok(())
     }
 
@@ -114,36 +114,36 @@ impl Stage {
     }
 
     fn set_paused(&mut self, words: &mut Words<'_>, paused: bool) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let input = match words.next("what is paused")? {
             "elections" => Input::PauseElections { paused },
             "heartbeats" => Input::PauseHeartbeats { paused },
-            other => return wrong(format!("`{other}` cannot be paused"), words.usage()),
+            other => return invalid(format!("`{other}` cannot be paused"), words.usage()),
         };
         self.cluster.step(id, input);
         Ok(())
     }
 
     pub(super) fn forget_leader(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let request = self.cluster.request();
-        self.ask(request, format!("forget-leader {id}"));
+        self.track(request, format!("forget-leader {id}"));
         self.cluster.step(id, Input::ForgetLeader { request });
         Ok(())
     }
 
     pub(super) fn compact(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let request = self.cluster.build_snapshot(id);
-        self.ask(request, format!("compact {id}"));
+        self.track(request, format!("compact {id}"));
         Ok(())
     }
 
     pub(super) fn purge(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let upto = words.number("an index")?;
         let request = self.cluster.purge_log(id, upto);
-        self.ask(request, format!("purge {id} to {upto}"));
+        self.track(request, format!("purge {id} to {upto}"));
         Ok(())
     }
 }

@@ -5,8 +5,8 @@ use openconsensus::engine::{Input, LogWrite};
 
 use crate::engines::Test;
 
-use super::stage::{Sent, Stage};
-use super::words::{Result, Words, wrong};
+use super::stage::{Interpreter, Sent};
+use super::words::{Result, Words, invalid};
 
 /// A part of a node that can be slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Component {
             "machine" => Ok(Self::Machine),
             "building" => Ok(Self::Building),
             "installing" => Ok(Self::Installing),
-            other => wrong(format!("`{other}` is no part of a node"), words.usage()),
+            other => invalid(format!("`{other}` is no part of a node"), words.usage()),
         }
     }
 
@@ -38,7 +38,7 @@ impl Component {
     }
 }
 
-impl Stage {
+impl Interpreter {
     pub(super) fn slow(&mut self, words: &mut Words<'_>) -> Result<()> {
         let id = self.existing(words.number("a node")?)?;
         let component = Component::parse(words)?;
@@ -66,15 +66,15 @@ impl Stage {
         for component in components {
             self.set_slow(id, component, false);
         }
-        // Whatever has waited is done now.
+        // Complete the work that was stalled.
         self.cluster.step_all(id, []);
         Ok(())
     }
 
     pub(super) fn complete(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let Some(oldest) = self.cluster.node(id).writes.front().map(|write| write.id) else {
-            return wrong(
+            return invalid(
                 format!("no write of node {id} is in flight"),
                 "`slow ID disk` keeps writes in flight",
             );
@@ -98,10 +98,10 @@ impl Stage {
     }
 
     pub(super) fn fail(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         match Component::parse(words)? {
             Component::Disk => {
-                // Nobody knows what has become of what was in flight; here it is lost.
+                // The fate of pending writes is unknown after a disk failure. Here they are lost.
                 self.cluster.node_mut(id).writes.clear();
                 self.failed.insert(id);
                 self.print(0, format!("{id}: its disk fails for good"));
@@ -113,7 +113,7 @@ impl Stage {
                 self.cluster.fail_installing(id);
                 Ok(())
             }
-            Component::Installing => wrong(
+            Component::Installing => invalid(
                 format!("node {id} is installing nothing"),
                 format!("`slow {id} installing` keeps a snapshot that arrives from being installed"),
             ),
@@ -122,23 +122,23 @@ impl Stage {
                 self.cluster.fail_building(id);
                 Ok(())
             }
-            Component::Building => wrong(
+            Component::Building => invalid(
                 format!("node {id} is building nothing"),
                 format!("`slow {id} building` keeps a snapshot from being built"),
             ),
-            Component::Machine => wrong("a state machine cannot fail and the node go on", words.usage()),
+            Component::Machine => invalid("a state machine cannot fail and the node go on", words.usage()),
         }
     }
 
     pub(super) fn crash(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let loses_state = words.take("losing");
         if loses_state {
             words.expect("state")?;
         }
         if loses_state && self.cluster.node(id).is_snapshot_damaged {
-            return wrong(
-                format!("the snapshot of node {id} is damaged"),
+            return invalid(
+                format!("the snapshot of node {id} is corrupt"),
                 "a node without state and snapshot does not start",
             );
         }
@@ -156,7 +156,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Somebody has copied the folder of another node to one that is down.
+    /// Gives a stopped node a copy of another node's store.
     pub(super) fn copy(&mut self, words: &mut Words<'_>) -> Result<()> {
         let id = self.stopped(words)?;
         words.expect("from")?;
@@ -170,17 +170,17 @@ impl Stage {
     fn stopped(&self, words: &mut Words<'_>) -> Result<u64> {
         let id = self.existing(words.number("a node")?)?;
         if self.cluster.node(id).is_alive() {
-            return wrong(format!("node {id} runs"), format!("`crash {id}` before"));
+            return invalid(format!("node {id} runs"), format!("`crash {id}` before"));
         }
         Ok(id)
     }
 
-    /// The oldest write in flight gets as far as the part that is named, and no further.
+    /// Persists the oldest pending write up to and including the named part.
     fn write_in_part(&mut self, id: u64, words: &mut Words<'_>) -> Result<()> {
         let part = words.next("a part of the write")?;
         let node = self.cluster.node_mut(id);
         let Some(write) = node.writes.front().cloned() else {
-            return wrong(
+            return invalid(
                 format!("no write of node {id} is in flight"),
                 "`slow ID disk` keeps writes in flight",
             );
@@ -190,7 +190,7 @@ impl Stage {
             "hard-state" => LogWrite { truncate: None, purge: None, append, ..write },
             "truncation" => LogWrite { purge: None, append, ..write },
             "purge" => LogWrite { append, ..write },
-            other => return wrong(format!("`{other}` is no part of a write"), words.usage()),
+            other => return invalid(format!("`{other}` is no part of a write"), words.usage()),
         };
         node.disk.carry_out(&done);
         Ok(())
@@ -199,7 +199,7 @@ impl Stage {
     pub(super) fn damage(&mut self, words: &mut Words<'_>) -> Result<()> {
         let id = self.existing(words.number("a node")?)?;
         let Some(snapshot) = &self.cluster.node(id).snapshot else {
-            return wrong(format!("node {id} has no snapshot"), format!("`compact {id}` before"));
+            return invalid(format!("node {id} has no snapshot"), format!("`compact {id}` before"));
         };
         let last = super::show::id(snapshot.applied.last_applied);
         self.print(0, format!("{id}: its snapshot of {last} is damaged on the disk"));

@@ -1,17 +1,17 @@
-//! The command that sends a message which no node has sent: what an old or a foreign peer might say.
+//! The `forge` command, which injects a message such as an outdated or foreign peer might send.
 
 use openconsensus::{AppendResult, Body, Entries, Entry, LogId, Message, Payload, VoteKind};
 
 use crate::engines::{Letter, Test, What, command_at};
 
-use super::stage::Stage;
-use super::words::{Result, Words, cluster, link, log_id, log_ids, store, wrong};
+use super::stage::Interpreter;
+use super::words::{Result, Words, cluster, invalid, link, log_id, log_ids, store};
 
-impl Stage {
+impl Interpreter {
     pub(super) fn forge(&mut self, words: &mut Words<'_>) -> Result<()> {
         let word = words.next("a link")?;
         let Some((Some(from), Some(to))) = link(word) else {
-            return wrong(format!("`{word}` is not a link"), "from node 1 to node 2 is written `1→2`");
+            return invalid(format!("`{word}` is not a link"), "from node 1 to node 2 is written `1→2`");
         };
         let to = self.existing(to)?;
         let kind = words.next("a kind of message")?;
@@ -56,7 +56,7 @@ fn body(kind: &str, words: &mut Words<'_>) -> Result<Body<Test>> {
         "TimeoutNowDeclined" => Body::TimeoutNowDeclined,
         "Removed" => Body::Removed { campaign: 0, membership: named(words, "by")? },
         other => {
-            return wrong(
+            return invalid(
                 format!("`{other}` cannot be forged"),
                 "PreVoteRequest, VoteRequest, TransferVoteRequest, Append, AppendResponse, Heartbeat, \
                  HeartbeatResponse, Commit, TimeoutNow, TimeoutNowDeclined and Removed can",
@@ -80,7 +80,7 @@ fn append(words: &mut Words<'_>) -> Result<Body<Test>> {
         }
     }
     if !ids.windows(2).all(|pair| pair[0].index + 1 == pair[1].index) {
-        return wrong("the entries are not consecutive", "`entries 4..5@2 6@3`");
+        return invalid("the entries are not consecutive", "`entries 4..5@2 6@3`");
     }
     let entry = |log_id| Entry::new(log_id, Payload::Command(command_at(log_id)));
     let entries: Entries<Test> = ids.into_iter().map(entry).collect::<Vec<_>>().into();

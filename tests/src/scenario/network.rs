@@ -8,10 +8,10 @@ use crate::engines::{Cluster, Letter, What};
 
 use super::selection::Selection;
 use super::show;
-use super::stage::{Sent, Stage};
-use super::words::{Result, Words, link, wrong};
+use super::stage::{Interpreter, Sent};
+use super::words::{Result, Words, invalid, link};
 
-/// Letters that a run of messages does not deliver.
+/// The messages that `settle` and `run` keep in flight or drop.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Except {
     keeping: Option<Selection>,
@@ -26,9 +26,9 @@ impl Except {
         let mut except = Self::default();
         loop {
             if words.take("keeping") {
-                except.keeping = Some(lasting(words, STOPS)?);
+                except.keeping = Some(standing_selection(words, STOPS)?);
             } else if words.take("losing") {
-                except.losing = Some(lasting(words, STOPS)?);
+                except.losing = Some(standing_selection(words, STOPS)?);
             } else if words.take("aloud") {
                 except.is_aloud = true;
             } else {
@@ -38,62 +38,62 @@ impl Except {
     }
 }
 
-/// A selection that can speak of messages to come.
-fn lasting(words: &mut Words<'_>, stops: &[&str]) -> Result<Selection> {
+/// Parses a selection that also applies to future messages.
+fn standing_selection(words: &mut Words<'_>, stops: &[&str]) -> Result<Selection> {
     let selection = Selection::parse(words, stops)?;
-    if selection.is_of_places() {
-        return wrong("numbers say nothing about messages to come", "select by link or by kind");
+    if selection.is_positional() {
+        return invalid("numbers say nothing about messages to come", "select by link or by kind");
     }
     Ok(selection)
 }
 
-impl Stage {
+impl Interpreter {
     pub(super) fn deliver(&mut self, words: &mut Words<'_>) -> Result<()> {
         let together = words.take("together");
         let selection = Selection::parse(words, &[])?;
-        let letters = self.take(&selection);
+        let envelopes = self.take(&selection);
         if together {
-            return self.deliver_together(letters);
+            return self.deliver_together(envelopes);
         }
-        self.nothing_to_do(&letters);
-        for letter in letters {
-            self.deliver_one(letter, Sent::Shown);
+        self.report_if_empty(&envelopes);
+        for envelope in envelopes {
+            self.deliver_one(envelope, Sent::Shown);
         }
         Ok(())
     }
 
-    fn nothing_to_do(&mut self, letters: &[Letter]) {
-        if letters.is_empty() {
+    fn report_if_empty(&mut self, envelopes: &[Letter]) {
+        if envelopes.is_empty() {
             self.print(0, "no such message");
         }
     }
 
-    /// Takes what fits off its way.
+    /// Removes the selected messages from the network.
     fn take(&mut self, selection: &Selection) -> Vec<Letter> {
-        let places = selection.places(self.cluster.letters());
+        let positions = selection.positions(self.cluster.letters());
         let place = Cell::new(0);
-        let letters = self.cluster.intercept(|_| {
+        let envelopes = self.cluster.intercept(|_| {
             let at = place.get();
             place.set(at + 1);
-            places.contains(&at)
+            positions.contains(&at)
         });
-        self.overlook_letters();
-        letters
+        self.mark_messages_printed();
+        envelopes
     }
 
-    /// Delivers a letter, and prints it and what comes of it.
-    fn deliver_one(&mut self, letter: Letter, sent: Sent) {
-        self.overlook_letters();
-        let line = show::letter(&letter);
-        self.print(0, format!("{line}{}", self.fate(&letter)));
-        self.cluster.deliver(letter);
+    /// Delivers a message, and prints it with its effects.
+    fn deliver_one(&mut self, envelope: Letter, sent: Sent) {
+        self.mark_messages_printed();
+        let line = show::envelope(&envelope);
+        self.print(0, format!("{line}{}", self.loss_reason(&envelope)));
+        self.cluster.deliver(envelope);
         self.report(2, sent);
     }
 
-    /// Why a letter will not arrive, if so.
-    fn fate(&self, letter: &Letter) -> &'static str {
-        let is_up = self.cluster.nodes.get(&letter.to).is_some_and(|node| node.is_alive());
-        if self.cuts.contains(&(letter.from, letter.to)) {
+    /// Why a message will be lost, or an empty string.
+    fn loss_reason(&self, envelope: &Letter) -> &'static str {
+        let is_up = self.cluster.nodes.get(&envelope.to).is_some_and(|node| node.is_alive());
+        if self.cuts.contains(&(envelope.from, envelope.to)) {
             " — lost, the link is cut"
         } else if !is_up {
             " — lost, the node is down"
@@ -102,23 +102,23 @@ impl Stage {
         }
     }
 
-    /// All at once, to one node, whose effects are taken behind the last.
-    fn deliver_together(&mut self, letters: Vec<Letter>) -> Result<()> {
-        let Some(to) = letters.first().map(|letter| letter.to) else {
-            return wrong("no message fits", "`messages` lists what is under way");
+    /// Delivers all messages to one node, and takes its effects only after the last.
+    fn deliver_together(&mut self, envelopes: Vec<Letter>) -> Result<()> {
+        let Some(to) = envelopes.first().map(|envelope| envelope.to) else {
+            return invalid("no message matches", "`messages` lists those in flight");
         };
         let mut inputs = Vec::new();
-        for letter in letters {
-            let line = show::letter(&letter);
-            match letter.what {
-                What::Message(message) if letter.to == to && self.cluster.node(to).is_alive() => {
+        for envelope in envelopes {
+            let line = show::envelope(&envelope);
+            match envelope.what {
+                What::Message(message) if envelope.to == to && self.cluster.node(to).is_alive() => {
                     self.print(0, line);
-                    inputs.push(Input::Receive { from: letter.from, message });
+                    inputs.push(Input::Receive { from: envelope.from, message });
                 }
                 What::Message(_) | What::Snapshot { .. } | What::SnapshotAnswer { .. } => {
-                    return wrong(
+                    return invalid(
                         format!("`{line}` cannot be delivered together with the others"),
-                        "`deliver together →2` takes messages to one node that lives, and no snapshots",
+                        "`deliver together →2` takes messages to one running node, and no snapshots",
                     );
                 }
             }
@@ -139,28 +139,28 @@ impl Stage {
         Ok(())
     }
 
-    /// Delivers until nothing is under way but what is to be kept. Returns how much has arrived.
+    /// Delivers until only the kept messages are in flight. Returns how many arrived.
     pub(super) fn settle_but(&mut self, except: &Except) -> Result<usize> {
         const TOO_MANY: usize = 20_000;
-        let is_kept = |letter: &Letter| except.keeping.as_ref().is_some_and(|kept| kept.fits(letter));
+        let is_kept = |envelope: &Letter| except.keeping.as_ref().is_some_and(|kept| kept.matches(envelope));
         let mut count = 0;
-        while let Some(letter) = take_oldest(&mut self.cluster, |letter| !is_kept(letter)) {
-            let is_lost = except.losing.as_ref().is_some_and(|lost| lost.fits(&letter));
+        while let Some(envelope) = take_oldest(&mut self.cluster, |envelope| !is_kept(envelope)) {
+            let is_lost = except.losing.as_ref().is_some_and(|lost| lost.matches(&envelope));
             if is_lost && except.is_aloud {
-                self.print(0, format!("{} — lost", show::letter(&letter)));
+                self.print(0, format!("{} — lost", show::envelope(&envelope)));
             }
             if is_lost {
-                self.cluster.lose(letter);
+                self.cluster.lose(envelope);
             } else {
-                count += usize::from(self.fate(&letter).is_empty());
+                count += usize::from(self.loss_reason(&envelope).is_empty());
                 if except.is_aloud {
-                    self.deliver_one(letter, Sent::Silent);
+                    self.deliver_one(envelope, Sent::Silent);
                 } else {
-                    self.cluster.deliver(letter);
+                    self.cluster.deliver(envelope);
                 }
             }
             if TOO_MANY < count {
-                return wrong("the nodes talk without end", "keep or lose what they repeat");
+                return invalid("the nodes never stop sending", "keep or lose what they repeat");
             }
         }
         Ok(count)
@@ -168,11 +168,11 @@ impl Stage {
 
     pub(super) fn drop(&mut self, words: &mut Words<'_>) -> Result<()> {
         let selection = Selection::parse(words, &[])?;
-        let letters = self.take(&selection);
-        self.nothing_to_do(&letters);
-        for letter in letters {
-            self.print(0, format!("{} — lost", show::letter(&letter)));
-            self.cluster.lose(letter);
+        let envelopes = self.take(&selection);
+        self.report_if_empty(&envelopes);
+        for envelope in envelopes {
+            self.print(0, format!("{} — lost", show::envelope(&envelope)));
+            self.cluster.lose(envelope);
             self.report(2, Sent::Shown);
         }
         Ok(())
@@ -180,43 +180,47 @@ impl Stage {
 
     pub(super) fn duplicate(&mut self, words: &mut Words<'_>) -> Result<()> {
         let selection = Selection::parse(words, &[])?;
-        let places = selection.places(self.cluster.letters());
-        let letters: Vec<Letter> = self.cluster.letters().cloned().collect();
-        let copies: Vec<Letter> =
-            letters.into_iter().enumerate().filter(|(at, _)| places.contains(at)).map(|(_, l)| l).collect();
-        self.nothing_to_do(&copies);
-        copies.into_iter().for_each(|letter| self.cluster.put_back(letter));
+        let positions = selection.positions(self.cluster.letters());
+        let envelopes: Vec<Letter> = self.cluster.letters().cloned().collect();
+        let copies: Vec<Letter> = envelopes
+            .into_iter()
+            .enumerate()
+            .filter(|(at, _)| positions.contains(at))
+            .map(|(_, l)| l)
+            .collect();
+        self.report_if_empty(&copies);
+        copies.into_iter().for_each(|envelope| self.cluster.put_back(envelope));
         Ok(())
     }
 
     pub(super) fn delay(&mut self, words: &mut Words<'_>) -> Result<()> {
         let selection = Selection::parse(words, &[])?;
-        let letters = self.take(&selection);
-        self.nothing_to_do(&letters);
-        letters.into_iter().for_each(|letter| self.cluster.put_back(letter));
+        let envelopes = self.take(&selection);
+        self.report_if_empty(&envelopes);
+        envelopes.into_iter().for_each(|envelope| self.cluster.put_back(envelope));
         Ok(())
     }
 
     pub(super) fn hold(&mut self, words: &mut Words<'_>) -> Result<()> {
         let selection = Selection::parse(words, &[])?;
-        let letters = self.take(&selection);
-        self.nothing_to_do(&letters);
-        for letter in letters {
-            self.print(0, format!("{} — held", show::letter(&letter)));
-            self.held.push(letter);
+        let envelopes = self.take(&selection);
+        self.report_if_empty(&envelopes);
+        for envelope in envelopes {
+            self.print(0, format!("{} — held", show::envelope(&envelope)));
+            self.held.push(envelope);
         }
         Ok(())
     }
 
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> Result<()> {
         let selection = Selection::parse(words, &[])?;
-        let places = selection.places(self.held.iter());
+        let positions = selection.positions(self.held.iter());
         let held = std::mem::take(&mut self.held).into_iter().enumerate();
-        let (released, kept): (Vec<_>, Vec<_>) = held.partition(|(at, _)| places.contains(at));
-        self.held = kept.into_iter().map(|(_, letter)| letter).collect();
-        let released: Vec<Letter> = released.into_iter().map(|(_, letter)| letter).collect();
-        self.nothing_to_do(&released);
-        released.into_iter().for_each(|letter| self.cluster.put_back(letter));
+        let (released, kept): (Vec<_>, Vec<_>) = held.partition(|(at, _)| positions.contains(at));
+        self.held = kept.into_iter().map(|(_, envelope)| envelope).collect();
+        let released: Vec<Letter> = released.into_iter().map(|(_, envelope)| envelope).collect();
+        self.report_if_empty(&released);
+        released.into_iter().for_each(|envelope| self.cluster.put_back(envelope));
         Ok(())
     }
 
@@ -236,7 +240,7 @@ impl Stage {
         let word = words.next("a link")?;
         if let Some(link) = link(word) {
             let (Some(from), Some(to)) = link else {
-                return wrong(format!("`{word}` leaves a node open"), words.usage());
+                return invalid(format!("`{word}` leaves a node open"), words.usage());
             };
             return Ok(vec![(self.existing(from)?, self.existing(to)?)]);
         }
@@ -271,7 +275,7 @@ impl Stage {
         for link in self.links(words)? {
             if !self.cuts.remove(&link) {
                 let right = "only what was cut can be healed";
-                return wrong(format!("{}→{} is not cut", link.0, link.1), right);
+                return invalid(format!("{}→{} is not cut", link.0, link.1), right);
             }
             self.print(0, format!("{}→{} is whole", link.0, link.1));
         }
@@ -283,16 +287,16 @@ impl Stage {
     }
 
     pub(super) fn unreachable(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let peer = self.existing(words.number("a node")?)?;
         self.cluster.step(id, Input::Unreachable { peer });
         Ok(())
     }
 }
 
-/// Takes the oldest letter that fits off its way.
-fn take_oldest(cluster: &mut Cluster, fits: impl Fn(&Letter) -> bool) -> Option<Letter> {
+/// Removes the oldest message that satisfies `matches`.
+fn take_oldest(cluster: &mut Cluster, matches: impl Fn(&Letter) -> bool) -> Option<Letter> {
     let is_found = Cell::new(false);
-    let taken = cluster.intercept(|letter| !is_found.get() && fits(letter) && !is_found.replace(true));
+    let taken = cluster.intercept(|envelope| !is_found.get() && matches(envelope) && !is_found.replace(true));
     taken.into_iter().next()
 }

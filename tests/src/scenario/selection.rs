@@ -1,41 +1,40 @@
-//! Which messages a command means: by number, by link, by kind.
+//! Selects messages by number, link and kind.
 
 use std::collections::BTreeSet;
 
 use crate::engines::Letter;
 
 use super::show;
-use super::words::{Result, Words, link, numbers, wrong};
+use super::words::{Result, Words, invalid, link, numbers};
 
-/// What is under way and meant. Numbers, links and kinds must all fit where they are given; of each several may be
-/// given, of which one must fit. A selection of nothing fits everything.
+/// A filter on messages. A message must match one item of each category that is given. An empty selection matches all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Selection {
-    /// Places among those under way, from 1 on.
+    /// Positions among the messages in flight, from 1.
     numbers: BTreeSet<usize>,
     links: Vec<(Option<u64>, Option<u64>)>,
     kinds: Vec<&'static str>,
-    /// Only the oldest that fits.
+    /// Whether only the oldest match is selected.
     is_first: bool,
 }
 
 impl Selection {
-    /// Reads the words that select, up to the first that does not.
+    /// Parses a selection, up to the first word in `stops`.
     pub(super) fn parse(words: &mut Words<'_>, stops: &[&str]) -> Result<Self> {
         let mut selection = Self::default();
         while let Some(word) = words.peek().filter(|word| !stops.contains(word)) {
             words.next("a selection")?;
             if word == "first" {
                 selection.is_first = true;
-            } else if let Some(places) = word.strip_prefix('#') {
-                let places = numbers(places, "the number of a message")?;
-                selection.numbers.extend(places.into_iter().map(|place| place as usize));
+            } else if let Some(positions) = word.strip_prefix('#') {
+                let positions = numbers(positions, "the number of a message")?;
+                selection.numbers.extend(positions.into_iter().map(|place| place as usize));
             } else if let Some(link) = link(word) {
                 selection.links.push(link);
             } else if let Some(kind) = show::KINDS.iter().find(|kind| **kind == word) {
                 selection.kinds.push(kind);
             } else {
-                return wrong(
+                return invalid(
                     format!("`{word}` selects no messages"),
                     format!(
                         "select by `first`, number `#2`, link `1→2`, `1→`, `→2`, or kind: {}",
@@ -47,26 +46,26 @@ impl Selection {
         Ok(selection)
     }
 
-    /// Whether it fits a letter wherever it stands.
-    pub(super) fn fits(&self, letter: &Letter) -> bool {
-        let fits_link = |(from, to): &(Option<u64>, Option<u64>)| {
-            from.is_none_or(|from| from == letter.from) && to.is_none_or(|to| to == letter.to)
+    /// Whether a message matches by link and kind, ignoring its position.
+    pub(super) fn matches(&self, envelope: &Letter) -> bool {
+        let matches_link = |(from, to): &(Option<u64>, Option<u64>)| {
+            from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to)
         };
-        (self.links.is_empty() || self.links.iter().any(fits_link))
-            && (self.kinds.is_empty() || self.kinds.contains(&show::kind(letter)))
+        (self.links.is_empty() || self.links.iter().any(matches_link))
+            && (self.kinds.is_empty() || self.kinds.contains(&show::kind(envelope)))
     }
 
-    /// Whether it names single messages, so that it cannot speak of those to come.
-    pub(super) fn is_of_places(&self) -> bool {
+    /// Whether it selects by position, and so cannot apply to future messages.
+    pub(super) fn is_positional(&self) -> bool {
         self.is_first || !self.numbers.is_empty()
     }
 
-    /// The places, from 0 on, of those that fit among `letters`.
-    pub(super) fn places<'a>(&self, letters: impl Iterator<Item = &'a Letter>) -> BTreeSet<usize> {
-        let fitting = letters.enumerate().filter(|(place, letter)| {
-            (self.numbers.is_empty() || self.numbers.contains(&(place + 1))) && self.fits(letter)
+    /// The positions, from 0, of the selected messages.
+    pub(super) fn positions<'a>(&self, envelopes: impl Iterator<Item = &'a Letter>) -> BTreeSet<usize> {
+        let matching = envelopes.enumerate().filter(|(place, envelope)| {
+            (self.numbers.is_empty() || self.numbers.contains(&(place + 1))) && self.matches(envelope)
         });
-        let places = fitting.map(|(place, _)| place);
-        if self.is_first { places.take(1).collect() } else { places.collect() }
+        let positions = matching.map(|(place, _)| place);
+        if self.is_first { positions.take(1).collect() } else { positions.collect() }
     }
 }

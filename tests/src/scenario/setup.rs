@@ -1,4 +1,4 @@
-//! Commands that a script begins with: configuration, memberships, nodes and their logs.
+//! Commands that set up a cluster, and commands that inspect it.
 
 use openconsensus::engine::Input;
 use openconsensus::{ClusterId, Config, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term};
@@ -7,27 +7,27 @@ use crate::engines::{Cluster, Disk, Test, command_at};
 
 use super::changes;
 use super::show;
-use super::stage::{Stage, membership_of};
-use super::words::{Members, Result, Words, cluster, number, store, wrong};
+use super::stage::{Interpreter, membership_of};
+use super::words::{Members, Result, Words, cluster, invalid, number, store};
 
-impl Stage {
+impl Interpreter {
     pub(super) fn config(&mut self, words: &mut Words<'_>) -> Result<()> {
         if !self.cluster.nodes.is_empty() {
-            return wrong("there are nodes already", "`config` stands before the first node");
+            return invalid("there are nodes already", "`config` stands before the first node");
         }
         let settings = words.rest();
         if settings.is_empty() {
-            return wrong("a setting is missing", words.usage());
+            return invalid("a setting is missing", words.usage());
         }
         for setting in settings {
             let Some((key, value)) = setting.split_once('=') else {
-                return wrong(format!("`{setting}` is not a setting"), words.usage());
+                return invalid(format!("`{setting}` is not a setting"), words.usage());
             };
             set(&mut self.config, key, value)?;
             self.print(0, format!("{key} is {value}"));
         }
         if let Err(error) = self.config.clone().validate() {
-            return wrong("the configuration is not valid", error.to_string());
+            return invalid("the configuration is not valid", error.to_string());
         }
         self.cluster = Cluster::empty(self.config.clone());
         self.start = self.cluster.now;
@@ -66,7 +66,7 @@ impl Stage {
     fn place(&mut self, id: u64, log: Vec<Entry<Test>>, state: HardState<Test>) -> Result<()> {
         let lives = self.cluster.nodes.get(&id).is_some_and(|node| node.is_alive());
         if lives || self.placed.contains(&id) {
-            return wrong(format!("node {id} is there already"), format!("`crash {id}` before"));
+            return invalid(format!("node {id} is there already"), format!("`crash {id}` before"));
         }
         self.cluster.place(id, Disk::new(state, log));
         self.placed.insert(id);
@@ -98,7 +98,7 @@ impl Stage {
             state.commit = words.number("an index")?;
         }
         if state.term < last_term {
-            return wrong(
+            return invalid(
                 format!("term {} is lower than that of the last entry", state.term),
                 format!("a node that has an entry of term {last_term} has seen that term"),
             );
@@ -120,7 +120,7 @@ impl Stage {
         let term = number(term, "a term")?;
         let before = last.map_or(LogId::ZERO, |entry| entry.log_id);
         if term < before.term.max(1) {
-            return wrong(
+            return invalid(
                 format!("term {term} follows term {}", before.term),
                 "terms begin at 1 and never fall in a log",
             );
@@ -129,7 +129,10 @@ impl Stage {
         let payload = match members {
             Some(members) => Payload::Membership(membership_of(&members)?),
             None if log_id.index == 1 && self.members.is_empty() => {
-                return wrong("the first entry has no membership", "`members {1,2,3}` stands before `node`");
+                return invalid(
+                    "the first entry has no membership",
+                    "`members {1,2,3}` must come before `node`",
+                );
             }
             None if log_id.index == 1 => Payload::Membership(self.members.clone()),
             None => Payload::Command(command_at(log_id)),
@@ -146,17 +149,17 @@ impl Stage {
     }
 
     pub(super) fn initialize(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let cluster = if words.take("cluster") { cluster(words)? } else { ClusterId::NONE };
         let nodes = words.numbers("a node")?;
         let request = self.cluster.request();
-        self.ask(request, format!("initialize {id} with {}", show::nodes(nodes.iter().copied())));
+        self.track(request, format!("initialize {id} with {}", show::nodes(nodes.iter().copied())));
         let nodes = crate::engines::nodes(nodes);
         self.cluster.step(id, Input::Initialize { cluster, request, nodes });
         Ok(())
     }
 
-    // ---- what a script can look at
+    // ---- inspection
 
     pub(super) fn state(&mut self, words: &mut Words<'_>) -> Result<()> {
         for id in self.named_or_all(words)? {
@@ -227,7 +230,7 @@ impl Stage {
     }
 
     pub(super) fn progress(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let metrics = self.cluster.metrics(id);
         if metrics.peers.is_empty() {
             self.print(0, format!("{id}: {} without peers", metrics.role));
@@ -244,7 +247,7 @@ impl Stage {
     }
 
     pub(super) fn lease(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         let line = match self.cluster.metrics(id).lease_ms {
             Some(ms) => format!("{id} may read by its lease for {ms} ms"),
             None => format!("{id} has no lease"),
@@ -254,16 +257,16 @@ impl Stage {
     }
 
     pub(super) fn messages(&mut self, _words: &mut Words<'_>) -> Result<()> {
-        let letters: Vec<String> = self.cluster.letters().map(show::letter).collect();
-        if letters.is_empty() && self.held.is_empty() {
+        let envelopes: Vec<String> = self.cluster.letters().map(show::envelope).collect();
+        if envelopes.is_empty() && self.held.is_empty() {
             self.print(0, "no messages");
         }
-        for (number, letter) in (1..).zip(letters) {
-            self.print(0, format!("#{number} {letter}"));
+        for (number, envelope) in (1..).zip(envelopes) {
+            self.print(0, format!("#{number} {envelope}"));
         }
-        let held: Vec<String> = self.held.iter().map(show::letter).collect();
-        for (number, letter) in (1..).zip(held) {
-            self.print(0, format!("held #{number} {letter}"));
+        let held: Vec<String> = self.held.iter().map(show::envelope).collect();
+        for (number, envelope) in (1..).zip(held) {
+            self.print(0, format!("held #{number} {envelope}"));
         }
         Ok(())
     }
@@ -303,14 +306,14 @@ fn set(config: &mut Config, key: &str, value: &str) -> Result<()> {
         "lease_clock_drift_ppm_max" => config.lease_clock_drift_ppm_max = number_or_none(value)?,
         "election_timeout_ms" => {
             let Some((min, max)) = value.split_once("..") else {
-                return wrong(format!("`{value}` is no range"), "`election_timeout_ms=150..300`");
+                return invalid(format!("`{value}` is no range"), "`election_timeout_ms=150..300`");
             };
             config.election_timeout_ms = number(min, "a number")?;
             config.tuning.election_timeout_ms_max = Some(number(max, "a number")?);
         }
         key => {
-            let Some(place) = place_of(config, key) else {
-                return wrong(
+            let Some(place) = number_setting(config, key) else {
+                return invalid(
                     format!("`{key}` is not a setting of a script"),
                     format!(
                         "settings are pre_vote, check_quorum, snapshot_after_entries, snapshot_after_bytes, \
@@ -346,7 +349,7 @@ const NUMBERS: &[&str] = &[
     "read_timeout_ms",
 ];
 
-fn place_of<'a>(config: &'a mut Config, key: &str) -> Option<&'a mut u64> {
+fn number_setting<'a>(config: &'a mut Config, key: &str) -> Option<&'a mut u64> {
     Some(match key {
         "heartbeat_interval_ms" => config.tuning.heartbeat_interval_ms.get_or_insert(0),
         "write_stall_timeout_ms" => &mut config.tuning.write_stall_timeout_ms,
@@ -378,7 +381,7 @@ fn switch(key: &str, value: &str) -> Result<bool> {
         "on" => Ok(true),
         "off" => Ok(false),
         other => {
-            wrong(format!("`{other}` is neither on nor off"), format!("write `{key}=on` or `{key}=off`"))
+            invalid(format!("`{other}` is neither on nor off"), format!("write `{key}=on` or `{key}=off`"))
         }
     }
 }
@@ -388,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_that_is_named_can_be_set() {
+    fn every_listed_setting_can_be_set() {
         let mut config = Config::default();
         for key in NUMBERS {
             set(&mut config, key, "77").unwrap_or_else(|error| panic!("{key}: {}", error.what));

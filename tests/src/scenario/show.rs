@@ -1,4 +1,4 @@
-//! How everything is written: entries, memberships, messages, nodes, answers.
+//! Formats entries, memberships, messages and replies for script output.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) fn id(id: LogId) -> String {
     format!("{}@{}", id.index, id.term)
 }
 
-/// `1@1 2..4@2`: neighbours of one term are one word.
+/// `1@1 2..4@2`: consecutive entries of one term form a range.
 pub(super) fn ids(ids: impl IntoIterator<Item = LogId>) -> String {
     let mut words: Vec<(LogId, LogId)> = Vec::new();
     for id in ids {
@@ -52,7 +52,7 @@ pub(super) fn membership(membership: &Membership<Test>) -> String {
     format!("{{{text}}}")
 }
 
-/// `1@1={1,2,3} 2@2=blank 3..4@2=7,8`. What a command carries is shown where a script has given it.
+/// `1@1={1,2,3} 2@2=blank 3..4@2=7,8`. A command's value is shown only if the script wrote it.
 pub(super) fn entries<'a>(entries: impl IntoIterator<Item = &'a Entry<Test>>) -> String {
     let mut words: Vec<String> = Vec::new();
     let mut run: Vec<(LogId, Option<u64>)> = Vec::new();
@@ -93,14 +93,14 @@ pub(super) fn entries<'a>(entries: impl IntoIterator<Item = &'a Entry<Test>>) ->
     if words.is_empty() { "empty".to_string() } else { words.join(" ") }
 }
 
-/// What a disk holds behind what is purged.
+/// The ids of the entries on a disk that are not purged.
 pub(super) fn log(disk: &Disk) -> String {
     ids(disk.entries().iter().map(|entry| entry.log_id))
 }
 
 /// `1→2 Append term 2 prev 3@1 entries 4@2 commit 3`.
-pub(super) fn letter(letter: &Letter) -> String {
-    let what = match &letter.what {
+pub(super) fn envelope(envelope: &Letter) -> String {
+    let what = match &envelope.what {
         What::Message(message) => self::message(message),
         What::Snapshot { request, .. } => format!(
             "Snapshot term {} last {} members {}",
@@ -115,7 +115,7 @@ pub(super) fn letter(letter: &Letter) -> String {
             format!("SnapshotResponse term {} {installed}", response.term)
         }
     };
-    format!("{}→{} {what}", letter.from, letter.to)
+    format!("{}→{} {what}", envelope.from, envelope.to)
 }
 
 fn message(message: &Message<Test>) -> String {
@@ -174,7 +174,7 @@ fn message(message: &Message<Test>) -> String {
     format!("{name} term {term}{rest}")
 }
 
-/// The kinds of messages, by which a script chooses them.
+/// The message kinds that a script can select.
 pub(super) const KINDS: &[&str] = &[
     "PreVoteRequest",
     "PreVoteResponse",
@@ -205,9 +205,9 @@ pub(super) const KINDS: &[&str] = &[
     "SnapshotResponse",
 ];
 
-/// Which of [`KINDS`] a letter is.
-pub(super) fn kind(letter: &Letter) -> &'static str {
-    match &letter.what {
+/// The message's kind, one of [`KINDS`].
+pub(super) fn kind(envelope: &Letter) -> &'static str {
+    match &envelope.what {
         What::Message(message) => body_name(&message.body),
         What::Snapshot { .. } => "Snapshot",
         What::SnapshotAnswer { .. } => "SnapshotResponse",
@@ -245,7 +245,7 @@ fn body_name(body: &Body<Test>) -> &'static str {
         Body::Rest(Rest::Over) => "Wake",
         Body::IdentityRequest { .. } => "IdentityRequest",
         Body::IdentityResponse { .. } => "IdentityResponse",
-        // A new kind of message, which this language does not know yet.
+        // A kind that the language does not support yet.
         _ => "Unknown",
     }
 }
@@ -265,7 +265,7 @@ pub(super) fn write(write: &LogWrite<Test>) -> String {
     format!("w{}: {}", write.id.0, parts.join(", "))
 }
 
-/// What a client is told.
+/// Describes a reply to a client.
 pub(super) fn reply(reply: &Reply<Test>) -> String {
     let leader = |leader: &Option<openconsensus::LeaderHint<Test>>| match leader {
         Some(hint) => format!("node {} leads", hint.id),
@@ -300,11 +300,11 @@ pub(super) fn reply(reply: &Reply<Test>) -> String {
         Reply::InstallFinished(response) => format!("{response:?}"),
         other => format!("{other:?}"),
     };
-    entries_as_here(&text)
+    with_script_log_ids(&text)
 }
 
-/// Messages of errors write an entry as `4(t2)`; here it is `4@2`.
-fn entries_as_here(text: &str) -> String {
+/// Rewrites the `4(t2)` of error messages as `4@2`.
+fn with_script_log_ids(text: &str) -> String {
     let mut text = text.to_string();
     while let Some(at) = text.find("(t") {
         let Some(end) = text[at..].find(')') else { return text };
@@ -314,7 +314,7 @@ fn entries_as_here(text: &str) -> String {
     text
 }
 
-/// What there is, for messages about what there is not.
+/// Lists node ids for an error message.
 pub(super) fn set(ids: &BTreeSet<u64>) -> String {
     nodes(ids.iter().copied())
 }
@@ -325,13 +325,13 @@ mod tests {
     use crate::engines::log_of;
 
     #[test]
-    fn neighbours_of_one_term_are_one_word() {
+    fn consecutive_ids_form_a_range() {
         assert_eq!(ids([]), "empty");
         assert_eq!(ids([1, 1, 4, 4, 4].into_iter().zip(1..).map(|(t, i)| LogId::new(t, i))), "1..2@1 3..5@4");
     }
 
     #[test]
-    fn commands_are_shown_where_a_script_gave_them() {
+    fn only_written_commands_show_values() {
         let mut log = log_of(3, &[1, 1, 1, 2]);
         assert_eq!(entries(&log), "1@1={1,2,3} 2..3@1 4@2");
         log[2].payload = Payload::Command(7);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_in_messages_of_errors_are_written_as_everywhere() {
-        assert_eq!(entries_as_here("changed at 3(t2), not at 1(t1)"), "changed at 3@2, not at 1@1");
+    fn log_ids_in_errors_use_script_notation() {
+        assert_eq!(with_script_log_ids("changed at 3(t2), not at 1(t1)"), "changed at 3@2, not at 1@1");
     }
 }

@@ -1,4 +1,4 @@
-//! Where a script is played: the cluster, what is held back, and what has changed since the last line of output.
+//! The interpreter: runs commands on a cluster, and prints what each has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,56 +11,57 @@ use crate::engines::{Cluster, Letter, Outcome, Test};
 use super::changes::{self, View};
 use super::commands::COMMANDS;
 use super::show;
-use super::words::{Members, Result, Words, distance, wrong};
+use super::words::{Members, Result, Words, distance, invalid};
 
 /// A request of a client.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) id: RequestId,
     pub(super) what: String,
-    /// Its outcome is told apart from its answer.
+    /// Whether its outcome is printed too, separately from its reply.
     pub(super) is_write: bool,
 }
 
-/// What was printed already.
+/// The state that has already been printed.
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct Printed {
     nodes: BTreeMap<u64, View>,
-    under_way: Vec<String>,
-    answered: BTreeSet<RequestId>,
+    in_flight: Vec<String>,
+    replied: BTreeSet<RequestId>,
     outcomes: BTreeMap<RequestId, Outcome>,
 }
 
 /// The state of a script between its commands.
-pub(super) struct Stage {
+pub(super) struct Interpreter {
     pub(super) cluster: Cluster,
     pub(super) config: Config,
-    /// When the script began, on the clock of the cluster.
+    /// When the script started, on the cluster's clock.
     pub(super) start: Instant,
     /// The membership that logs begin with.
     pub(super) members: Membership<Test>,
     /// Links that are cut.
     pub(super) cuts: BTreeSet<(u64, u64)>,
-    /// Taken off their way until they are released.
+    /// The messages withheld by `hold`.
     pub(super) held: Vec<Letter>,
-    /// Nodes whose disk has failed for good.
+    /// The nodes whose disk has failed permanently.
     pub(super) failed: BTreeSet<u64>,
     pub(super) requests: Vec<Request>,
-    /// Nodes that start together with the next command that is not about them: only together do they make sense.
+    /// Nodes that are declared but not started. The next non-setup command starts them together, because their logs are
+    /// consistent only as a whole.
     pub(super) placed: BTreeSet<u64>,
-    seen: Seen,
-    /// What the command under way has printed.
+    printed: Printed,
+    /// The output of the current command.
     pub(super) lines: Vec<String>,
 }
 
-/// Whether messages that have been sent are printed when they are sent.
+/// Whether newly sent messages are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sent {
     Shown,
     Silent,
 }
 
-impl Stage {
+impl Interpreter {
     pub(super) fn new() -> Self {
         let config = Config::default();
         let cluster = Cluster::empty(config.clone());
@@ -74,12 +75,12 @@ impl Stage {
             failed: BTreeSet::new(),
             requests: Vec::new(),
             placed: BTreeSet::new(),
-            seen: Seen::default(),
+            printed: Printed::default(),
             lines: Vec::new(),
         }
     }
 
-    /// Carries out one command, and returns what it prints: never nothing.
+    /// Runs one command, and returns its output, which is never empty.
     pub(super) fn play(&mut self, text: &str) -> Result<Vec<String>> {
         let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
         let Some(command) = COMMANDS.iter().find(|command| command.name == name) else {
@@ -104,7 +105,7 @@ impl Stage {
             self.cluster.restart(*id);
         }
         for id in placed {
-            self.seen.nodes.insert(id, View::of(&self.cluster, id));
+            self.printed.nodes.insert(id, View::of(&self.cluster, id));
         }
     }
 
@@ -112,19 +113,19 @@ impl Stage {
         self.lines.push(format!("{:indent$}{}", "", line.as_ref()));
     }
 
-    /// Prints what has changed since it was last asked for.
+    /// Prints what has changed since the last report.
     pub(super) fn report(&mut self, indent: usize, sent: Sent) {
         let ids = self.cluster.nodes.keys().copied().filter(|id| !self.placed.contains(id));
         for id in ids.collect::<Vec<_>>() {
             let view = View::of(&self.cluster, id);
-            for line in changes::lines(&self.cluster, id, self.seen.nodes.get(&id), &view) {
+            for line in changes::lines(&self.cluster, id, self.printed.nodes.get(&id), &view) {
                 self.print(indent, line);
             }
-            self.seen.nodes.insert(id, view);
+            self.printed.nodes.insert(id, view);
         }
-        let under_way: Vec<String> = self.cluster.letters().map(show::letter).collect();
+        let in_flight: Vec<String> = self.cluster.letters().map(show::envelope).collect();
         if sent == Sent::Shown {
-            let (new, gone) = news(&self.seen.under_way, &under_way);
+            let (new, gone) = queue_changes(&self.printed.in_flight, &in_flight);
             for line in gone {
                 self.print(indent, format!("{line} is given up"));
             }
@@ -132,27 +133,27 @@ impl Stage {
                 self.print(indent, line);
             }
         }
-        self.seen.under_way = under_way;
+        self.printed.in_flight = in_flight;
         self.report_requests(indent);
     }
 
-    /// Takes over what is under way without printing it: the caller has said it.
-    pub(super) fn overlook_letters(&mut self) {
-        self.seen.under_way = self.cluster.letters().map(show::letter).collect();
+    /// Marks the messages in flight as printed, because the caller prints the change itself.
+    pub(super) fn mark_messages_printed(&mut self) {
+        self.printed.in_flight = self.cluster.letters().map(show::envelope).collect();
     }
 
     fn report_requests(&mut self, indent: usize) {
         let mut lines = Vec::new();
         for request in &self.requests {
             let Some(reply) = self.cluster.reply(request.id) else { continue };
-            if self.seen.answered.insert(request.id) {
+            if self.printed.replied.insert(request.id) {
                 lines.push(format!("r{} {}", request.id.0, show::reply(reply)));
             }
             if !request.is_write {
                 continue;
             }
             let outcome = self.cluster.outcome(request.id);
-            if self.seen.outcomes.insert(request.id, outcome) != Some(outcome) {
+            if self.printed.outcomes.insert(request.id, outcome) != Some(outcome) {
                 match outcome {
                     Outcome::Applied => lines.push(format!("r{} is committed", request.id.0)),
                     Outcome::Dropped => {
@@ -167,19 +168,19 @@ impl Stage {
         }
     }
 
-    /// Remembers a request, so that its answer is printed.
-    pub(super) fn ask(&mut self, id: RequestId, what: String) {
+    /// Tracks a request, so that its reply is printed.
+    pub(super) fn track(&mut self, id: RequestId, what: String) {
         self.requests.push(Request { id, what, is_write: false });
     }
 
-    /// Remembers a write, so that its answer and its outcome are printed.
-    pub(super) fn ask_to_write(&mut self, id: RequestId, what: String) {
+    /// Tracks a write, so that its reply and its outcome are printed.
+    pub(super) fn track_write(&mut self, id: RequestId, what: String) {
         self.requests.push(Request { id, what, is_write: true });
     }
 
-    // ---- nodes that a command names
+    // ---- node arguments
 
-    /// A node that there is.
+    /// Checks that node `id` exists.
     pub(super) fn existing(&self, id: u64) -> Result<u64> {
         if self.cluster.nodes.contains_key(&id) {
             return Ok(id);
@@ -189,19 +190,19 @@ impl Stage {
             true => "begin with `nodes 1..3`".to_string(),
             false => format!("nodes are {}", show::set(&known)),
         };
-        wrong(format!("there is no node {id}"), right)
+        invalid(format!("there is no node {id}"), right)
     }
 
-    /// A node that lives.
-    pub(super) fn living(&self, words: &mut Words<'_>) -> Result<u64> {
+    /// Parses the id of a running node.
+    pub(super) fn running(&self, words: &mut Words<'_>) -> Result<u64> {
         let id = self.existing(words.number("a node")?)?;
         if self.cluster.node(id).is_alive() {
             return Ok(id);
         }
-        wrong(format!("node {id} is down"), format!("`restart {id}` before"))
+        invalid(format!("node {id} is down"), format!("`restart {id}` before"))
     }
 
-    /// All nodes that are named, or all there are.
+    /// Parses a list of nodes. An empty list means all.
     pub(super) fn named_or_all(&self, words: &mut Words<'_>) -> Result<Vec<u64>> {
         if words.is_empty() {
             return Ok(self.cluster.nodes.keys().copied().collect());
@@ -220,19 +221,19 @@ impl Stage {
     }
 }
 
-/// The membership that a script writes.
+/// Builds the membership that a script has specified.
 pub(super) fn membership_of(members: &Members) -> Result<Membership<Test>> {
     let nodes = crate::engines::nodes(members.all());
     if members.outgoing.is_empty() {
         return Ok(Membership::new(members.voters.clone(), nodes).expect("every voter is a member"));
     }
     if members.voters.symmetric_difference(&members.outgoing).count() < 2 {
-        return wrong(
+        return invalid(
             "a joint membership whose voters differ in less than two nodes",
             "one voter changes in one step: write the membership that it leads to",
         );
     }
-    // Only an engine makes joint memberships, so one is asked: it leads the outgoing voters.
+    // Only an engine can create a joint membership, so elect a leader of the outgoing voters and request the change.
     let before = Membership::new(members.outgoing.clone(), nodes).expect("every voter is a member");
     let mut cluster = Cluster::empty(Config::default());
     for id in members.all() {
@@ -249,8 +250,8 @@ pub(super) fn membership_of(members: &Members) -> Result<Membership<Test>> {
     Ok(cluster.membership(leader))
 }
 
-/// What is new in `now`, and what is gone from `before`. Both keep their order, and what is new stands behind.
-fn news(before: &[String], now: &[String]) -> (Vec<String>, Vec<String>) {
+/// The lines added to and removed from a queue, which keeps its order and grows at the end.
+fn queue_changes(before: &[String], now: &[String]) -> (Vec<String>, Vec<String>) {
     let (mut new, mut gone) = (Vec::new(), Vec::new());
     let mut old = before.iter();
     for line in now {
@@ -276,7 +277,7 @@ fn unknown<T>(name: &str) -> Result<T> {
         Some(command) => format!("did you mean `{}`?", command.name),
         None => format!("commands are {}", names.join(", ")),
     };
-    wrong(format!("`{name}` is not a command"), right)
+    invalid(format!("`{name}` is not a command"), right)
 }
 
 #[cfg(test)]
@@ -284,14 +285,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn news_are_told_from_what_is_gone() {
+    fn queue_changes_separates_added_from_removed() {
         let words = |text: &str| text.split(' ').map(str::to_string).collect::<Vec<_>>();
-        assert_eq!(news(&words("a b c"), &words("a c d")), (words("d"), words("b")));
-        assert_eq!(news(&words("a"), &words("a a")), (words("a"), vec![]));
+        assert_eq!(queue_changes(&words("a b c"), &words("a c d")), (words("d"), words("b")));
+        assert_eq!(queue_changes(&words("a"), &words("a a")), (words("a"), vec![]));
     }
 
     #[test]
-    fn joint_memberships_can_be_written() {
+    fn builds_joint_memberships() {
         let members = Members::parse("{3,4,5 & 1,2,3 +6}").unwrap();
         let membership = membership_of(&members).unwrap();
         assert_eq!(show::membership(&membership), "{3,4,5 & 1,2,3 +6}");

@@ -7,27 +7,24 @@ use openconsensus::engine::Input;
 use crate::engines::ELECTION_TIMEOUT_MS;
 
 use super::network::Except;
-use super::stage::{Sent, Stage};
-use super::words::{Result, Words, wrong};
+use super::stage::{Interpreter, Sent};
+use super::words::{Result, Words, invalid};
 
-/// More timers than this in one command are taken for a mistake.
+/// More timers than this in one command indicate an endless loop.
 const TIMERS_MAX: usize = 20_000;
 
-impl Stage {
-    /// The next timer of one node runs out, whatever the others' clocks say.
+impl Interpreter {
+    /// Advances to a node's next deadline, and fires only that node's timer.
     pub(super) fn timeout(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         if self.cluster.node(id).engine().next_deadline().is_none() {
-            return wrong(
-                format!("node {id} waits for nothing"),
-                "a node whose disk has failed has no timers",
-            );
+            return invalid(format!("node {id} has no timer"), "a node whose disk has failed has no timers");
         }
         self.cluster.time_out(id);
         Ok(())
     }
 
-    /// Time passes and timers run out, but nothing arrives.
+    /// Advances time and fires timers, but delivers nothing.
     pub(super) fn tick(&mut self, words: &mut Words<'_>) -> Result<()> {
         let end = self.end(words)?;
         for _ in 0..TIMERS_MAX {
@@ -38,10 +35,10 @@ impl Stage {
             self.cluster.now = self.cluster.now.max(deadline);
             self.cluster.step(id, Input::Timeout);
         }
-        wrong("timers run out without end", "tick for a shorter time")
+        invalid("timers fire endlessly", "tick for a shorter time")
     }
 
-    /// Time passes, timers run out, and what is sent arrives at once.
+    /// Advances time, fires timers, and delivers messages without delay.
     pub(super) fn run(&mut self, words: &mut Words<'_>) -> Result<()> {
         let is_until_leader = words.take("until");
         let end = if is_until_leader {
@@ -74,31 +71,31 @@ impl Stage {
                 self.report(2, Sent::Silent);
             }
         }
-        wrong("timers run out without end", "run for a shorter time")
+        invalid("timers fire endlessly", "run for a shorter time")
     }
 
-    /// Whose timer runs out next, and when.
+    /// The earliest deadline, and its node.
     fn next_timer(&self) -> Option<(Instant, u64)> {
         let alive = self.cluster.nodes.values().filter(|node| node.is_alive());
         alive.filter_map(|node| Some((node.engine().next_deadline()?, node.id))).min()
     }
 
-    /// `30` from now on, or `to 300` since the beginning.
+    /// Parses an end time: `30` from now, or `to 300` since the start.
     fn end(&self, words: &mut Words<'_>) -> Result<Instant> {
         if !words.take("to") {
             return Ok(self.cluster.now + Duration::from_millis(words.number("a time in ms")?));
         }
         let ms = words.number("a time in ms")?;
         if self.at(ms) < self.cluster.now {
-            return wrong(
-                format!("{ms} ms are over"),
+            return invalid(
+                format!("{ms} ms is in the past"),
                 format!("it is {} ms since the script began", self.elapsed()),
             );
         }
         Ok(self.at(ms))
     }
 
-    /// Time passes and nobody looks at a timer.
+    /// Advances time without firing timers.
     pub(super) fn skip(&mut self, words: &mut Words<'_>) -> Result<()> {
         let ms = words.number("a time in ms")?;
         self.cluster.skip(ms);
@@ -107,7 +104,7 @@ impl Stage {
     }
 
     pub(super) fn clock_jump(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let id = self.living(words)?;
+        let id = self.running(words)?;
         self.cluster.step(id, Input::ClockJumped);
         Ok(())
     }

@@ -1,25 +1,23 @@
-//! The words of one command, and what they may be.
+//! Splits a command into words, and parses its arguments.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use openconsensus::{ClusterId, LogId, StoreId};
 
-/// What is wrong with a command, and what would be right.
+/// What is wrong with a command, and how to fix it.
 #[derive(Clone, Debug)]
-pub(super) struct Complaint {
+pub(super) struct CommandError {
     pub(super) what: String,
     pub(super) right: String,
 }
 
-/// What reading or carrying out a command comes to.
-pub(super) type Result<T> = std::result::Result<T, Complaint>;
+pub(super) type Result<T> = std::result::Result<T, CommandError>;
 
-/// A complaint.
-pub(super) fn wrong<T>(what: impl Into<String>, right: impl Into<String>) -> Result<T> {
-    Err(Complaint { what: what.into(), right: right.into() })
+pub(super) fn invalid<T>(what: impl Into<String>, right: impl Into<String>) -> Result<T> {
+    Err(CommandError { what: what.into(), right: right.into() })
 }
 
-/// The words of a command behind its name, taken from the front.
+/// The remaining arguments of a command.
 #[derive(Clone, Debug)]
 pub(super) struct Words<'a> {
     words: VecDeque<&'a str>,
@@ -27,7 +25,7 @@ pub(super) struct Words<'a> {
 }
 
 impl<'a> Words<'a> {
-    /// Blanks divide words, except within braces.
+    /// Splits at spaces, except within braces.
     pub(super) fn of(text: &'a str, usage: &'static str) -> Self {
         let mut words = VecDeque::new();
         let (mut depth, mut start) = (0, None);
@@ -63,7 +61,7 @@ impl<'a> Words<'a> {
     pub(super) fn next(&mut self, what: &str) -> Result<&'a str> {
         match self.words.pop_front() {
             Some(word) => Ok(word),
-            None => wrong(format!("{what} is missing"), self.usage()),
+            None => invalid(format!("{what} is missing"), self.usage()),
         }
     }
 
@@ -76,20 +74,20 @@ impl<'a> Words<'a> {
         is_next
     }
 
-    /// Takes a word that must stand here.
+    /// Takes the next word, which must be `word`.
     pub(super) fn expect(&mut self, word: &str) -> Result<()> {
         match self.words.pop_front() {
             Some(found) if found == word => Ok(()),
-            Some(found) => wrong(format!("`{found}` stands where `{word}` is expected"), self.usage()),
-            None => wrong(format!("`{word}` is missing"), self.usage()),
+            Some(found) => invalid(format!("expected `{word}`, found `{found}`"), self.usage()),
+            None => invalid(format!("`{word}` is missing"), self.usage()),
         }
     }
 
-    /// Nothing may follow.
+    /// Fails if any word is left.
     pub(super) fn end(&self) -> Result<()> {
         match self.peek() {
             None => Ok(()),
-            Some(word) => wrong(format!("`{word}` is too much"), self.usage()),
+            Some(word) => invalid(format!("`{word}` is too much"), self.usage()),
         }
     }
 
@@ -98,7 +96,6 @@ impl<'a> Words<'a> {
         self.words.drain(..).collect()
     }
 
-    /// A number.
     pub(super) fn number(&mut self, what: &str) -> Result<u64> {
         let word = self.next(what)?;
         number(word, what)
@@ -124,15 +121,14 @@ pub(super) fn cluster(words: &mut Words<'_>) -> Result<ClusterId> {
     words.number("a cluster").map(|number| ClusterId::new(u128::from(number) << 96))
 }
 
-/// A number.
 pub(super) fn number(word: &str, what: &str) -> Result<u64> {
     match word.parse() {
         Ok(number) => Ok(number),
-        Err(_) => wrong(format!("`{word}` is not {what}"), "a number is written `3`"),
+        Err(_) => invalid(format!("`{word}` is not {what}"), "a number is written `3`"),
     }
 }
 
-/// `3`, `1,2,5` or `1..3`, which holds 3 too.
+/// `3`, `1,2,5`, or the inclusive range `1..3`.
 pub(super) fn numbers(word: &str, what: &str) -> Result<Vec<u64>> {
     const TOO_MANY: u64 = 10_000;
     let mut found = Vec::new();
@@ -142,14 +138,14 @@ pub(super) fn numbers(word: &str, what: &str) -> Result<Vec<u64>> {
             Some((first, last)) => {
                 let (first, last) = (number(first, what)?, number(last, what)?);
                 if last < first || TOO_MANY < last - first {
-                    return wrong(format!("`{part}` is no range"), "a range runs upwards: `1..3`");
+                    return invalid(format!("`{part}` is no range"), "a range runs upwards: `1..3`");
                 }
                 found.extend(first..=last);
             }
         }
     }
     if found.is_empty() {
-        return wrong(format!("`{word}` is not {what}"), "write `3`, `1,2,5` or `1..3`");
+        return invalid(format!("`{word}` is not {what}"), "write `3`, `1,2,5` or `1..3`");
     }
     Ok(found)
 }
@@ -159,7 +155,7 @@ pub(super) fn log_id(word: &str) -> Result<LogId> {
     let parts = word.split_once('@').map(|(index, term)| (index.parse(), term.parse()));
     match parts {
         Some((Ok(index), Ok(term))) => Ok(LogId { index, term }),
-        _ => wrong(format!("`{word}` is not the name of an entry"), "index 4 of term 2 is written `4@2`"),
+        _ => invalid(format!("`{word}` is not a log id"), "index 4 of term 2 is written `4@2`"),
     }
 }
 
@@ -194,7 +190,7 @@ impl Members {
                      `{incoming & outgoing +learners}`";
         let inner = word.strip_prefix('{').and_then(|word| word.strip_suffix('}'));
         let Some(inner) = inner.map(|inner| inner.replace(' ', "")) else {
-            return wrong(format!("`{word}` is not a membership"), right);
+            return invalid(format!("`{word}` is not a membership"), right);
         };
         let set = |text: &str| -> Result<BTreeSet<u64>> {
             if text.is_empty() {
@@ -206,10 +202,10 @@ impl Members {
         let (incoming, outgoing) = voters.split_once('&').unwrap_or((voters, ""));
         let members = Self { voters: set(incoming)?, outgoing: set(outgoing)?, learners: set(learners)? };
         if members.voters.is_empty() {
-            return wrong(format!("`{word}` has no voter"), right);
+            return invalid(format!("`{word}` has no voter"), right);
         }
         if let Some(id) = members.learners.iter().find(|id| members.is_voter(**id)) {
-            return wrong(format!("node {id} is voter and learner in `{word}`"), right);
+            return invalid(format!("node {id} is voter and learner in `{word}`"), right);
         }
         Ok(members)
     }
@@ -223,7 +219,7 @@ impl Members {
     }
 }
 
-/// How many letters have to be changed to get from one word to the other.
+/// The Levenshtein distance between two words.
 pub(super) fn distance(one: &str, other: &str) -> usize {
     let other: Vec<char> = other.chars().collect();
     let mut row: Vec<usize> = (0..=other.len()).collect();
@@ -244,13 +240,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_keep_together_what_is_in_braces() {
+    fn braces_group_words() {
         let mut words = Words::of("1  log 1{1,2 +3} 2", "node ID log TERMS");
         assert_eq!(words.rest(), ["1", "log", "1{1,2 +3}", "2"]);
     }
 
     #[test]
-    fn numbers_are_single_listed_or_in_ranges() {
+    fn parses_lists_and_ranges() {
         assert_eq!(numbers("1,3..5", "a node").unwrap(), [1, 3, 4, 5]);
         for word in ["x", "3..1", ",", "1..x", ""] {
             assert!(numbers(word, "a node").is_err(), "{word}");
@@ -258,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn memberships_are_read() {
+    fn parses_memberships() {
         let members = Members::parse("{3,4,5 & 1..3 +6}").unwrap();
         assert_eq!(members.voters, BTreeSet::from([3, 4, 5]));
         assert_eq!(members.outgoing, BTreeSet::from([1, 2, 3]));
@@ -269,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn links_and_entries_are_read() {
+    fn parses_links_and_log_ids() {
         assert_eq!(link("1→2"), Some((Some(1), Some(2))));
         assert_eq!(link("->2"), Some((None, Some(2))));
         assert_eq!(link("Append"), None);
@@ -279,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_distance_of_words_counts_changes() {
+    fn distance_counts_edits() {
         assert_eq!(distance("campain", "campaign"), 1);
         assert_eq!(distance("abc", "xyz"), 3);
     }
