@@ -17,17 +17,17 @@
 //!
 //! let recorder = Recorder::new();
 //! let write = recorder.call(1, KvRequest::put("key", 5));
-//! // … ask the cluster …
+//! // … send the request …
 //! write.returned(KvResponse::Done);
 //! let read = recorder.call(2, KvRequest::get("key"));
 //! read.returned(KvResponse::Value(Some(5)));
 //! check(&KvModel::new(), &recorder.history(), &Limits::default()).assert_linearizable();
 //! ```
 //!
-//! The search is that of Wing and Gong with the memoisation of Lowe: a configuration, which is the set of operations
-//! that have taken effect and the state after them, is entered once. Operations on different [keys](Model::key) are
-//! checked apart, which is sound because linearizability is local. Three further rules keep histories with many
-//! unknown outcomes feasible; `search.rs` says why each is sound.
+//! The search is Wing and Gong's, with Lowe's memoisation: each configuration (a set of linearized operations and the
+//! state after them) is visited once. Operations on different [keys](Model::key) are checked separately, which is sound
+//! because linearizability is local. Three pruning rules keep histories with many unknown outcomes tractable;
+//! `search.rs` justifies each.
 
 mod chart;
 mod check;

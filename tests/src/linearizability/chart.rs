@@ -1,4 +1,4 @@
-//! Draws operations as bars over time, and says how far an order of them gets.
+//! Draws a violation as a timeline, with the longest linearization that was found.
 
 use std::fmt::Write;
 
@@ -6,9 +6,9 @@ use super::history::{History, Operation, Outcome};
 use super::model::Model;
 use super::search::Deepest;
 
-/// A chart has at most about so many columns for time.
+/// The approximate maximum width of the timeline.
 const COLUMNS_MAX: usize = 120;
-/// Of more rows than these the first are left out: nobody reads them, and what goes wrong is at the end.
+/// Only this many rows are drawn, the last ones, because the violation is at the end.
 const ROWS_MAX: usize = 60;
 
 /// The chart of the `shown` operations of a history.
@@ -42,15 +42,15 @@ pub(super) fn draw<M: Model>(
     if shown.iter().any(|index| is_relaxed(*index)) {
         text.push_str("  * Even if this one took effect later, or never.\n");
     }
-    if operations.iter().any(|operation| is_open(operation)) {
+    if operations.iter().any(|operation| is_unknown(operation)) {
         text.push_str("  ? Outcome unknown: at any time after the call, or never.\n");
     }
-    stuck(&mut text, model, history, shown, deepest);
+    describe_dead_end(&mut text, model, history, shown, deepest);
     text
 }
 
-/// Says how far an order gets, and what cannot be next.
-fn stuck<M: Model>(
+/// Describes the longest linearization, and the operation that cannot extend it.
+fn describe_dead_end<M: Model>(
     text: &mut String,
     model: &M,
     history: &History<M::Request, M::Response>,
@@ -65,9 +65,13 @@ fn stuck<M: Model>(
     let skipped = deepest.order.len() - order.len();
     let before = if skipped == 0 { String::new() } else { format!("{skipped} operations; ") };
     let begin = if order.is_empty() { "nothing".to_string() } else { order.join("; ") };
-    let _ = writeln!(text, "  The longest order is: {before}{begin}. Then the state is {:?},", deepest.state);
+    let _ = writeln!(
+        text,
+        "  The longest linearization is: {before}{begin}. Then the state is {:?},",
+        deepest.state
+    );
     if let Some(late) = late {
-        let _ = writeln!(text, "  and nothing makes this possible before its end: {}.", of(*late));
+        let _ = writeln!(text, "  and this operation cannot take effect before it returns: {}.", of(*late));
     }
 }
 
@@ -80,7 +84,7 @@ fn label<M: Model>(model: &M, operation: &Operation<M::Request, M::Response>) ->
     format!("client {}: {what}", operation.client)
 }
 
-fn is_open<O, R>(operation: &Operation<O, R>) -> bool {
+fn is_unknown<O, R>(operation: &Operation<O, R>) -> bool {
     match operation.outcome {
         Outcome::Unknown => true,
         Outcome::Returned(_) | Outcome::Absent => false,
@@ -92,12 +96,12 @@ pub(crate) fn span<O, R>(operation: &Operation<O, R>) -> String {
     let ms = |ns: u64| format!("{}.{:03}", ns / 1_000_000, ns / 1_000 % 1_000);
     let called = ms(operation.called.at_ns);
     match operation.ended {
-        Some(ended) if !is_open(operation) => format!("{called} to {} ms", ms(ended.at_ns)),
+        Some(ended) if !is_unknown(operation) => format!("{called} to {} ms", ms(ended.at_ns)),
         Some(_) | None => format!("from {called} ms"),
     }
 }
 
-/// Where the moments of a chart stand. Not to scale: each moment has the same room, so that no order is lost.
+/// Maps moments to columns. They are evenly spaced, not to scale, so that their order stays visible.
 struct Columns {
     moments: Vec<u64>,
     each: usize,
@@ -108,7 +112,7 @@ impl Columns {
         let mut moments: Vec<u64> = operations
             .iter()
             .flat_map(|operation| {
-                let ended = operation.ended.filter(|_| !is_open(operation));
+                let ended = operation.ended.filter(|_| !is_unknown(operation));
                 [Some(operation.called.order), ended.map(|ended| ended.order)]
             })
             .flatten()
@@ -126,7 +130,7 @@ impl Columns {
         let begin = self.at(operation.called.order);
         let last = self.moments.len() * self.each;
         let (end, tip) = match operation.ended {
-            Some(ended) if !is_open(operation) => (self.at(ended.order), "┤"),
+            Some(ended) if !is_unknown(operation) => (self.at(ended.order), "┤"),
             Some(_) | None => (last, "→"),
         };
         let line = "─".repeat(end.saturating_sub(begin + 1));

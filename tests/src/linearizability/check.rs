@@ -1,4 +1,4 @@
-//! `check`: each part of a history on its own, within limits, and what came of it.
+//! `check`: checks each key of a history within resource limits, and reports the result.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,14 +10,14 @@ use super::model::{Marks, Model};
 use super::search::{Deepest, Found, Item, search};
 use super::shrink::shrink;
 
-/// How much a check may do before it gives up on a key. A key that it gives up on is reported, never passed.
+/// The resource limits of a check. A key that exceeds them is reported as undecided, never as linearizable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// So many steps of the model for one key. Unlike the time, this gives the same result on every machine.
+    /// The maximum number of model steps per key. Unlike the time limit, it is the same on every machine.
     pub steps_max: u64,
-    /// So many configurations to remember for one key: they take memory.
+    /// The maximum number of memoised configurations per key, which bounds memory.
     pub configurations_max: u64,
-    /// So much time for all keys. What is found after a violation to make it small comes on top, at most as long again.
+    /// The maximum time for all keys. Shrinking a violation may take as long again.
     pub time_max: Duration,
 }
 
@@ -27,62 +27,62 @@ impl Default for Limits {
     }
 }
 
-/// What a check has found.
+/// The result of [`check`].
 #[must_use = "a report may hold violations, or keys that could not be decided"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// How many operations were checked.
+    /// The number of operations.
     pub operations: usize,
-    /// How many keys they were about.
+    /// The number of keys.
     pub keys: usize,
-    /// How many steps of the model it took.
+    /// The number of model steps.
     pub steps: u64,
-    /// The keys whose operations no order explains.
+    /// The keys that are not linearizable.
     pub violations: Vec<Violation>,
-    /// The keys that were too much work.
+    /// The keys that exceeded a limit.
     pub undecided: Vec<Undecided>,
 }
 
-/// A key whose operations no order explains.
+/// A key whose history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The key, as text.
     pub key: String,
-    /// How many operations the history has of it.
+    /// The number of operations on the key.
     pub operations: usize,
-    /// Operations that show it on their own, by their place in [`History::operations`]: the rest is not needed. Those of
-    /// them that are in [`relaxed`](Self::relaxed) show it even if nobody knew their outcome.
+    /// A subset of the operations that is not linearizable by itself, as indexes into [`History::operations`].
     pub shown: Vec<usize>,
-    /// Which of [`shown`](Self::shown) need not have taken effect for the violation, though they did.
+    /// The operations of [`shown`](Self::shown) that returned, but whose outcome could be unknown without removing the
+    /// violation.
     pub relaxed: Vec<usize>,
-    /// Whether nothing more can be left out. Otherwise the time for it was over.
+    /// Whether no further operation can be removed. `false` if shrinking ran out of time.
     pub is_minimal: bool,
-    /// The operations as a chart over time, and how far an order of them gets.
+    /// A timeline of these operations, with the longest linearization that was found.
     pub chart: String,
 }
 
-/// A key that was too much work.
+/// A key that exceeded a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Undecided {
     /// The key, as text.
     pub key: String,
-    /// How many operations the history has of it.
+    /// The number of operations on the key.
     pub operations: usize,
     /// Which limit was reached.
     pub limit: &'static str,
 }
 
 impl Report {
-    /// Whether every key was decided and can be explained.
+    /// Whether every key was decided and is linearizable.
     pub fn is_linearizable(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()
     }
 
-    /// Insists that it is so.
+    /// Asserts that the history is linearizable.
     ///
     /// # Panics
     ///
-    /// Otherwise, with the charts of all violations.
+    /// If it is not, or is undecided. The message has the timeline of each violation.
     #[track_caller]
     pub fn assert_linearizable(&self) {
         assert!(self.is_linearizable(), "{self}");
@@ -95,7 +95,7 @@ impl fmt::Display for Report {
             writeln!(f, "{violation}")?;
         }
         for Undecided { key, operations, limit } in &self.undecided {
-            writeln!(f, "key {key}: undecided, {operations} operations are too much work: {limit}")?;
+            writeln!(f, "key {key}: undecided, {operations} operations exceed {limit}")?;
         }
         let verdict = match (self.violations.len(), self.undecided.len()) {
             (0, 0) => "linearizable".to_string(),
@@ -118,10 +118,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Checks whether `history` is linearizable: whether [`model`](Model) gives every response that was seen, if each
-/// operation takes effect at one moment between its call and its end.
+/// Checks whether `history` is linearizable: whether each operation can take effect at one instant between its call and
+/// its return, such that [`model`](Model) gives every observed response.
 ///
-/// The result is certain in both directions. What could not be decided within `limits` is reported as such.
+/// There are no false positives or negatives. A key that cannot be decided within `limits` is reported as undecided.
 pub fn check<M: Model>(model: &M, history: &History<M::Request, M::Response>, limits: &Limits) -> Report {
     let mut parts: BTreeMap<M::Key, Vec<Item<'_, M>>> = BTreeMap::new();
     for (index, operation) in history.operations().iter().enumerate() {
@@ -138,7 +138,7 @@ pub fn check<M: Model>(model: &M, history: &History<M::Request, M::Response>, li
     let deadline = Instant::now() + limits.time_max;
     for (key, items) in &parts {
         let mut work = Work::new(limits, deadline);
-        let found = explain(model, key, items, &mut work);
+        let found = linearize(model, key, items, &mut work);
         report.steps += work.steps;
         match found {
             Found::Order => {}
@@ -155,7 +155,7 @@ pub fn check<M: Model>(model: &M, history: &History<M::Request, M::Response>, li
     report
 }
 
-/// The operation as the search sees it, if it can have taken effect.
+/// Converts an operation for the search. `None` if it certainly had no effect.
 fn item<M: Model>(index: usize, operation: &Operation<M::Request, M::Response>) -> Option<Item<'_, M>> {
     let (response, ended) = match &operation.outcome {
         Outcome::Returned(response) => {
@@ -167,22 +167,22 @@ fn item<M: Model>(index: usize, operation: &Operation<M::Request, M::Response>) 
     Some(Item { request: &operation.request, response, called: operation.called.order, ended, index })
 }
 
-/// Looks for an order of those `items` that matter.
-pub(super) fn explain<M: Model>(
+/// Searches for a linearization of `items`, ignoring unobserved ones.
+pub(super) fn linearize<M: Model>(
     model: &M,
     key: &M::Key,
     items: &[Item<'_, M>],
     work: &mut Work,
 ) -> Found<M::State> {
-    search(model, model.initial(key), &seen(model, items), work)
+    search(model, model.initial(key), &without_unobserved(model, items), work)
 }
 
-/// `items` without those with an unknown outcome of which no other can have seen anything. An order that contains such a
-/// one explains as much without it, by the promise of [`Model::leaves`].
-pub(super) fn seen<'a, M: Model>(model: &M, items: &[Item<'a, M>]) -> Vec<Item<'a, M>> {
+/// Removes the operations with an unknown outcome whose effect no other operation can have observed. By the contract of
+/// [`Model::leaves`], any linearization stays valid without them.
+pub(super) fn without_unobserved<'a, M: Model>(model: &M, items: &[Item<'a, M>]) -> Vec<Item<'a, M>> {
     let mut kept = items.to_vec();
     loop {
-        // Until when somebody looks for each mark, and for any.
+        // The latest return of an operation that observes each mark, and of one that observes any mark.
         let mut until: BTreeMap<M::Mark, u64> = BTreeMap::new();
         let mut until_any = None;
         for item in &kept {
@@ -239,34 +239,41 @@ fn violation<M: Model>(
     }
 }
 
-/// What has been done for one key, and how much is allowed.
+/// The work done for one key, and its limits.
 pub(super) struct Work {
     pub(super) steps: u64,
     pub(super) configurations: u64,
     limits: Limits,
     deadline: Instant,
-    /// The steps after which to look at the clock again.
-    look_again_at: u64,
-    is_late: bool,
+    /// The step count at which to read the clock again.
+    next_clock_check: u64,
+    is_timed_out: bool,
 }
 
 impl Work {
     pub(super) fn new(limits: &Limits, deadline: Instant) -> Self {
-        Self { steps: 0, configurations: 0, limits: *limits, deadline, look_again_at: 0, is_late: false }
+        Self {
+            steps: 0,
+            configurations: 0,
+            limits: *limits,
+            deadline,
+            next_clock_check: 0,
+            is_timed_out: false,
+        }
     }
 
     pub(super) fn is_exhausted(&mut self) -> bool {
-        if self.look_again_at <= self.steps {
-            self.look_again_at = self.steps + 1_000;
-            self.is_late = self.is_late || self.deadline <= Instant::now();
+        if self.next_clock_check <= self.steps {
+            self.next_clock_check = self.steps + 1_000;
+            self.is_timed_out = self.is_timed_out || self.deadline <= Instant::now();
         }
-        self.is_late
+        self.is_timed_out
             || self.limits.steps_max <= self.steps
             || self.limits.configurations_max <= self.configurations
     }
 
     fn limit(&self) -> &'static str {
-        if self.is_late {
+        if self.is_timed_out {
             "time_max"
         } else if self.limits.steps_max <= self.steps {
             "steps_max"

@@ -1,4 +1,4 @@
-//! `History`: what clients asked for and what became of it, in the order in which it happened.
+//! `History`: client operations and their outcomes, in real-time order.
 
 use std::io::{self, BufRead, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,23 +7,22 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// One thing that a client asked for, and what became of it.
+/// One client request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation<O, R> {
-    /// Who asked: only for people.
+    /// The client, for display only.
     pub client: u64,
-    /// When it was asked for: not later than the moment at which the request was sent.
+    /// The time of the call, at or before the moment the request was sent.
     pub called: Moment,
-    /// What was asked for.
+    /// The request.
     pub request: O,
-    /// When the outcome was known: not earlier than the moment at which the response arrived. `None` if nobody was told
-    /// anything.
+    /// The time of the return, at or after the moment the response arrived. `None` if the operation is still pending.
     pub ended: Option<Moment>,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome<R>,
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome<R> {
     /// It took effect, and this was the response.
@@ -37,13 +36,13 @@ pub enum Outcome<R> {
 /// A moment of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
-    /// Its place among all moments of the history. Only this decides what came before what; clocks may be coarse.
+    /// Its position among all moments of the history. Only this defines the order, because clocks may be coarse.
     pub order: u64,
-    /// The time since the beginning in nanoseconds: only for people.
+    /// Nanoseconds since the start, for display only.
     pub at_ns: u64,
 }
 
-/// What clients asked for and what became of it, in the order of the calls.
+/// Client operations and their outcomes, in the order of their calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History<O, R> {
     operations: Vec<Operation<O, R>>,
@@ -51,18 +50,18 @@ pub struct History<O, R> {
     counts: Counts,
 }
 
-/// Names an operation of a [`History`].
+/// Identifies an operation of a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(usize);
 
-/// How many operations of a [`History`] ended how.
+/// The number of operations with each outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Operations with a response.
     pub returned: usize,
     /// Operations that certainly did not take effect.
     pub absent: usize,
-    /// Operations of which nobody knows, including those that are not ended.
+    /// Operations with an unknown outcome, including pending ones.
     pub unknown: usize,
 }
 
@@ -88,7 +87,7 @@ impl<O, R> History<O, R> {
         Self::default()
     }
 
-    /// Records that `client` asks for `request`, before it is sent. Until [`end`](Self::end) its outcome is unknown.
+    /// Records a call, before its request is sent. Its outcome is unknown until [`end`](Self::end).
     pub fn call(&mut self, client: u64, at: Duration, request: O) -> OperationId {
         let called = self.moment(at);
         self.operations.push(Operation { client, called, request, ended: None, outcome: Outcome::Unknown });
@@ -96,11 +95,11 @@ impl<O, R> History<O, R> {
         OperationId(self.operations.len() - 1)
     }
 
-    /// Records what has become of an operation, after the response has arrived.
+    /// Records the outcome of an operation, after its response has arrived.
     ///
     /// # Panics
     ///
-    /// When the operation was ended before, or is not of this history.
+    /// If the operation has already ended, or belongs to another history.
     pub fn end(&mut self, id: OperationId, at: Duration, outcome: Outcome<R>) {
         let ended = self.moment(at);
         let operation = &mut self.operations[id.0];
@@ -116,7 +115,7 @@ impl<O, R> History<O, R> {
         &self.operations
     }
 
-    /// How many operations ended how.
+    /// The number of operations with each outcome.
     pub fn counts(&self) -> Counts {
         self.counts
     }
@@ -129,7 +128,7 @@ impl<O, R> History<O, R> {
 }
 
 impl<O: Serialize, R: Serialize> History<O, R> {
-    /// Writes the history: one operation on a line, as JSON.
+    /// Writes the history as JSON, one operation per line.
     ///
     /// # Errors
     ///
@@ -149,29 +148,32 @@ impl<O: DeserializeOwned, R: DeserializeOwned> History<O, R> {
     ///
     /// # Errors
     ///
-    /// Those of `from`; [`io::ErrorKind::InvalidData`] with the number of the line where it is not a history.
+    /// Those of `from`, and [`io::ErrorKind::InvalidData`] with the number of an invalid line.
     pub fn read(from: impl BufRead) -> io::Result<Self> {
         let mut history = Self::new();
         let mut last_call = None;
         for (line, number) in from.lines().zip(1_u64..) {
-            let wrong =
+            let invalid =
                 |what: String| io::Error::new(io::ErrorKind::InvalidData, format!("line {number}: {what}"));
             let operation: Operation<O, R> =
-                serde_json::from_str(&line?).map_err(|error| wrong(error.to_string()))?;
+                serde_json::from_str(&line?).map_err(|error| invalid(error.to_string()))?;
             let called = operation.called.order;
             if last_call.is_some_and(|last| called <= last) {
-                return Err(wrong(format!("its call, {called}, is not after that of the line before")));
+                return Err(invalid(format!("its call, {called}, is not after that of the line before")));
             }
             last_call = Some(called);
             history.next_order = history.next_order.max(called + 1);
             match (&operation.ended, &operation.outcome) {
                 (Some(ended), _) if ended.order <= called => {
-                    return Err(wrong(format!("it ends at {}, not after its call at {called}", ended.order)));
+                    return Err(invalid(format!(
+                        "it ends at {}, not after its call at {called}",
+                        ended.order
+                    )));
                 }
                 (Some(ended), _) => history.next_order = history.next_order.max(ended.order + 1),
                 (None, Outcome::Unknown) => {}
                 (None, Outcome::Returned(_) | Outcome::Absent) => {
-                    return Err(wrong("it has an outcome and no end".to_string()));
+                    return Err(invalid("it has an outcome and no end".to_string()));
                 }
             }
             *history.counts.of(&operation.outcome) += 1;
@@ -187,8 +189,8 @@ pub struct Recorder<O, R> {
     clock: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
-/// An operation that has been called and is not ended. Dropped before it is ended, it has an unknown outcome.
-#[must_use = "say what has become of it"]
+/// A pending operation. Dropping it records an unknown outcome.
+#[must_use = "record the outcome"]
 #[derive(Debug)]
 pub struct Call<O, R> {
     recorder: Recorder<O, R>,
@@ -215,24 +217,24 @@ impl<O, R> std::fmt::Debug for Recorder<O, R> {
 }
 
 impl<O, R> Recorder<O, R> {
-    /// An empty history with the monotonic clock of this process, which begins now.
+    /// An empty history, timed by the monotonic clock from now on.
     pub fn new() -> Self {
         let begin = Instant::now();
         Self::with_clock(move || begin.elapsed())
     }
 
-    /// An empty history with a clock of one's own, for example that of a simulation. The clock must not record anything.
+    /// An empty history with a custom clock, such as a simulation's. The clock must not call the recorder.
     pub fn with_clock(clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         Self { history: Arc::new(Mutex::new(History::new())), clock: Arc::new(clock) }
     }
 
-    /// Records that `client` asks for `request`. To be called before the request is sent.
+    /// Records a call. Call this before sending the request.
     pub fn call(&self, client: u64, request: O) -> Call<O, R> {
         let id = self.lock().call(client, (self.clock)(), request);
         Call { recorder: self.clone(), id, outcome: Outcome::Unknown }
     }
 
-    /// The history so far. Operations that are not ended have an unknown outcome in it.
+    /// The history so far. Pending operations have an unknown outcome in it.
     pub fn history(&self) -> History<O, R>
     where
         O: Clone,
@@ -241,7 +243,7 @@ impl<O, R> Recorder<O, R> {
         self.lock().clone()
     }
 
-    /// How many operations ended how, so far.
+    /// The number of operations with each outcome so far.
     pub fn counts(&self) -> Counts {
         self.lock().counts()
     }
@@ -252,7 +254,7 @@ impl<O, R> Recorder<O, R> {
 }
 
 impl<O, R> Call<O, R> {
-    /// Changes what was asked for, where that is not known from the beginning.
+    /// Modifies the recorded request, for operations that are not fully known at their call.
     pub(crate) fn amend(&self, change: impl FnOnce(&mut O)) {
         change(&mut self.recorder.lock().operations[self.id.0].request);
     }
@@ -272,7 +274,7 @@ impl<O, R> Call<O, R> {
         self.ended(Outcome::Unknown);
     }
 
-    /// What has become of it.
+    /// Records the outcome.
     pub fn ended(mut self, outcome: Outcome<R>) {
         self.outcome = outcome;
     }

@@ -1,4 +1,4 @@
-//! `KvModel`: keys with values, and on them get, put, delete and compare-and-set. With one key it is a register.
+//! `KvModel`: a key-value store with get, put, delete and compare-and-set. With one key it is a register.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -10,13 +10,13 @@ use super::model::{Marks, Model};
 
 /// A key-value store whose keys are all absent at first.
 ///
-/// A history tells most when every value is written once: then a read says which write it has seen.
+/// Write each value only once, so that a read identifies the write that it saw.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KvModel<V = String> {
     values: PhantomData<V>,
 }
 
-/// What a client asks of a key-value store.
+/// A request to a key-value store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvRequest<V = String> {
     /// The key.
@@ -36,14 +36,14 @@ pub enum KvAction<V = String> {
     Delete,
     /// Set it to `value` (remove it, with `None`) if its value is `expected` (if it is absent, with `None`).
     CompareAndSet {
-        /// What it must be.
+        /// The required current value.
         expected: Option<V>,
-        /// What it becomes.
+        /// The new value.
         value: Option<V>,
     },
 }
 
-/// What a key-value store answers.
+/// A response of a key-value store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvResponse<V = String> {
     /// A get: the value, if the key is there.
@@ -164,7 +164,7 @@ impl<V: Clone + Ord + Hash + Debug> Model for KvModel<V> {
         match (&request.action, response) {
             (_, Some(KvResponse::Value(value) | KvResponse::Previous(value))) => Marks::one(value.clone()),
             (_, Some(KvResponse::Compared { actual, .. })) => Marks::one(actual.clone()),
-            // Whatever was there, only not what was expected.
+            // It observed some value other than the expected one.
             (_, Some(KvResponse::NotSet)) => Marks::Any,
             (KvAction::Get, None | Some(KvResponse::Done)) => Marks::none(),
             (KvAction::Put(_) | KvAction::Delete, None | Some(KvResponse::Done)) => Marks::none(),

@@ -1,4 +1,4 @@
-//! `Model`: what one copy of the state would do, one operation after the other.
+//! `Model`: the sequential specification of a system.
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
@@ -8,8 +8,8 @@ use std::hash::Hash;
 /// All methods are pure: the same arguments give the same result, and they are called in any order, any number of
 /// times.
 pub trait Model {
-    /// Operations on different keys do not affect each other, and are checked apart. `()`-like keys put everything into
-    /// one part.
+    /// Operations on different keys are independent, and are checked separately. A constant key checks the whole
+    /// history at once.
     type Key: Clone + Ord + Display;
     /// The state of one key. Keep it small: the checker holds many.
     type State: Clone + Eq + Hash + Debug;

@@ -1,18 +1,18 @@
-//! The search for an order in which all operations of one part could have taken effect.
+//! The search for a linearization of one key's operations.
 //!
-//! It goes from configuration to configuration: the set of operations that have taken effect, and the state after them.
-//! An operation may be next if none that is still to come has ended before it was called. Depth first, with
-//! backtracking; a configuration that has led nowhere is not entered again (Lowe). What keeps it feasible:
+//! A *configuration* is a set of linearized operations and the state after them. An operation may come next if no
+//! remaining operation returned before it was called. The search is depth-first, and never revisits a configuration
+//! (Lowe). Three rules prune it:
 //!
-//! - *Operations that never change a state are taken at once.* If one may be next and is possible, then in any order
-//!   that goes on from here it can be moved to the front: nothing else notices. So nothing else need be tried. (This
-//!   does not hold for one that happens not to change this state, a delete of what is absent: later it may be needed.)
-//! - *Operations with unknown outcome are tried last and only before one that ended*, because an order need not contain
-//!   them: cut off those at its end, and each that is left stands before one that ended. Of equal ones the first is as
-//!   good as any. One that does not change the state is not needed. Nor is one of which the next operation sees nothing:
-//!   it can be left out, or moved after the next one.
-//! - *Fewer is better.* Of two configurations with the same ended operations and the same state, the one that has used up
-//!   fewer of the unknown ones can do all that the other can. So the other is not entered.
+//! - *Read-only operations are taken greedily.* If one may come next and is valid, any linearization from here stays
+//!   valid with it moved to the front, so no alternative needs to be tried. This does not hold for a write that merely
+//!   leaves this state unchanged, such as deleting an absent key: it may be needed later.
+//! - *Operations with an unknown outcome are tried last, and only before a completed one.* A linearization need not
+//!   contain them, so trailing ones can be dropped, and each remaining one precedes a completed operation. Among equal
+//!   ones, the first is as good as any. One that leaves the state unchanged is unnecessary. So is one that the next
+//!   operation does not observe: it can be dropped, or moved after that operation.
+//! - *Subsumption.* Of two configurations with the same completed operations and state, one that has used a subset of
+//!   the other's unknown operations can do everything the other can. The other is not visited.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -25,11 +25,11 @@ pub(super) struct Item<'a, M: Model> {
     pub(super) request: &'a M::Request,
     /// `None`: the outcome is unknown.
     pub(super) response: Option<&'a M::Response>,
-    /// The order of its call.
+    /// The position of its call.
     pub(super) called: u64,
-    /// The order of its end; `u64::MAX` where the outcome is unknown.
+    /// The position of its return, or `u64::MAX` if the outcome is unknown.
     pub(super) ended: u64,
-    /// Its place in the history.
+    /// Its index in the history.
     pub(super) index: usize,
 }
 
@@ -41,46 +41,48 @@ impl<M: Model> Clone for Item<'_, M> {
 
 impl<M: Model> Copy for Item<'_, M> {}
 
-/// What a search has found.
+/// The result of a search.
 pub(super) enum Found<S> {
-    /// An order that explains everything.
+    /// A linearization exists.
     Order,
-    /// There is none.
+    /// No linearization exists.
     Nothing(Deepest<S>),
-    /// It did not come to an end within the limits.
+    /// The search exceeded a limit.
     Exhausted,
 }
 
-/// How far the search came.
+/// The longest linearization that a failed search reached.
 pub(super) struct Deepest<S> {
-    /// The operations that took effect, in that order, by their place in the history.
+    /// The linearized operations in order, as indexes into the history.
     pub(super) order: Vec<usize>,
     /// The state after them.
     pub(super) state: S,
-    /// The end of the operation that should have taken effect by then and could not.
+    /// The return position of the operation that could not be linearized in time.
     pub(super) ended: u64,
 }
 
-/// Looks for an order of `items`, which are sorted by their calls.
+/// Searches for a linearization of `items`, which must be sorted by call.
 pub(super) fn search<M: Model>(
     model: &M,
     initial: M::State,
     items: &[Item<'_, M>],
     work: &mut Work,
 ) -> Found<M::State> {
-    let (certain, open): (Vec<_>, Vec<_>) = items.iter().copied().partition(|item| item.response.is_some());
-    let twins = open
+    let (completed, unknown): (Vec<_>, Vec<_>) =
+        items.iter().copied().partition(|item| item.response.is_some());
+    let twins = unknown
         .iter()
         .enumerate()
-        .map(|(at, item)| open[..at].iter().rposition(|earlier| earlier.request == item.request))
+        .map(|(at, item)| unknown[..at].iter().rposition(|earlier| earlier.request == item.request))
         .collect();
     let sees = |items: &[Item<'_, M>]| {
         items.iter().map(|item| model.sees(item.request, item.response)).collect::<Vec<_>>()
     };
-    let (certain_sees, open_sees) = (sees(&certain), sees(&open));
-    let open_leaves: Vec<_> = open.iter().map(|item| model.leaves(item.request, item.response)).collect();
+    let (completed_sees, unknown_sees) = (sees(&completed), sees(&unknown));
+    let unknown_leaves: Vec<_> =
+        unknown.iter().map(|item| model.leaves(item.request, item.response)).collect();
     let mut leaving: BTreeMap<Option<M::Mark>, Vec<usize>> = BTreeMap::new();
-    for (at, leaves) in open_leaves.iter().enumerate() {
+    for (at, leaves) in unknown_leaves.iter().enumerate() {
         match leaves {
             Marks::Any => leaving.entry(None).or_default().push(at),
             Marks::These(marks) => {
@@ -90,22 +92,22 @@ pub(super) fn search<M: Model>(
             }
         }
     }
-    let is_read = certain.iter().map(|item| model.leaves(item.request, item.response).is_none()).collect();
-    let done = vec![false; certain.len()];
-    let entered = HashMap::new();
+    let is_read = completed.iter().map(|item| model.leaves(item.request, item.response).is_none()).collect();
+    let done = vec![false; completed.len()];
+    let visited = HashMap::new();
     let mut search = Search {
         model,
-        certain,
-        certain_sees,
+        completed,
+        completed_sees,
         is_read,
-        open,
-        open_sees,
-        open_leaves,
+        unknown,
+        unknown_sees,
+        unknown_leaves,
         leaving,
         twins,
         done,
         first: 0,
-        entered,
+        visited,
         work,
     };
     search.run(initial)
@@ -113,44 +115,44 @@ pub(super) fn search<M: Model>(
 
 struct Search<'a, M: Model> {
     model: &'a M,
-    /// The operations that must take effect, in the order of their calls.
-    certain: Vec<Item<'a, M>>,
-    /// What marks each of them sees.
-    certain_sees: Vec<Marks<M::Mark>>,
-    /// Which of them never change a state.
+    /// The completed operations, which must take effect, sorted by call.
+    completed: Vec<Item<'a, M>>,
+    /// The marks that each completed operation observes.
+    completed_sees: Vec<Marks<M::Mark>>,
+    /// Whether each completed operation is read-only.
     is_read: Vec<bool>,
-    /// The operations that may take effect, in the order of their calls.
-    open: Vec<Item<'a, M>>,
-    /// What marks each of them sees.
-    open_sees: Vec<Marks<M::Mark>>,
-    /// What marks each of them leaves.
-    open_leaves: Vec<Marks<M::Mark>>,
-    /// Which of them leave a mark, or with `None` any.
+    /// The operations with an unknown outcome, which may take effect, sorted by call.
+    unknown: Vec<Item<'a, M>>,
+    /// The marks that each unknown operation observes.
+    unknown_sees: Vec<Marks<M::Mark>>,
+    /// The marks that each unknown operation leaves.
+    unknown_leaves: Vec<Marks<M::Mark>>,
+    /// The unknown operations that leave each mark. Those under `None` may leave any.
     leaving: BTreeMap<Option<M::Mark>, Vec<usize>>,
-    /// For each of `open`, the last equal one before it.
+    /// For each unknown operation, the last earlier one with an equal request.
     twins: Vec<Option<usize>>,
-    /// Which of `certain` have taken effect.
+    /// Whether each completed operation is linearized.
     done: Vec<bool>,
-    /// The first of `certain` that has not.
+    /// The first completed operation that is not linearized.
     first: usize,
-    /// The configurations that were entered, and with the least sets of used-up operations.
-    entered: HashMap<Configuration<M::State>, Vec<Set>>,
+    /// The visited configurations, each with the minimal sets of unknown operations that were used to reach it.
+    visited: HashMap<Configuration<M::State>, Vec<Set>>,
     work: &'a mut Work,
 }
 
-/// A set of small numbers. No zero at the end, so that equal sets are equal.
+/// A bit set without trailing zero words, so that equal sets compare equal.
 type Set = Vec<u64>;
 
 #[derive(PartialEq, Eq, Hash)]
 struct Configuration<S> {
-    /// All of the certain operations before this one have taken effect, this one has not.
+    /// The first completed operation that is not linearized.
     first: usize,
-    /// Which of those after it have.
+    /// The linearized operations after `first`, relative to it.
     window: Set,
     state: S,
 }
 
-/// A certain operation that may be next, after some open ones.
+/// A step of the search: the unknown operations `through`, and then the completed operation `next`.
 struct Move<S> {
     through: Vec<usize>,
     next: usize,
@@ -158,17 +160,17 @@ struct Move<S> {
     used: Set,
 }
 
-/// A configuration on the way, and what can be tried from it.
+/// A configuration on the search stack, with its untried moves.
 struct Frame<S> {
     state: S,
     used: Set,
-    /// How it was reached: nothing for the first one.
+    /// With `by`, the move that led here. Empty for the root.
     through: Vec<usize>,
     by: Option<usize>,
     first_before: usize,
     moves: std::vec::IntoIter<Move<S>>,
-    /// Whether moves through open operations are still to be tried.
-    is_open_untried: bool,
+    /// Whether moves through unknown operations remain to be tried.
+    is_unknown_untried: bool,
 }
 
 impl<M: Model> Search<'_, M> {
@@ -177,33 +179,33 @@ impl<M: Model> Search<'_, M> {
         let root = Move { through: Vec::new(), next: usize::MAX, state: initial, used: Set::new() };
         let mut frames = vec![self.frame(root, None, 0)];
         loop {
-            if self.first == self.certain.len() {
+            if self.first == self.completed.len() {
                 return Found::Order;
             }
             if self.work.is_exhausted() {
                 return Found::Exhausted;
             }
             let Some(frame) = frames.last_mut() else {
-                return Found::Nothing(deepest.expect("the first configuration has been looked at"));
+                return Found::Nothing(deepest.expect("the root has been visited"));
             };
             if let Some(next) = frame.moves.next() {
                 let (at, first_before) = (next.next, self.first);
                 self.take(at);
-                if self.enter(&next.state, &next.used) {
+                if self.visit(&next.state, &next.used) {
                     frames.push(self.frame(next, Some(at), first_before));
                 } else {
                     self.undo(at, first_before);
                 }
-            } else if frame.is_open_untried {
-                frame.is_open_untried = false;
+            } else if frame.is_unknown_untried {
+                frame.is_unknown_untried = false;
                 let (state, used) = (frame.state.clone(), frame.used.clone());
-                frame.moves = self.moves_through_open(&state, &used).into_iter();
+                frame.moves = self.moves_through_unknown(&state, &used).into_iter();
             } else {
                 let ended = self.horizon().1;
                 if deepest.as_ref().is_none_or(|deepest| deepest.ended < ended) {
                     deepest = Some(Deepest { order: self.order(&frames), state: state_of(&frames), ended });
                 }
-                let frame = frames.pop().expect("it was looked at just now");
+                let frame = frames.pop().expect("the stack is not empty");
                 if let Some(at) = frame.by {
                     self.undo(at, frame.first_before);
                 }
@@ -220,7 +222,7 @@ impl<M: Model> Search<'_, M> {
             by: at,
             first_before,
             moves: moves.into_iter(),
-            is_open_untried: !is_enough && !self.open.is_empty(),
+            is_unknown_untried: !is_enough && !self.unknown.is_empty(),
         }
     }
 
@@ -236,38 +238,38 @@ impl<M: Model> Search<'_, M> {
         self.first = first_before;
     }
 
-    /// Remembers the configuration with this state. `false` if one that can do as much was entered before.
-    fn enter(&mut self, state: &M::State, used: &Set) -> bool {
+    /// Marks the current configuration as visited. Returns `false` if a visited one subsumes it.
+    fn visit(&mut self, state: &M::State, used: &Set) -> bool {
         let window = self.window();
-        let entered = self
-            .entered
+        let visited = self
+            .visited
             .entry(Configuration { first: self.first, window, state: state.clone() })
             .or_default();
-        if entered.iter().any(|before| is_subset(before, used)) {
+        if visited.iter().any(|before| is_subset(before, used)) {
             return false;
         }
-        entered.retain(|before| !is_subset(used, before));
-        entered.push(used.clone());
+        visited.retain(|before| !is_subset(used, before));
+        visited.push(used.clone());
         self.work.configurations += 1;
         true
     }
 
-    /// Up to where in `certain` something may be next, and the first end among what is still to come. They are sorted by
-    /// their calls, so an operation further on cannot have ended before one of these was called.
+    /// The end of the range of `completed` that may come next, and the earliest return among the remaining operations.
+    /// They are sorted by call, so no later operation can have returned before one in the range was called.
     fn horizon(&self) -> (usize, u64) {
         let mut least_end = u64::MAX;
         let mut at = self.first;
-        while at < self.certain.len() && self.certain[at].called <= least_end {
+        while at < self.completed.len() && self.completed[at].called <= least_end {
             if !self.done[at] {
-                least_end = least_end.min(self.certain[at].ended);
+                least_end = least_end.min(self.completed[at].ended);
             }
             at += 1;
         }
         (at, least_end)
     }
 
-    /// Which of the certain operations after the first missing one have taken effect: all of them stand before the
-    /// horizon, because each could be next when it was taken.
+    /// The linearized operations after `first`. All lie before the horizon, because each was a candidate when it was
+    /// taken.
     fn window(&self) -> Set {
         let mut window = Set::new();
         for at in self.first..self.horizon().0 {
@@ -278,19 +280,19 @@ impl<M: Model> Search<'_, M> {
         window
     }
 
-    /// The certain operations that may be next, those first that end first.
+    /// The completed operations that may come next, earliest return first.
     fn candidates(&self) -> (Vec<usize>, u64) {
         let (end, least_end) = self.horizon();
         let mut candidates: Vec<usize> = (self.first..end).filter(|at| !self.done[*at]).collect();
-        candidates.sort_by_key(|at| self.certain[*at].ended);
+        candidates.sort_by_key(|at| self.completed[*at].ended);
         (candidates, least_end)
     }
 
-    /// What can be next without the help of open operations, and whether nothing else need be tried.
+    /// The moves without unknown operations, and whether they make all other moves unnecessary.
     fn moves(&mut self, state: &M::State, used: &Set) -> (Vec<Move<M::State>>, bool) {
         let mut moves = Vec::new();
         for next in self.candidates().0 {
-            let Some(after) = self.step(state, self.certain[next]) else {
+            let Some(after) = self.step(state, self.completed[next]) else {
                 continue;
             };
             let is_read = self.is_read[next];
@@ -303,36 +305,37 @@ impl<M: Model> Search<'_, M> {
         (moves, false)
     }
 
-    /// What can be next after some open operations, the fewest first.
-    fn moves_through_open(&mut self, state: &M::State, used: &Set) -> Vec<Move<M::State>> {
+    /// The moves that first take unknown operations, shortest first.
+    fn moves_through_unknown(&mut self, state: &M::State, used: &Set) -> Vec<Move<M::State>> {
         let (candidates, least_end) = self.candidates();
-        let mut helpful = self.helpful(&candidates);
-        helpful.retain(|open| self.open[*open].called <= least_end && !contains(used, *open));
+        let mut relevant = self.relevant(&candidates);
+        relevant.retain(|unknown| self.unknown[*unknown].called <= least_end && !contains(used, *unknown));
         let mut reached = vec![(state.clone(), used.clone(), Vec::new())];
         let mut moves = Vec::new();
         let mut at = 0;
         while at < reached.len() && !self.work.is_exhausted() {
             let (before, used, through) = reached[at].clone();
-            for open in helpful.iter().copied() {
-                let is_twin_left = self.twins[open].is_some_and(|twin| !contains(&used, twin));
-                let sees_last = |last: &usize| is_seen(&self.open_leaves[*last], &self.open_sees[open]);
-                if is_twin_left || contains(&used, open) || !through.last().is_none_or(sees_last) {
+            for unknown in relevant.iter().copied() {
+                let is_twin_left = self.twins[unknown].is_some_and(|twin| !contains(&used, twin));
+                let sees_last =
+                    |last: &usize| is_seen(&self.unknown_leaves[*last], &self.unknown_sees[unknown]);
+                if is_twin_left || contains(&used, unknown) || !through.last().is_none_or(sees_last) {
                     continue;
                 }
-                let Some(after) = self.step(&before, self.open[open]) else {
+                let Some(after) = self.step(&before, self.unknown[unknown]) else {
                     continue;
                 };
                 let mut used = used.clone();
-                insert(&mut used, open);
-                // This also leaves out those that do not change the state.
+                insert(&mut used, unknown);
+                // This also skips operations that leave the state unchanged.
                 if reached.iter().any(|(state, before, _)| *state == after && is_subset(before, &used)) {
                     continue;
                 }
                 let mut through = through.clone();
-                through.push(open);
+                through.push(unknown);
                 for next in candidates.iter().copied() {
-                    if is_seen(&self.open_leaves[open], &self.certain_sees[next])
-                        && let Some(state) = self.step(&after, self.certain[next])
+                    if is_seen(&self.unknown_leaves[unknown], &self.completed_sees[next])
+                        && let Some(state) = self.step(&after, self.completed[next])
                     {
                         moves.push(Move { through: through.clone(), next, state, used: used.clone() });
                     }
@@ -344,22 +347,22 @@ impl<M: Model> Search<'_, M> {
         moves
     }
 
-    /// The open operations of which one of the `candidates` sees something, or another open one that does.
-    fn helpful(&self, candidates: &[usize]) -> BTreeSet<usize> {
-        let mut helpful = BTreeSet::new();
-        let mut to_explain: Vec<_> = candidates.iter().map(|at| &self.certain_sees[*at]).collect();
+    /// The unknown operations that a candidate observes, directly or through other unknown operations.
+    fn relevant(&self, candidates: &[usize]) -> BTreeSet<usize> {
+        let mut relevant = BTreeSet::new();
+        let mut to_explain: Vec<_> = candidates.iter().map(|at| &self.completed_sees[*at]).collect();
         while let Some(sees) = to_explain.pop() {
             let Marks::These(marks) = sees else {
-                return (0..self.open.len()).collect();
+                return (0..self.unknown.len()).collect();
             };
             let named = marks.iter().map(|mark| Some(mark.clone())).chain([None]);
-            for open in named.filter_map(|mark| self.leaving.get(&mark)).flatten() {
-                if helpful.insert(*open) {
-                    to_explain.push(&self.open_sees[*open]);
+            for unknown in named.filter_map(|mark| self.leaving.get(&mark)).flatten() {
+                if relevant.insert(*unknown) {
+                    to_explain.push(&self.unknown_sees[*unknown]);
                 }
             }
         }
-        helpful
+        relevant
     }
 
     fn step(&mut self, state: &M::State, item: Item<'_, M>) -> Option<M::State> {
@@ -368,9 +371,9 @@ impl<M: Model> Search<'_, M> {
     }
 
     fn order(&self, frames: &[Frame<M::State>]) -> Vec<usize> {
-        let open = |at: &usize| self.open[*at].index;
+        let unknown = |at: &usize| self.unknown[*at].index;
         let indexes = frames.iter().flat_map(|frame| {
-            frame.through.iter().map(open).chain(frame.by.map(|at| self.certain[at].index))
+            frame.through.iter().map(unknown).chain(frame.by.map(|at| self.completed[at].index))
         });
         indexes.collect()
     }
@@ -384,7 +387,7 @@ fn is_seen<M: Ord>(leaves: &Marks<M>, sees: &Marks<M>) -> bool {
 }
 
 fn state_of<S: Clone>(frames: &[Frame<S>]) -> S {
-    frames.last().expect("there is one").state.clone()
+    frames.last().expect("the stack is not empty").state.clone()
 }
 
 fn contains(set: &Set, member: usize) -> bool {

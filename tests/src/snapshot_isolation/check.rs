@@ -1,4 +1,4 @@
-//! `check`: what the lists show by themselves, then what the dependencies between transactions show.
+//! `check`: finds invalid lists, and then cycles in the dependency graph.
 
 use std::fmt;
 
@@ -8,22 +8,22 @@ use super::record::Transaction;
 use super::words;
 use crate::linearizability::History;
 
-/// What a check has found.
+/// The result of [`check`].
 #[must_use = "a report may hold violations"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// How many transactions have happened, as far as anybody can tell. The others do not matter.
+    /// The number of transactions known to be committed: acknowledged, or observed by another. The others are ignored.
     pub transactions: usize,
-    /// What no snapshots explain, in words: the first thing that is wrong with each list, and a shortest cycle.
+    /// The anomalies as text: the first invalid list of each key, and a shortest forbidden cycle.
     pub violations: Vec<String>,
 }
 
 impl Report {
-    /// Insists that snapshots explain everything.
+    /// Asserts that the history satisfies snapshot isolation.
     ///
     /// # Panics
     ///
-    /// Otherwise, with all violations.
+    /// If it does not, with all violations.
     #[track_caller]
     pub fn assert_snapshot_isolation(&self) {
         assert!(self.violations.is_empty(), "{self}");
@@ -41,15 +41,15 @@ impl fmt::Display for Report {
     }
 }
 
-/// Checks whether snapshots explain what the transactions of `history` have read.
+/// Checks whether `history` satisfies strong snapshot isolation.
 ///
 /// # Panics
 ///
-/// When an element was appended to one key by two transactions: then nobody can tell whose it is.
+/// If two transactions appended the same element to a key, because a read could then not identify its writer.
 pub fn check(history: &History<Transaction, ()>) -> Report {
     let lists = Lists::new(history.operations());
     let cycle = Graph::new(&lists).shortest_cycle();
     let mut violations: Vec<String> = lists.violations.values().cloned().collect();
     violations.extend(cycle.map(|cycle| words::cycle(&lists, &cycle)));
-    Report { transactions: lists.happened.len(), violations }
+    Report { transactions: lists.committed.len(), violations }
 }

@@ -1,85 +1,88 @@
-//! `Lists`: which transactions have happened, in which order they have appended, and which lists no appends make.
+//! `Lists`: infers from the reads which transactions committed and in which order they appended, and finds invalid
+//! lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::Transaction;
-use super::words::{read, who};
+use super::words::{read, transaction_name};
 use crate::linearizability::{Operation, Outcome};
 
-/// What all reads say together. Transactions are named by their place in the history.
+/// What the reads reveal. Transactions are identified by their index in the history.
 pub(super) struct Lists<'a> {
     pub(super) operations: &'a [Operation<Transaction, ()>],
-    /// The transactions that have happened: first those known to be committed, then those of which somebody has seen it.
-    pub(super) happened: Vec<usize>,
-    /// The first thing that is wrong with the lists of a key. What comes after it would most often repeat it.
+    /// The committed transactions: first the acknowledged ones, then those whose appends were observed.
+    pub(super) committed: Vec<usize>,
+    /// The first invalid list of each key. Later ones usually repeat the same anomaly.
     pub(super) violations: BTreeMap<&'a str, String>,
-    has_happened: Vec<bool>,
-    /// Who appends which element to which key, committed or not.
+    is_committed: Vec<bool>,
+    /// The transaction that appended each element to each key, committed or not.
     writers: BTreeMap<(&'a str, u64), usize>,
-    /// The longest list that was read of each key, and who was the first to read it.
+    /// The longest list that was read of each key, with its first reader.
     longest: BTreeMap<&'a str, (usize, &'a [u64])>,
 }
 
-/// Who has appended to a key.
+/// The transactions that appended to a key.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
     /// In the order of the list.
     pub(super) in_order: Vec<usize>,
-    /// Behind all of those, nobody knows in which order.
+    /// The writers of unread elements, which follow `in_order` in an unknown order.
     pub(super) last: Vec<usize>,
 }
 
 impl<'a> Lists<'a> {
     /// # Panics
     ///
-    /// When two transactions append the same element to a key.
+    /// If two transactions append the same element to a key.
     pub(super) fn new(operations: &'a [Operation<Transaction, ()>]) -> Self {
         let mut writers = BTreeMap::new();
         for (at, operation) in operations.iter().enumerate() {
             for (key, element) in &operation.request.appends {
                 if let Some(other) = writers.insert((key.as_str(), *element), at) {
-                    panic!("{element} was appended to {key} by transactions {other} and {at}: whose is it?");
+                    panic!(
+                        "{element} was appended to {key} by transactions {other} and {at}, but must be unique"
+                    );
                 }
             }
         }
-        let has_happened: Vec<bool> =
+        let is_committed: Vec<bool> =
             operations.iter().map(|operation| operation.outcome == Outcome::Returned(())).collect();
-        let happened = (0..operations.len()).filter(|at| has_happened[*at]).collect();
+        let committed = (0..operations.len()).filter(|at| is_committed[*at]).collect();
         let (violations, longest) = (BTreeMap::new(), BTreeMap::new());
-        let mut lists = Self { operations, happened, violations, has_happened, writers, longest };
-        // Each list may show that more have happened. Then their reads count too.
+        let mut lists = Self { operations, committed, violations, is_committed, writers, longest };
+        // A list may prove that another transaction committed, whose reads then count too.
         let mut next = 0;
-        while let Some(reader) = lists.happened.get(next).copied() {
+        while let Some(reader) = lists.committed.get(next).copied() {
             for (key, list) in &operations[reader].request.reads {
-                lists.take_in(reader, key, list);
+                lists.add_read(reader, key, list);
             }
             next += 1;
         }
         lists
     }
 
-    fn take_in(&mut self, reader: usize, key: &'a str, list: &'a [u64]) {
+    fn add_read(&mut self, reader: usize, key: &'a str, list: &'a [u64]) {
         let (other, longest) = self.longest.get(key).copied().unwrap_or((reader, &[]));
-        // Nearly always: long lists are read often.
+        // The fast path: most reads are a prefix of the longest list.
         let same = if longest.starts_with(list) {
             list.len()
         } else {
             list.iter().zip(longest).take_while(|(one, other)| one == other).count()
         };
-        // Each by its name and in a sentence.
-        let mut wrong = Vec::new();
+        // Each anomaly as its name and a description.
+        let mut anomalies = Vec::new();
         for at in same..list.len() {
-            wrong.extend(self.take_in_element(key, list, at));
+            anomalies.extend(self.add_element(key, list, at));
         }
         let own = self.operations[reader].request.appends.get(key);
         if let Some(own) = own.filter(|own| list.contains(own)) {
-            wrong.push(("early element", format!("it appended {own} itself, and only afterwards")));
+            anomalies.push(("early element", format!("it appended {own} itself, and only afterwards")));
         }
         if same < list.len() && same < longest.len() {
             let other = read(self.operations, other, key, longest);
-            wrong.push(("contradicting lists", format!("{other}; neither continues the other")));
+            anomalies.push(("contradicting lists", format!("{other}; neither continues the other")));
         }
-        if let Some((name, what)) = wrong.first() {
+        if let Some((name, what)) = anomalies.first() {
             let reader = read(self.operations, reader, key, list);
             self.violations.entry(key).or_insert_with(|| format!("{name}: {reader}; {what}."));
         }
@@ -88,34 +91,34 @@ impl<'a> Lists<'a> {
         }
     }
 
-    /// Looks at an element that was not there in the lists before, and says what is wrong with it.
-    fn take_in_element(&mut self, key: &'a str, list: &[u64], at: usize) -> Option<(&'static str, String)> {
+    /// Processes an element that no earlier list had at this position, and returns its anomaly, if any.
+    fn add_element(&mut self, key: &'a str, list: &[u64], at: usize) -> Option<(&'static str, String)> {
         let element = list[at];
         let Some(writer) = self.writers.get(&(key, element)).copied() else {
-            return Some(("unknown element", format!("nobody has appended {element}")));
+            return Some(("unknown element", format!("no transaction appended {element}")));
         };
         match self.operations[writer].outcome {
             Outcome::Returned(()) => {}
-            Outcome::Unknown if self.has_happened[writer] => {}
+            Outcome::Unknown if self.is_committed[writer] => {}
             Outcome::Unknown => {
-                self.has_happened[writer] = true;
-                self.happened.push(writer);
+                self.is_committed[writer] = true;
+                self.committed.push(writer);
             }
             Outcome::Absent => {
-                let writer = who(self.operations, writer);
+                let writer = transaction_name(self.operations, writer);
                 return Some(("aborted read", format!("{writer} appended {element} and was not committed")));
             }
         }
-        list[..at].contains(&element).then(|| ("repeated element", format!("{element} stands there twice")))
+        list[..at].contains(&element).then(|| ("repeated element", format!("{element} appears twice")))
     }
 
-    /// Whether anybody has read what `writer` appended to `key`.
+    /// Whether any transaction has read what `writer` appended to `key`.
     pub(super) fn is_read(&self, key: &str, writer: usize) -> bool {
         let element = &self.operations[writer].request.appends[key];
         self.longest.get(key).is_some_and(|(_, list)| list.contains(element))
     }
 
-    /// Who has appended to each key whose lists make sense.
+    /// The writers of each key that has no invalid list.
     pub(super) fn writers(&self) -> BTreeMap<&'a str, Writers> {
         let mut writers: BTreeMap<&str, Writers> = BTreeMap::new();
         let mut are_read = BTreeSet::new();
@@ -126,7 +129,7 @@ impl<'a> Lists<'a> {
                 writers.insert(key, Writers { in_order, last: Vec::new() });
             }
         }
-        for at in &self.happened {
+        for at in &self.committed {
             for (key, element) in &self.operations[*at].request.appends {
                 if !self.violations.contains_key(key.as_str())
                     && !are_read.contains(&(key.as_str(), *element))
@@ -136,8 +139,8 @@ impl<'a> Lists<'a> {
             }
         }
         for (key, writers) in &mut writers {
-            // Who has read the longest list and appended to it stands right behind it: had anybody come between, then
-            // that one would have written to the key since the snapshot. Of two such, either order is a lost update.
+            // A writer that read the longest list must come directly after it: any append in between would conflict
+            // with its snapshot. If there are two such writers, either order is a lost update.
             let has_read_all = |at: &usize| {
                 let mut reads = self.operations[*at].request.reads.iter();
                 reads.any(|(read, list)| read == key && list.len() == writers.in_order.len())

@@ -1,4 +1,4 @@
-//! `Transactions`: records what many clients read and append, and what becomes of it.
+//! `Transactions`: records the reads, appends and outcomes of transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,48 +22,48 @@ pub struct Transactions {
     recorder: Recorder<Transaction, ()>,
 }
 
-/// A transaction that has begun and is not ended. Dropped before it is ended, it has an unknown outcome.
-#[must_use = "say what has become of it"]
+/// A pending transaction. Dropping it records an unknown outcome.
+#[must_use = "record the outcome"]
 #[derive(Debug)]
 pub struct Begun {
     call: Call<Transaction, ()>,
 }
 
 impl Transactions {
-    /// An empty history with the monotonic clock of this process, which begins now.
+    /// An empty history, timed by the monotonic clock from now on.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty history with a clock of one's own, for example that of a simulation. The clock must not record anything.
+    /// An empty history with a custom clock, such as a simulation's. The clock must not call the recorder.
     pub fn with_clock(clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         Self { recorder: Recorder::with_clock(clock) }
     }
 
-    /// Records that a transaction of `client` begins. To be called before the store is asked for anything.
+    /// Records the start of a transaction. Call this before its first request to the store.
     pub fn begin(&self, client: u64) -> Begun {
         Begun { call: self.recorder.call(client, Transaction::default()) }
     }
 
-    /// The history so far. Transactions that are not ended have an unknown outcome in it.
+    /// The history so far. Pending transactions have an unknown outcome in it.
     pub fn history(&self) -> History<Transaction, ()> {
         self.recorder.history()
     }
 }
 
 impl Begun {
-    /// It has read this list, as it was before the transaction's own append to it.
+    /// Records a read. `list` must not include the transaction's own append.
     pub fn read(&self, key: impl Into<String>, list: impl Into<Vec<u64>>) {
         let read = (key.into(), list.into());
         self.call.amend(|transaction| transaction.reads.push(read));
     }
 
-    /// It appends `element`, which no other transaction ever appends to this key, not even a second attempt at this one. To
-    /// be called before the store is asked to commit: others may see the element before this client has an answer.
+    /// Records an append. `element` must be unique for this key, even across retries of this transaction. Call this
+    /// before committing, because others may see the element before this client gets a response.
     ///
     /// # Panics
     ///
-    /// When the transaction appends to this key a second time.
+    /// If the transaction appends to this key a second time.
     pub fn append(&self, key: impl Into<String>, element: u64) {
         let key = key.into();
         self.call.amend(|transaction| {
@@ -75,17 +75,17 @@ impl Begun {
         });
     }
 
-    /// It was committed. To be called after the store has said so.
+    /// Records that the store has acknowledged the commit.
     pub fn committed(self) {
         self.call.returned(());
     }
 
-    /// It certainly was not committed and never will be. What it has read is not checked.
+    /// Records that the transaction certainly did not commit, and never will. Its reads are not checked.
     pub fn absent(self) {
         self.call.absent();
     }
 
-    /// It may have been committed, may still be, or never.
+    /// Records that the outcome is unknown.
     pub fn unknown(self) {
         self.call.unknown();
     }

@@ -1,4 +1,4 @@
-//! Known histories, right ones and wrong ones of each kind. `random.rs` has those of a small store.
+//! Fixed histories: valid ones, and one for each anomaly. `random.rs` tests generated ones.
 
 mod random;
 
@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::{Report, Transaction, Transactions, check};
 use crate::linearizability::{History, Outcome};
 
-/// A transaction: begun and ended at these times, which are all different. Its steps are words like `x=` and `x=1,2` for a
-/// list that it has read, and `x+3` for an append.
+/// A transaction: its start and end times, which must all differ, its steps and its outcome. `x=` and `x=1,2` are
+/// reads, and `x+3` is an append.
 type Line = (u64, u64, &'static str, Outcome<()>);
 
 fn committed(began: u64, ended: u64, steps: &'static str) -> Line {
@@ -39,7 +39,7 @@ fn transaction(steps: &str) -> Transaction {
     transaction
 }
 
-/// The history of these transactions. Each is of a client of its own, numbered from 1.
+/// The history of these transactions. Each has its own client, numbered from 1.
 fn history(lines: &[Line]) -> History<Transaction, ()> {
     let moments = lines.iter().zip(1..).flat_map(|(line, client)| [(line.0, client), (line.1, client)]);
     let mut moments: Vec<(u64, u64)> = moments.collect();
@@ -58,13 +58,13 @@ fn history(lines: &[Line]) -> History<Transaction, ()> {
 }
 
 #[track_caller]
-fn assert_right(lines: &[Line]) {
+fn assert_valid(lines: &[Line]) {
     check(&history(lines)).assert_snapshot_isolation();
 }
 
-/// Insists that there is one violation, in which all of this stands.
+/// Asserts that there is exactly one violation, which contains all `texts`.
 #[track_caller]
-fn assert_wrong(lines: &[Line], texts: &[&str]) {
+fn assert_anomaly(lines: &[Line], texts: &[&str]) {
     let report = check(&history(lines));
     assert_eq!(report.violations.len(), 1, "{report}");
     for text in texts {
@@ -73,8 +73,8 @@ fn assert_wrong(lines: &[Line], texts: &[&str]) {
 }
 
 #[test]
-fn transactions_one_after_the_other_are_right() {
-    assert_right(&[
+fn serial_history_is_valid() {
+    assert_valid(&[
         committed(1, 2, "x= x+1"),
         committed(3, 4, "x=1 y= x+2 y+1"),
         committed(5, 6, "x=1,2 y=1"),
@@ -85,46 +85,46 @@ fn transactions_one_after_the_other_are_right() {
 
 #[test]
 fn write_skew_is_allowed() {
-    assert_right(&[committed(1, 4, "x= y= x+1"), committed(2, 5, "x= y= y+1"), committed(6, 7, "x=1 y=1")]);
+    assert_valid(&[committed(1, 4, "x= y= x+1"), committed(2, 5, "x= y= y+1"), committed(6, 7, "x=1 y=1")]);
 }
 
 #[test]
-fn a_snapshot_may_be_as_old_as_the_beginning_of_its_transaction() {
-    assert_right(&[committed(1, 9, "x= y="), committed(2, 3, "x+1"), committed(4, 5, "x=1 y+1")]);
+fn snapshot_may_date_from_transaction_start() {
+    assert_valid(&[committed(1, 9, "x= y="), committed(2, 3, "x+1"), committed(4, 5, "x=1 y+1")]);
 }
 
 #[test]
-fn an_unknown_outcome_may_have_happened_late_or_never() {
+fn unknown_outcome_may_commit_late_or_never() {
     let writer = unknown(1, 2, "x+1 y+1");
-    assert_right(&[writer.clone(), committed(3, 4, "x= y="), committed(5, 6, "x=1 y=1")]);
-    assert_right(&[writer, committed(3, 4, "x= x+2"), committed(5, 6, "x=2 y=")]);
+    assert_valid(&[writer.clone(), committed(3, 4, "x= y="), committed(5, 6, "x=1 y=1")]);
+    assert_valid(&[writer, committed(3, 4, "x= x+2"), committed(5, 6, "x=2 y=")]);
 }
 
 #[test]
-fn a_lost_update_is_found_and_told_in_full() {
+fn reports_lost_update_in_full() {
     let report =
         check(&history(&[committed(1, 4, "x= x+1"), committed(2, 5, "x= x+2"), committed(6, 7, "x=1,2")]));
-    let told = "\
+    let expected = "\
 lost update: no snapshots explain this:
-  client 1 (transaction 0) appended 1 to x, and client 2 (transaction 1) appended 2 behind it.
+  client 1 (transaction 0) appended 1 to x, and client 2 (transaction 1) appended 2 after it.
   client 2 (transaction 1) read x = [] without 1, which client 1 (transaction 0) appended.
   In full:
   client 1 (transaction 0), 1.000 to 4.000 ms: read x = [], appended 1 to x
   client 2 (transaction 1), 2.000 to 5.000 ms: read x = [], appended 2 to x
 
 NOT SNAPSHOT ISOLATION: 3 transactions";
-    assert_eq!(report.to_string(), told);
+    assert_eq!(report.to_string(), expected);
 }
 
 #[test]
-fn a_lost_update_is_found_even_if_nobody_reads_afterwards() {
+fn detects_lost_update_without_later_read() {
     let first = committed(1, 2, "x+1");
-    assert_wrong(&[first, committed(3, 6, "x=1 x+2"), committed(4, 7, "x=1 x+3")], &["lost update"]);
+    assert_anomaly(&[first, committed(3, 6, "x=1 x+2"), committed(4, 7, "x=1 x+3")], &["lost update"]);
 }
 
 #[test]
-fn a_read_of_a_transaction_that_was_not_committed_is_found() {
-    assert_wrong(
+fn detects_aborted_read() {
+    assert_anomaly(
         &[absent(1, 4, "x+1"), committed(2, 5, "x=1")],
         &[
             "aborted read: client 2 (transaction 1) read x = [1]; client 1 (transaction 0) appended 1 and was not",
@@ -133,28 +133,28 @@ fn a_read_of_a_transaction_that_was_not_committed_is_found() {
 }
 
 #[test]
-fn a_fractured_read_is_found() {
+fn detects_fractured_read() {
     let texts = [
         "fractured read",
         "client 1 (transaction 0) appended 1 to x, which client 2 (transaction 1) has read.",
         "client 2 (transaction 1) read y = [] without 2, which client 1 (transaction 0) appended",
     ];
-    assert_wrong(&[committed(1, 4, "x+1 y+2"), committed(2, 5, "x=1 y=")], &texts);
-    // Also when the only sign that the first one was committed is this read.
-    assert_wrong(&[unknown(1, 4, "x+1 y+2"), committed(2, 5, "x=1 y=")], &texts);
+    assert_anomaly(&[committed(1, 4, "x+1 y+2"), committed(2, 5, "x=1 y=")], &texts);
+    // The same if only this read proves that the writer committed.
+    assert_anomaly(&[unknown(1, 4, "x+1 y+2"), committed(2, 5, "x=1 y=")], &texts);
 }
 
 #[test]
-fn a_list_that_changes_within_a_transaction_is_found() {
-    assert_wrong(
+fn detects_non_repeatable_read() {
+    assert_anomaly(
         &[committed(1, 4, "x+1"), committed(2, 5, "x= x=1")],
         &["fractured read", "read x = [] without 1"],
     );
 }
 
 #[test]
-fn a_long_fork_is_found() {
-    assert_wrong(
+fn detects_long_fork() {
+    assert_anomaly(
         &[
             committed(1, 5, "x+1"),
             committed(2, 6, "y+1"),
@@ -166,8 +166,8 @@ fn a_long_fork_is_found() {
 }
 
 #[test]
-fn circular_information_is_found() {
-    assert_wrong(
+fn detects_circular_information_flow() {
+    assert_anomaly(
         &[committed(1, 3, "x+1 y=1"), committed(2, 4, "y+1 x=1")],
         &[
             "circular information",
@@ -178,8 +178,8 @@ fn circular_information_is_found() {
 }
 
 #[test]
-fn a_snapshot_older_than_its_transaction_is_found() {
-    assert_wrong(
+fn detects_stale_read() {
+    assert_anomaly(
         &[committed(1, 2, "x+1"), committed(3, 4, "x="), committed(5, 6, "x=1")],
         &[
             "stale read",
@@ -190,32 +190,35 @@ fn a_snapshot_older_than_its_transaction_is_found() {
 }
 
 #[test]
-fn an_acknowledged_append_that_has_vanished_is_found() {
-    assert_wrong(
+fn detects_vanished_append() {
+    assert_anomaly(
         &[committed(1, 2, "x+1"), committed(3, 4, "x+2"), committed(5, 6, "x=1"), committed(7, 8, "x=1")],
         &[
             "vanished append",
-            "read x = [1] without 2, which client 2 (transaction 1) appended and nobody has ever read",
+            "read x = [1] without 2, which client 2 (transaction 1) appended and no transaction has read",
         ],
     );
 }
 
 #[test]
-fn a_read_of_the_future_is_found() {
-    assert_wrong(&[committed(1, 2, "x=1"), committed(3, 4, "x+1")], &["effect before its cause"]);
+fn detects_read_from_the_future() {
+    assert_anomaly(&[committed(1, 2, "x=1"), committed(3, 4, "x+1")], &["effect before its cause"]);
 }
 
 #[test]
-fn lists_that_no_appends_make_are_found() {
+fn detects_invalid_lists() {
     let appends = [committed(1, 10, "x+1"), committed(2, 11, "x+2")];
     let with = |more: &[Line]| [&appends[..], more].concat();
-    assert_wrong(
+    assert_anomaly(
         &with(&[committed(3, 12, "x=1,2,1")]),
-        &["repeated element", "x = [1, 2, 1]; 1 stands there twice"],
+        &["repeated element", "x = [1, 2, 1]; 1 appears twice"],
     );
-    assert_wrong(&with(&[committed(3, 12, "x=7")]), &["unknown element", "x = [7]; nobody has appended 7"]);
-    assert_wrong(&with(&[committed(3, 12, "x=3 x+3")]), &["early element", "it appended 3 itself"]);
-    assert_wrong(
+    assert_anomaly(
+        &with(&[committed(3, 12, "x=7")]),
+        &["unknown element", "x = [7]; no transaction appended 7"],
+    );
+    assert_anomaly(&with(&[committed(3, 12, "x=3 x+3")]), &["early element", "it appended 3 itself"]);
+    assert_anomaly(
         &with(&[committed(3, 12, "x=1"), committed(4, 13, "x=2,1")]),
         &[
             "contradicting lists: client 4 (transaction 3) read x = [2, 1]; client 3 (transaction 2) read x = [1]",
@@ -224,7 +227,7 @@ fn lists_that_no_appends_make_are_found() {
 }
 
 #[test]
-fn of_a_long_list_the_end_is_shown() {
+fn long_list_is_shown_by_its_suffix() {
     let transactions = Transactions::new();
     for element in 0..30 {
         let writer = transactions.begin(1);
@@ -240,7 +243,7 @@ fn of_a_long_list_the_end_is_shown() {
 }
 
 #[test]
-fn a_transaction_that_is_not_ended_counts_once_it_is_seen() {
+fn pending_transaction_counts_once_observed() {
     let transactions = Transactions::new();
     let writer = transactions.begin(1);
     writer.append("x", 1);
@@ -255,9 +258,9 @@ fn a_transaction_that_is_not_ended_counts_once_it_is_seen() {
 }
 
 #[test]
-fn an_element_of_two_transactions_is_refused() {
+fn rejects_duplicate_elements() {
     let twice = history(&[absent(1, 2, "x+1"), committed(3, 4, "x+1")]);
-    let refusal = catch_unwind(|| check(&twice)).expect_err("nobody can tell whose it is");
-    let text = refusal.downcast::<String>().expect("it says why");
+    let panic = catch_unwind(|| check(&twice)).expect_err("the writer is ambiguous");
+    let text = panic.downcast::<String>().expect("the panic has a message");
     assert!(text.contains("1 was appended to x by transactions 0 and 1"), "{text}");
 }

@@ -1,23 +1,23 @@
-//! Says what was found so that a person can follow it.
+//! Describes anomalies in text.
 
 use std::fmt::Write;
 
-use super::graph::{Link, Why};
+use super::graph::{EdgeKind, Link};
 use super::lists::Lists;
 use super::record::Transaction;
 use crate::linearizability::{Operation, span};
 
-/// Of a longer list only the end is shown: that is where lists differ.
+/// Only this many elements of a list are shown: the last ones, because that is where lists differ.
 const ELEMENTS_MAX: usize = 10;
 
-/// A transaction, by its client and its place in the history.
-pub(super) fn who(operations: &[Operation<Transaction, ()>], at: usize) -> String {
+/// Names a transaction by its client and its index in the history.
+pub(super) fn transaction_name(operations: &[Operation<Transaction, ()>], at: usize) -> String {
     format!("client {} (transaction {at})", operations[at].client)
 }
 
-/// What a transaction has read.
+/// Describes a read.
 pub(super) fn read(operations: &[Operation<Transaction, ()>], at: usize, key: &str, list: &[u64]) -> String {
-    format!("{} read {key} = {}", who(operations, at), elements(list))
+    format!("{} read {key} = {}", transaction_name(operations, at), elements(list))
 }
 
 fn elements(list: &[u64]) -> String {
@@ -30,7 +30,7 @@ fn elements(list: &[u64]) -> String {
     }
 }
 
-/// A cycle: its name, each of its links, and its transactions in full.
+/// Describes a cycle: its anomaly, each edge, and its transactions in full.
 pub(super) fn cycle(lists: &Lists<'_>, links: &[Link<'_>]) -> String {
     let mut text = format!("{}: no snapshots explain this:\n", name(lists, links));
     for link in links {
@@ -43,26 +43,35 @@ pub(super) fn cycle(lists: &Lists<'_>, links: &[Link<'_>]) -> String {
         let reads = reads.iter().map(|(key, list)| format!("read {key} = {}", elements(list)));
         let appends = appends.iter().map(|(key, element)| format!("appended {element} to {key}"));
         let steps: Vec<_> = reads.chain(appends).collect();
-        let _ =
-            writeln!(text, "  {}, {}: {}", who(lists.operations, *from), span(operation), steps.join(", "));
+        let _ = writeln!(
+            text,
+            "  {}, {}: {}",
+            transaction_name(lists.operations, *from),
+            span(operation),
+            steps.join(", ")
+        );
     }
     text
 }
 
-/// What a violation is called. What decides is how somebody who has missed an append depends on the one who made it.
+/// Classifies a cycle by its number of anti-dependencies and, if there is one, by the edge that precedes it.
 fn name(lists: &Lists<'_>, links: &[Link<'_>]) -> &'static str {
-    let is_missed = |link: &&Link<'_>| matches!(link.why, Why::Missed(_));
+    let is_missed = |link: &&Link<'_>| matches!(link.kind, EdgeKind::ReadWrite(_));
     let missed: Vec<_> = links.iter().filter(is_missed).collect();
     match missed[..] {
-        [] if links.iter().any(|link| link.why == Why::Later) => "effect before its cause",
+        [] if links.iter().any(|link| link.kind == EdgeKind::RealTime) => "effect before its cause",
         [] => "circular information",
         [missed] => {
             let before = links.iter().find(|link| link.to == missed.from).expect("a cycle is closed");
-            match (before.why, missed.why) {
-                (Why::Behind(_), _) => "lost update",
-                (Why::Later, Why::Missed(key)) if !lists.is_read(key, missed.to) => "vanished append",
-                (Why::Later, _) => "stale read",
-                (Why::Saw(_) | Why::Missed(_) | Why::Same, _) => "fractured read",
+            match (before.kind, missed.kind) {
+                (EdgeKind::WriteWrite(_), _) => "lost update",
+                (EdgeKind::RealTime, EdgeKind::ReadWrite(key)) if !lists.is_read(key, missed.to) => {
+                    "vanished append"
+                }
+                (EdgeKind::RealTime, _) => "stale read",
+                (EdgeKind::WriteRead(_) | EdgeKind::ReadWrite(_) | EdgeKind::Auxiliary, _) => {
+                    "fractured read"
+                }
             }
         }
         _ => "long fork",
@@ -70,27 +79,28 @@ fn name(lists: &Lists<'_>, links: &[Link<'_>]) -> &'static str {
 }
 
 fn sentence(lists: &Lists<'_>, link: &Link<'_>) -> String {
-    let (from, to) = (who(lists.operations, link.from), who(lists.operations, link.to));
+    let (from, to) =
+        (transaction_name(lists.operations, link.from), transaction_name(lists.operations, link.to));
     let appended = |at: usize, key: &str| lists.operations[at].request.appends[key];
-    match link.why {
-        Why::Behind(key) => {
+    match link.kind {
+        EdgeKind::WriteWrite(key) => {
             let (first, second) = (appended(link.from, key), appended(link.to, key));
-            format!("{from} appended {first} to {key}, and {to} appended {second} behind it")
+            format!("{from} appended {first} to {key}, and {to} appended {second} after it")
         }
-        Why::Saw(key) => {
+        EdgeKind::WriteRead(key) => {
             format!("{from} appended {} to {key}, which {to} has read", appended(link.from, key))
         }
-        Why::Missed(key) => {
+        EdgeKind::ReadWrite(key) => {
             let element = appended(link.to, key);
             let mut reads = lists.operations[link.from].request.reads.iter();
             let (_, list) = reads
                 .find(|(read, list)| read == key && !list.contains(&element))
-                .expect("who misses an element has read a list without it");
+                .expect("an anti-dependency comes from a read without the element");
             let reader = read(lists.operations, link.from, key, list);
-            let never = if lists.is_read(key, link.to) { "" } else { " and nobody has ever read" };
+            let never = if lists.is_read(key, link.to) { "" } else { " and no transaction has read" };
             format!("{reader} without {element}, which {to} appended{never}")
         }
-        Why::Later => format!("{from} was acknowledged before {to} began"),
-        Why::Same => unreachable!("no transaction leads on for the reason of another"),
+        EdgeKind::RealTime => format!("{from} was acknowledged before {to} began"),
+        EdgeKind::Auxiliary => unreachable!("only auxiliary nodes have such edges"),
     }
 }

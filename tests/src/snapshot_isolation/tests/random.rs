@@ -1,4 +1,4 @@
-//! Random runs of a small store with snapshots, right ones and spoilt ones, also against a search by brute force.
+//! Random runs of a small MVCC store, with and without injected bugs, also compared with a brute-force search.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,23 @@ use crate::linearizability::{History, Operation, Outcome};
 
 const KEYS: [&str; 3] = ["x", "y", "z"];
 
-/// What the store does wrong.
+/// The bug that is injected into the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Nothing,
-    /// It commits what others have written to since the snapshot.
+    /// Commits despite write-write conflicts.
     IgnoresConflicts,
-    /// Each read sees what is committed by then.
+    /// Each read sees the latest committed state.
     ReadsWithoutSnapshot,
-    /// Each read sees what was committed at some time.
+    /// Each read sees a random earlier state.
     ReadsOldSnapshots,
 }
 
-/// Each element with the time of its commit.
+/// Keeps each element with its commit timestamp.
 #[derive(Default)]
 struct Store {
     now: u64,
-    /// How many were made so far: each is a number of its own.
+    /// The number of elements so far, which makes each unique.
     elements: u64,
     lists: BTreeMap<&'static str, Vec<(u64, u64)>>,
 }
@@ -48,7 +48,7 @@ impl Store {
     }
 }
 
-/// What a client is at.
+/// A client's current transaction.
 struct Client {
     begun: Begun,
     snapshot: u64,
@@ -58,7 +58,7 @@ struct Client {
     is_committed: Option<bool>,
 }
 
-/// A run of so many transactions by three clients, in an order that the seed chooses.
+/// Runs `transactions` transactions on three clients, interleaved by the seed.
 fn run(seed: u64, transactions: u64, fault: Fault) -> (Transactions, Store) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let recorder = Transactions::new();
@@ -81,7 +81,7 @@ fn run(seed: u64, transactions: u64, fault: Fault) -> (Transactions, Store) {
             continue;
         };
         match client.is_committed {
-            // The answer is lost now and then.
+            // Some responses are lost.
             Some(_) if rng.u32(0..8) == 0 => client.begun.unknown(),
             Some(true) => client.begun.committed(),
             Some(false) => client.begun.absent(),
@@ -127,22 +127,22 @@ fn step(client: &mut Client, store: &mut Store, rng: &mut fastrand::Rng, fault: 
 
 type Lists<'a> = BTreeMap<&'a str, Vec<u64>>;
 
-/// Tries every order of snapshots and commits: the definition of snapshot isolation, word by word.
+/// Tries every order of snapshots and commits, following the definition of snapshot isolation directly.
 struct Naive<'a> {
     operations: &'a [Operation<Transaction, ()>],
-    /// Of each transaction its snapshot, once it has one.
+    /// The snapshot of each transaction, once it has one.
     snapshots: Vec<Option<Lists<'a>>>,
     is_committed: Vec<bool>,
 }
 
 impl<'a> Naive<'a> {
-    fn is_explained(operations: &'a [Operation<Transaction, ()>]) -> bool {
+    fn is_valid(operations: &'a [Operation<Transaction, ()>]) -> bool {
         let (snapshots, is_committed) = (vec![None; operations.len()], vec![false; operations.len()]);
-        Self { operations, snapshots, is_committed }.goes_on(&Lists::new())
+        Self { operations, snapshots, is_committed }.can_complete(&Lists::new())
     }
 
-    /// Whether everything that was acknowledged can be committed from here, where the lists are these.
-    fn goes_on(&mut self, lists: &Lists<'a>) -> bool {
+    /// Whether all acknowledged transactions can still commit, starting from `lists`.
+    fn can_complete(&mut self, lists: &Lists<'a>) -> bool {
         let operations = self.operations;
         let mut open = (0..operations.len()).filter(|at| !self.is_committed[*at]);
         if open.all(|at| operations[at].outcome != Outcome::Returned(())) {
@@ -160,14 +160,14 @@ impl<'a> Naive<'a> {
                         lists.entry(key).or_default().push(*element);
                     }
                     self.is_committed[at] = true;
-                    if self.goes_on(&lists) {
+                    if self.can_complete(&lists) {
                         return true;
                     }
                     self.is_committed[at] = false;
                 }
             } else if self.can_begin(operation, lists) {
                 self.snapshots[at] = Some(lists.clone());
-                if self.goes_on(lists) {
+                if self.can_complete(lists) {
                     return true;
                 }
                 self.snapshots[at] = None;
@@ -189,7 +189,7 @@ impl<'a> Naive<'a> {
 }
 
 #[test]
-fn a_store_with_snapshots_is_always_right() {
+fn correct_store_always_passes() {
     for seed in 0..400 {
         let report = check(&history(&run(seed, 40, Fault::Nothing)));
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
@@ -198,7 +198,7 @@ fn a_store_with_snapshots_is_always_right() {
 }
 
 #[test]
-fn a_store_with_a_fault_is_found_to_be_wrong_under_most_seeds() {
+fn faulty_store_fails_for_most_seeds() {
     for fault in [Fault::IgnoresConflicts, Fault::ReadsWithoutSnapshot, Fault::ReadsOldSnapshots] {
         let is_wrong = |seed: &u64| !check(&history(&run(*seed, 200, fault))).violations.is_empty();
         let wrong = (0..100).filter(is_wrong).count();
@@ -207,22 +207,22 @@ fn a_store_with_a_fault_is_found_to_be_wrong_under_most_seeds() {
 }
 
 #[test]
-fn the_verdict_is_that_of_a_search_by_brute_force() {
+fn verdict_matches_brute_force() {
     for fault in
         [Fault::Nothing, Fault::IgnoresConflicts, Fault::ReadsWithoutSnapshot, Fault::ReadsOldSnapshots]
     {
         let mut right = 0;
         for seed in 0..1_000 {
             let run = run(seed, 5, fault);
-            // While nobody has read everything, a violation can be hidden. But what is found is one.
+            // Without a final read of all keys a violation may stay hidden, but every reported one must be real.
             let open = run.0.history();
             let report = check(&open);
-            let is_right = report.violations.is_empty() || !Naive::is_explained(open.operations());
+            let is_right = report.violations.is_empty() || !Naive::is_valid(open.operations());
             assert!(is_right, "{fault:?}, seed {seed}, without the last read: {report}\n{open:#?}");
 
             let history = history(&run);
             let report = check(&history);
-            let is_right = Naive::is_explained(history.operations());
+            let is_right = Naive::is_valid(history.operations());
             assert_eq!(
                 report.violations.is_empty(),
                 is_right,
