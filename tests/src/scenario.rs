@@ -9,12 +9,12 @@ mod clients;
 mod commands;
 mod faults;
 mod forge;
+mod interpreter;
 mod network;
 mod script;
 mod selection;
 mod setup;
 mod show;
-mod stage;
 mod time;
 mod words;
 
@@ -22,8 +22,8 @@ use std::fmt;
 use std::path::Path;
 
 use crate::panics::catch;
+use interpreter::Interpreter;
 use script::Script;
-use stage::Interpreter;
 
 /// The environment variable that makes [`check`] rewrite the expected output.
 pub const REWRITE: &str = "REWRITE";

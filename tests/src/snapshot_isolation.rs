@@ -46,12 +46,12 @@
 //! Isolation". `graph.rs` has the details.
 
 mod check;
+mod describe;
 mod graph;
 mod lists;
 mod record;
 #[cfg(test)]
 mod tests;
-mod words;
 
 pub use check::{Report, check};
 pub use record::{Begun, Transaction, Transactions};

@@ -7,9 +7,9 @@ use openconsensus::engine::Input;
 
 use crate::engines::{ELECTION_TIMEOUT_MS, Test};
 
+use super::interpreter::{Interpreter, Sent};
 use super::network::Except;
 use super::show;
-use super::stage::{Interpreter, Sent};
 use super::words::{Members, Result, Words, invalid, log_id, numbers};
 
 impl Interpreter {

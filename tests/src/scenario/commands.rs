@@ -1,6 +1,6 @@
 //! The table of commands.
 
-use super::stage::Interpreter;
+use super::interpreter::Interpreter;
 use super::words::{Result, Words};
 
 /// A command of the language.

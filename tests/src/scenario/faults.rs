@@ -5,7 +5,7 @@ use openconsensus::engine::{Input, LogWrite};
 
 use crate::engines::Test;
 
-use super::stage::{Interpreter, Sent};
+use super::interpreter::{Interpreter, Sent};
 use super::words::{Result, Words, invalid};
 
 /// A part of a node that can be slow.

@@ -4,7 +4,7 @@ use openconsensus::{AppendResult, Body, Entries, Entry, LogId, Message, Payload,
 
 use crate::engines::{Letter, Test, What, command_at};
 
-use super::stage::Interpreter;
+use super::interpreter::Interpreter;
 use super::words::{Result, Words, cluster, invalid, link, log_id, log_ids, store};
 
 impl Interpreter {

@@ -6,9 +6,9 @@ use openconsensus::engine::Input;
 
 use crate::engines::{Cluster, Letter, What};
 
+use super::interpreter::{Interpreter, Sent};
 use super::selection::Selection;
 use super::show;
-use super::stage::{Interpreter, Sent};
 use super::words::{Result, Words, invalid, link};
 
 /// The messages that `settle` and `run` keep in flight or drop.

@@ -6,8 +6,8 @@ use openconsensus::{ClusterId, Config, Entry, HardState, Index, LogId, Membershi
 use crate::engines::{Cluster, Disk, Test, command_at};
 
 use super::changes;
+use super::interpreter::{Interpreter, membership_of};
 use super::show;
-use super::stage::{Interpreter, membership_of};
 use super::words::{Members, Result, Words, cluster, invalid, number, store};
 
 impl Interpreter {

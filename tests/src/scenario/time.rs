@@ -6,8 +6,8 @@ use openconsensus::engine::Input;
 
 use crate::engines::ELECTION_TIMEOUT_MS;
 
+use super::interpreter::{Interpreter, Sent};
 use super::network::Except;
-use super::stage::{Interpreter, Sent};
 use super::words::{Result, Words, invalid};
 
 /// More timers than this in one command indicate an endless loop.

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use super::describe;
 use super::graph::Graph;
 use super::lists::Lists;
 use super::record::Transaction;
-use super::words;
 use crate::linearizability::History;
 
 /// The result of [`check`].
@@ -50,6 +50,6 @@ pub fn check(history: &History<Transaction, ()>) -> Report {
     let lists = Lists::new(history.operations());
     let cycle = Graph::new(&lists).shortest_cycle();
     let mut violations: Vec<String> = lists.violations.values().cloned().collect();
-    violations.extend(cycle.map(|cycle| words::cycle(&lists, &cycle)));
+    violations.extend(cycle.map(|cycle| describe::cycle(&lists, &cycle)));
     Report { transactions: lists.committed.len(), violations }
 }

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::describe::{read, transaction_name};
 use super::record::Transaction;
-use super::words::{read, transaction_name};
 use crate::linearizability::{Operation, Outcome};
 
 /// What the reads reveal. Transactions are identified by their index in the history.
