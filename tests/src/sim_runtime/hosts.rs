@@ -1,7 +1,5 @@
 //! `SimHosts`: simulated hosts that can be started, stopped, killed, paused and partitioned.
 
-mod check;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use openconsensus::{AsyncRuntime, GroupId, MaybeSend, MaybeSync, StartError, TypeConfig};
+use openconsensus::{AsyncRuntime, Fatal, GroupId, MaybeSend, MaybeSync, StartError, TypeConfig};
 
 use super::cancel::cancel_and_repeat;
 use super::clock::NodeClock;
@@ -420,4 +418,36 @@ impl<C: TypeConfig<NodeId = u64>, S> fmt::Debug for SimHosts<C, S> {
 /// Ignores poisoning: every update is complete before the lock is released.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
+    /// Asserts that no oracle has found a violation.
+    ///
+    /// # Panics
+    ///
+    /// With all violations, such as two leaders in one term, a commit index that regressed, nodes that applied
+    /// different entries or computed different responses, or a node that panicked or stopped without an injected fault.
+    pub fn check(&self) {
+        let mut violations = lock(&self.shared.violations).clone();
+        let groups = lock(&self.shared.groups).clone();
+        for (id, observed) in &groups {
+            let found = observed.oracle.violations();
+            violations.extend(found.into_iter().map(|violation| format!("group {id}: {violation}")));
+        }
+        for (id, slot) in &*self.slots() {
+            let Some(host) = &slot.running else { continue };
+            for (group, raft) in host.process.nodes() {
+                let metrics = raft.metrics().latest();
+                // This feeds the trace hash, so that nondeterminism in any metric is detected.
+                self.shared.world.note(format_args!("n{id} shows {metrics:?}"));
+                let is_operated =
+                    groups.get(&group).is_some_and(|observed| observed.is_operated.load(Ordering::SeqCst));
+                let fatal = metrics.fatal.clone().filter(|fatal| !(is_operated && *fatal == Fatal::Stopped));
+                if let Some(fatal) = fatal.filter(|_| slot.disks.failed() == host.failed_before) {
+                    violations.push(format!("the node of group {group} on host {id} has stopped: {fatal}"));
+                }
+            }
+        }
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
+    }
 }
