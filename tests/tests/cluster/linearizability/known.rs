@@ -218,8 +218,8 @@ key k: no order explains 3 of its 4 operations (the fewest that show it):
   client 1: put 1    ├────┤                           0.000 to 3.000 ms
   client 2: put 2              ├────┤                 4.000 to 8.000 ms
   client 4: get → 1                      ├────┤       10.000 to 11.000 ms
-  The longest order is: client 1: put 1; client 2: put 2. Then the state is Some(2),
-  and nothing makes this possible before its end: client 4: get → 1.
+  The longest linearization is: client 1: put 1; client 2: put 2. Then the state is Some(2),
+  and this operation cannot take effect before it returns: client 4: get → 1.
 ";
     assert_eq!(violation.to_string(), expected, "\n{violation}");
 }
