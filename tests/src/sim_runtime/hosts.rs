@@ -332,7 +332,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         observed.into_iter().map(|(id, observed)| SimGroup::new(self.clone(), id, observed)).collect()
     }
 
-    /// Polls `poll` until it returns a value.
+    /// Calls `poll` until it returns a value.
     ///
     /// # Panics
     ///

@@ -552,7 +552,7 @@ impl World {
             panic!("node {id} fails to start: {error}");
         }
         if let Some(engine) = node.engine.as_mut().filter(|_| self.seed % 3 == 1) {
-            engine.delay_commits(std::time::Duration::from_millis(5));
+            engine.delay_commits(Duration::from_millis(5));
         }
         self.oracle.restarted(&self.nodes[&id]);
         self.oracle.saw_entries(&self.nodes[&id].view, 0);
