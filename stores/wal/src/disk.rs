@@ -3,7 +3,7 @@
 //! [`Folder`] is a real directory, and [`ReadOnly`] serves inspection. Tests substitute a disk that loses unsynced
 //! data, tears writes, fails or fills up.
 
-mod folder;
+mod directory;
 mod read_only;
 
 use std::fmt::Debug;
@@ -12,7 +12,7 @@ use std::io;
 use std::io::IoSlice;
 use std::path::PathBuf;
 
-pub use folder::{Folder, FolderFile};
+pub use directory::{Folder, FolderFile};
 pub use read_only::{ReadFile, ReadOnly};
 
 /// A directory of files.

@@ -31,7 +31,7 @@
 #![doc = include_str!("../FORMAT.md")]
 #![forbid(unsafe_code)]
 
-mod behind;
+mod torn_tail;
 mod decodable;
 pub mod disk;
 mod format;
@@ -50,7 +50,7 @@ mod replay;
 mod scan;
 mod segment;
 mod shared;
-mod stock;
+mod segment_pool;
 #[cfg(test)]
 mod testing;
 mod threads;

@@ -15,7 +15,7 @@ use crate::options::WalOptions;
 use crate::scan::{End, Owner, Scan, scan};
 use crate::segment::{AnyDisk, Blocks};
 use crate::shared::{Group, Shared};
-use crate::stock::{Maker, Stock, write_zeros};
+use crate::segment_pool::{Maker, Stock, write_zeros};
 use crate::writer::Writer;
 
 /// What was found when a log was opened.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use openconsensus_store_common::{About, Identity, OpenError};
 
-use crate::behind::look_behind;
+use crate::torn_tail::look_behind;
 use crate::disk::{Disk, DiskFile};
 use crate::format::{HEADER_BYTES, NoHeader, SegmentHeader, VERSION, segment_name, segment_number};
 use crate::frame::{Cursors, Head, Kind, Said};

@@ -9,7 +9,7 @@ use crate::frame::Kind;
 use crate::options::WalOptions;
 use crate::queue::{Failure, Patience, Queue, Taken, lock};
 use crate::shared::{Request, Shared};
-use crate::stock::Stock;
+use crate::segment_pool::Stock;
 use crate::writer::Writer;
 
 /// When nothing was written for so long, the log writes a mark which proves that everything before it was synced.

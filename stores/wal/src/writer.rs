@@ -1,6 +1,6 @@
 //! The one that writes: gathers what waits into one write, writes and syncs it, says that it is done.
 
-pub(crate) mod moving;
+pub(crate) mod relocate;
 
 use std::collections::HashMap;
 use std::io;
@@ -23,8 +23,8 @@ use crate::replay::{check_purge, check_truncate};
 use crate::scan::End;
 use crate::segment::Segment;
 use crate::shared::{Call, Group, Request, Shared};
-use crate::stock::Stock;
-use crate::writer::moving::Leaving;
+use crate::segment_pool::Stock;
+use crate::writer::relocate::Leaving;
 
 /// How much a mark takes, with what fills up the page before it. Everything else leaves so much of a segment free.
 const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * HEAD_BYTES as u64;
