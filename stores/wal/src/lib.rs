@@ -42,7 +42,7 @@ pub mod inspect;
 mod log;
 mod open;
 mod options;
-mod parts;
+mod write_buffer;
 mod queue;
 mod reader;
 mod records;

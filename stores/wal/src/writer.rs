@@ -16,7 +16,7 @@ use crate::frame::{
 };
 use crate::index::{GroupState, Needed, Place};
 use crate::options::WalOptions;
-use crate::parts::Parts;
+use crate::write_buffer::Parts;
 use crate::queue::{Failure, Progress, lock};
 use crate::records::{Rest, Span, Summary};
 use crate::replay::{check_purge, check_truncate};

@@ -11,7 +11,7 @@
 mod content;
 mod directories;
 mod disk;
-mod itself;
+mod self_test;
 mod node;
 mod process;
 mod stores;

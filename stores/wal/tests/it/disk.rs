@@ -9,6 +9,7 @@ mod content;
 mod crash;
 mod faults;
 mod files;
+mod tests;
 
 pub(crate) use crash::{CrashPoint, Survival};
 pub(crate) use faults::Fault;

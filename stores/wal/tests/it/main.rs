@@ -2,9 +2,8 @@
 
 mod conformance;
 mod crash;
-mod damage;
+mod corruption;
 mod disk;
-mod disk_itself;
 mod explore;
 mod faults;
 mod groups;
