@@ -5,18 +5,16 @@ use std::path::Path;
 use openconsensus::{CodecError, Entries, EntryCodec, HardState, LogState, StoreId, TypeConfig};
 use openconsensus_store_common::{About, OpenError};
 
-use crate::frame::Cursors;
+use crate::frame::GroupMeta;
 use crate::reader::{Records, read_run};
 use crate::scan::{BLOCK_BYTES, Scan};
 
 /// The state of a group, with its vote decoded.
-pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(
-    cursors: Cursors,
-) -> Result<LogState<C>, CodecError> {
-    let Cursors { purged, last, hint, hard } = cursors;
-    let voted_for = hard.vote.map(|vote| K::decode_node_id(vote.into())).transpose()?;
-    let (commit, store) = (hard.commit.max(hint), StoreId::new(hard.store));
-    Ok(LogState { hard_state: HardState { term: hard.term, voted_for, commit, store }, purged, last })
+pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(meta: GroupMeta) -> Result<LogState<C>, CodecError> {
+    let GroupMeta { purged, last, commit_hint, hard_state } = meta;
+    let voted_for = hard_state.vote.map(|vote| K::decode_node_id(vote.into())).transpose()?;
+    let (commit, store) = (hard_state.commit.max(commit_hint), StoreId::new(hard_state.store));
+    Ok(LogState { hard_state: HardState { term: hard_state.term, voted_for, commit, store }, purged, last })
 }
 
 /// The state of `group` in the scanned log in `dir`.
@@ -25,8 +23,8 @@ pub(crate) fn scanned_state<C: TypeConfig, K: EntryCodec<C>>(
     scan: Option<&Scan>,
     group: u64,
 ) -> Result<LogState<C>, OpenError> {
-    let cursors = scan.and_then(|scan| Some(scan.groups.get(&group)?.cursors().clone()));
-    log_state::<C, K>(cursors.unwrap_or_default()).map_err(|error| undecodable(dir, "a vote", &error))
+    let meta = scan.and_then(|scan| Some(scan.groups.get(&group)?.meta().clone()));
+    log_state::<C, K>(meta.unwrap_or_default()).map_err(|error| undecodable(dir, "an intact vote", &error))
 }
 
 /// Decodes every vote, and every entry that is neither purged nor truncated.
@@ -37,13 +35,13 @@ pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(dir: &Path, scan: &Scan) ->
         let mut live = group.live();
         while !live.is_empty() {
             let run = group.runs_from(live.start, 1).pop().expect("the scan found every live entry");
-            let segment = &scan.segments[(run.place.segment - scan.segments[0].id.number) as usize];
+            let segment = &scan.segments[(run.location.segment - scan.segments[0].id.number) as usize];
             let file = dir.join(segment.name());
-            let mut records = Records::from(live.start, BLOCK_BYTES as u64);
+            let mut records = Records::new(live.start, BLOCK_BYTES as u64);
             read_run(*id, &run, segment, &mut records, &mut buffer)
                 .map_err(|error| About(&file).io(error))?;
             if let Err(error) = Entries::<C>::decode::<K>(live.start, records.bytes.into()) {
-                let what = format!("an entry between {} and {}", live.start, records.next - 1);
+                let what = format!("an intact entry between {} and {}", live.start, records.next - 1);
                 return Err(undecodable(&file, &what, &error));
             }
             live.start = records.next;
@@ -55,7 +53,7 @@ pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(dir: &Path, scan: &Scan) ->
 fn undecodable(file: &Path, what: &str, error: &CodecError) -> OpenError {
     OpenError::UnsupportedFormat {
         file: file.into(),
-        found: format!("{what} that is intact and cannot be decoded ({error})"),
+        found: format!("{what} that cannot be decoded ({error})"),
         supported: "only its own types and versions".into(),
     }
 }

@@ -30,9 +30,9 @@ pub use read_only::{ReadFile, ReadOnly};
 /// - Before `sync_folder`, a crash may undo each creation, rename and removal independently.
 /// - A failed write or fsync leaves the file in an unknown state. The log recovers it before writing to it again.
 pub trait Disk: Debug + Send + Sync + 'static {
-    /// A file of this disk that is open.
+    /// An open file on this disk.
     type File: DiskFile;
-    /// Held as long as the log is open.
+    /// A guard that holds the lock while the log is open.
     type Lock: Send + 'static;
 
     /// The names of all files, in any order.
@@ -42,16 +42,17 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// taken.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Opens a file for reading and writing. [`NotFound`](io::ErrorKind::NotFound) when there is none.
+    /// Opens a file for reading and writing. Fails with [`NotFound`](io::ErrorKind::NotFound) if it does not exist.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
     /// Renames a file, replacing any file named `to`. Open handles stay valid.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a name. Handles that are open can still be used.
+    /// Unlinks a file. Open handles stay valid.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Fsyncs the directory.
+    #[doc(alias = "sync_dir")]
     fn sync_folder(&self) -> io::Result<()>;
 
     /// Locks the log exclusively, or fails with [`ResourceBusy`](io::ErrorKind::ResourceBusy).
@@ -62,17 +63,18 @@ pub trait Disk: Debug + Send + Sync + 'static {
 
     /// A unique id for a new log. Tests may return a constant.
     fn unique_number(&self) -> u64 {
-        // The keys of the hasher come from the operating system.
+        // `RandomState` is seeded by the operating system.
         RandomState::new().hash_one(std::process::id())
     }
 }
 
 /// An open file. Reads may run concurrently with a write to other offsets.
 pub trait DiskFile: Debug + Send + Sync + 'static {
-    /// How long it is, in bytes.
+    /// The file length in bytes.
     fn len_bytes(&self) -> io::Result<u64>;
 
-    /// Reads from `offset` on into `buffer`, as [`Read::read`](io::Read::read) does: 0 means the end of the file.
+    /// Reads at `offset` into `buffer`. As with [`Read::read`](io::Read::read), the read may be short, and 0 means end
+    /// of file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
     /// A read-ahead hint for the whole file.

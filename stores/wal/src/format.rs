@@ -1,65 +1,65 @@
-//! The bytes of a segment: its header, and frames. `FORMAT.md` says the same in words.
+//! Segment headers and file names, as specified in `FORMAT.md`.
 
 use openconsensus_store_common::Identity;
 
 use crate::frame::SegmentId;
 
-/// The version of the format that this code writes and reads.
+/// The format version that this crate reads and writes.
 pub(crate) const VERSION: u32 = 5;
 const MAGIC: [u8; 8] = *b"OCWAL\r\n\0";
-/// How much of a segment its header takes: frames begin behind it.
-pub(crate) const HEADER_BYTES: usize = 4096;
-const TEXTS_AT: usize = 56;
-/// How long cluster, node and codec may be together, so that they fit into a header.
-pub(crate) const TEXTS_BYTES_MAX: usize = HEADER_BYTES - TEXTS_AT;
+/// The size of a segment header, and so the offset of the first frame.
+pub(crate) const SEGMENT_HEADER_BYTES: usize = 4096;
+const NAMES_OFFSET: usize = 56;
+/// The maximum combined length of the cluster, node and codec names in a header.
+pub(crate) const NAMES_BYTES_MAX: usize = SEGMENT_HEADER_BYTES - NAMES_OFFSET;
 
-/// What the header of a segment says.
+/// The header of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Tells the segments of one log from those of all others.
+    /// The log id, chosen at random when the log is created.
     pub log: u64,
-    /// The place of the segment in the log: the first one is 1.
+    /// The segment number, counted from 1.
     pub number: u64,
-    /// How long the file is at least, in bytes.
+    /// The minimum file length in bytes.
     pub segment_bytes: u64,
-    /// The file held nothing but zeros when it got this number. Otherwise it was a segment before.
+    /// Whether the file was zero-filled. If not, it is recycled and contains stale frames.
     pub is_blank: bool,
-    /// Whose log it is.
+    /// The cluster and node that own the log.
     pub identity: Identity,
-    /// The name of the encoding of commands, memberships and node ids.
+    /// The name of the codec for commands, memberships and node ids.
     pub codec: String,
 }
 
-/// Why bytes are not a header.
+/// Why a segment header cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NoHeader {
-    /// They never were one.
+pub(crate) enum HeaderError {
+    /// The magic number is wrong: the file is not a segment.
     Foreign,
-    /// Of another version of the format.
+    /// The header is intact, but has another format version.
     Version(u32),
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 impl SegmentHeader {
-    /// The bytes that a segment begins with. The texts must not be longer than [`TEXTS_BYTES_MAX`].
+    /// Encodes the header. Panics if the names exceed [`NAMES_BYTES_MAX`].
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEADER_BYTES);
+        let mut bytes = Vec::with_capacity(SEGMENT_HEADER_BYTES);
         bytes.extend(MAGIC);
         bytes.extend(VERSION.to_le_bytes());
         bytes.extend([0; 4]);
         bytes.extend(self.log.to_le_bytes());
         bytes.extend(self.number.to_le_bytes());
         bytes.extend(self.segment_bytes.to_le_bytes());
-        let texts = [&self.identity.cluster, &self.identity.node, &self.codec];
-        for text in texts {
-            bytes.extend((text.len() as u32).to_le_bytes());
+        let names = [&self.identity.cluster, &self.identity.node, &self.codec];
+        for name in names {
+            bytes.extend((name.len() as u32).to_le_bytes());
         }
         bytes.extend(u32::from(self.is_blank).to_le_bytes());
-        for text in texts {
-            bytes.extend(text.as_bytes());
+        for name in names {
+            bytes.extend(name.as_bytes());
         }
-        assert!(bytes.len() <= HEADER_BYTES, "the names of a log take {} bytes", bytes.len());
-        bytes.resize(HEADER_BYTES, 0);
+        assert!(bytes.len() <= SEGMENT_HEADER_BYTES, "the segment header would take {} bytes", bytes.len());
+        bytes.resize(SEGMENT_HEADER_BYTES, 0);
         let sum = Self::sum(&bytes);
         bytes[12..16].copy_from_slice(&sum.to_le_bytes());
         bytes
@@ -72,78 +72,82 @@ impl SegmentHeader {
         hasher.finalize()
     }
 
-    /// The header that all of `bytes` are.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, NoHeader> {
-        if bytes.len() < HEADER_BYTES {
-            return Err(NoHeader::Damaged("it is too short for a header"));
+    /// Decodes `bytes`, which must be exactly the header.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
+        if bytes.len() < SEGMENT_HEADER_BYTES {
+            return Err(HeaderError::Corrupt("it is too short for a header"));
         }
         if bytes[..8] != MAGIC {
-            // A file that we have made never holds anything else there, but a disk can lose it.
-            let is_lost = bytes.iter().all(|byte| *byte == 0);
-            return Err(if is_lost { NoHeader::Damaged("its header is empty") } else { NoHeader::Foreign });
-        }
-        let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        let short = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        let is_whole = short(12) == Self::sum(bytes);
-        if short(8) != VERSION {
-            return Err(if is_whole {
-                NoHeader::Version(short(8))
+            // Zeros indicate a segment whose header the disk lost, rather than a file of another program.
+            let is_zeroed = bytes.iter().all(|byte| *byte == 0);
+            return Err(if is_zeroed {
+                HeaderError::Corrupt("its header is all zeros")
             } else {
-                NoHeader::Damaged("the checksum of its header is wrong")
+                HeaderError::Foreign
             });
         }
-        if !is_whole {
-            return Err(NoHeader::Damaged("the checksum of its header is wrong"));
+        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+        let is_intact = u32_at(12) == Self::sum(bytes);
+        if u32_at(8) != VERSION {
+            return Err(if is_intact {
+                HeaderError::Version(u32_at(8))
+            } else {
+                HeaderError::Corrupt("the checksum of its header is wrong")
+            });
         }
-        let mut at = TEXTS_AT;
-        let mut text = |length_at: usize| {
-            let end = at.checked_add(short(length_at) as usize).filter(|end| *end <= HEADER_BYTES);
-            let end = end.ok_or(NoHeader::Damaged("a name in its header is too long"))?;
-            let text = std::str::from_utf8(&bytes[at..end]);
+        if !is_intact {
+            return Err(HeaderError::Corrupt("the checksum of its header is wrong"));
+        }
+        let mut at = NAMES_OFFSET;
+        let mut name = |length_at: usize| {
+            let end = at.checked_add(u32_at(length_at) as usize).filter(|end| *end <= SEGMENT_HEADER_BYTES);
+            let end = end.ok_or(HeaderError::Corrupt("a name in its header is too long"))?;
+            let name = std::str::from_utf8(&bytes[at..end]);
             at = end;
-            Ok(text.map_err(|_| NoHeader::Damaged("a name in its header is not UTF-8"))?.to_string())
+            Ok(name.map_err(|_| HeaderError::Corrupt("a name in its header is not UTF-8"))?.to_string())
         };
-        let identity = Identity { cluster: text(40)?, node: text(44)? };
-        let codec = text(48)?;
+        let identity = Identity { cluster: name(40)?, node: name(44)? };
+        let codec = name(48)?;
         Ok(Self {
-            log: number(16),
-            number: number(24),
-            segment_bytes: number(32),
-            is_blank: short(52) == 1,
+            log: u64_at(16),
+            number: u64_at(24),
+            segment_bytes: u64_at(32),
+            is_blank: u32_at(52) == 1,
             identity,
             codec,
         })
     }
 
-    /// What tells the frames of this segment from all others.
+    /// The id that seeds the frame checksums of this segment.
     pub(crate) fn id(&self) -> SegmentId {
         SegmentId { log: self.log, number: self.number }
     }
 }
 
 const SUFFIX: &str = ".segment";
-const UNFINISHED: &str = ".new";
+const TEMPORARY_SUFFIX: &str = ".new";
 
-/// The name of the file of a segment.
+/// The file name of a segment.
 pub(crate) fn segment_name(number: u64) -> String {
     format!("{number:020}{SUFFIX}")
 }
 
-/// The name of the file of a segment that is not ready yet; a leftover if nobody is at work on it.
-pub(crate) fn unfinished_name(number: u64) -> String {
-    format!("{number:020}{SUFFIX}{UNFINISHED}")
+/// The temporary file name of a segment that is being allocated or recycled.
+pub(crate) fn temporary_name(number: u64) -> String {
+    format!("{number:020}{SUFFIX}{TEMPORARY_SUFFIX}")
 }
 
-/// The number of the segment whose file has this name.
+/// Parses a segment's file name.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     let number = digits.parse().ok()?;
     (digits.len() == 20 && digits.bytes().all(|digit| digit.is_ascii_digit())).then_some(number)
 }
 
-/// Whether a file of this name is a segment that was not ready yet.
-pub(crate) fn is_unfinished(name: &str) -> bool {
-    name.strip_suffix(UNFINISHED).is_some_and(|name| segment_number(name).is_some())
+/// Whether `name` is the temporary name of a segment.
+pub(crate) fn is_temporary(name: &str) -> bool {
+    name.strip_suffix(TEMPORARY_SUFFIX).is_some_and(|name| segment_number(name).is_some())
 }
 
 #[cfg(test)]
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_laid_out_as_documented_and_comes_back() {
+    fn header_matches_the_spec_and_round_trips() {
         assert!(include_str!("../FORMAT.md").contains(&format!("version of the format: {VERSION}\n")));
         let bytes = header().encode();
         let mut expected = b"OCWAL\r\n\0".to_vec();
@@ -176,34 +180,34 @@ mod tests {
     }
 
     #[test]
-    fn a_header_with_any_byte_changed_is_refused_and_another_version_is_told_apart() {
+    fn distinguishes_corrupt_foreign_and_newer_headers() {
         let good = header().encode();
-        for at in 0..HEADER_BYTES {
+        for at in 0..SEGMENT_HEADER_BYTES {
             let mut bytes = good.clone();
             bytes[at] ^= 0x40;
             assert!(SegmentHeader::decode(&bytes).is_err(), "byte {at}");
         }
-        assert_eq!(SegmentHeader::decode(&[0; 4096]), Err(NoHeader::Damaged("its header is empty")));
-        assert_eq!(SegmentHeader::decode(&[b'x'; 4096]), Err(NoHeader::Foreign));
-        let mut later = good;
-        later[8] = 6;
-        let sum = SegmentHeader::sum(&later);
-        later[12..16].copy_from_slice(&sum.to_le_bytes());
-        assert_eq!(SegmentHeader::decode(&later), Err(NoHeader::Version(6)));
+        assert_eq!(SegmentHeader::decode(&[0; 4096]), Err(HeaderError::Corrupt("its header is all zeros")));
+        assert_eq!(SegmentHeader::decode(&[b'x'; 4096]), Err(HeaderError::Foreign));
+        let mut newer = good;
+        newer[8] = 6;
+        let sum = SegmentHeader::sum(&newer);
+        newer[12..16].copy_from_slice(&sum.to_le_bytes());
+        assert_eq!(SegmentHeader::decode(&newer), Err(HeaderError::Version(6)));
     }
 
     #[test]
-    fn names_of_segments_are_told_from_others() {
+    fn parses_only_valid_segment_names() {
         assert_eq!(segment_name(42), "00000000000000000042.segment");
         assert_eq!(segment_number("00000000000000000042.segment"), Some(42));
-        assert!(is_unfinished(&unfinished_name(42)));
+        assert!(is_temporary(&temporary_name(42)));
         for name in
             ["42.segment", "0000000000000000004x.segment", "+0000000000000000042.segment", "lock", ".segment"]
         {
             assert_eq!(segment_number(name), None, "{name}");
-            assert!(!is_unfinished(&format!("{name}.new")), "{name}");
+            assert!(!is_temporary(&format!("{name}.new")), "{name}");
         }
-        assert_eq!(segment_number(&unfinished_name(42)), None);
-        assert!(!is_unfinished(&segment_name(42)));
+        assert_eq!(segment_number(&temporary_name(42)), None);
+        assert!(!is_temporary(&segment_name(42)));
     }
 }

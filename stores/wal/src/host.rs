@@ -16,13 +16,13 @@ use crate::disk::{Disk, Folder};
 use crate::log::WalLog;
 use crate::open::{OpenReport, Opened, open};
 use crate::options::WalOptions;
-use crate::queue::{Done, Failure, Progress, Queue, lock};
-use crate::reader::{Reading, WalReader};
+use crate::queue::{Completion, Failure, Progress, Queue, lock};
+use crate::reader::{ReadWorker, WalReader};
 use crate::scan::{Owner, Scan};
 use crate::shared::{Call, Group, Request, Shared};
 use crate::threads;
 
-/// The group of a log that belongs to one node.
+/// The group id that a single-group log uses.
 pub(crate) const ONLY_GROUP: u64 = 0;
 
 /// A Multi-Raft log: many groups in one directory, which share each write and fsync.
@@ -44,8 +44,8 @@ pub(crate) const ONLY_GROUP: u64 = 0;
 /// use openconsensus_memstore::kv::Kv;
 /// use openconsensus_wal::{HostLog, Identity, WalOptions};
 ///
-/// let folder = tempfile::tempdir()?;
-/// let host = HostLog::<Kv, PostcardCodec>::open(folder.path(), &Identity::new("example", 1), &WalOptions::default())?;
+/// let dir = tempfile::tempdir()?;
+/// let host = HostLog::<Kv, PostcardCodec>::open(dir.path(), &Identity::new("example", 1), &WalOptions::default())?;
 /// for number in [7, 8] {
 ///     let mut group = block_on(host.group(number))?;
 ///     block_on(group.append(vec![Entry::new(LogId::new(1, 1), Payload::Blank)].into(), 0))?;
@@ -57,26 +57,22 @@ pub(crate) const ONLY_GROUP: u64 = 0;
 /// ```
 #[doc(alias = "Multi-Raft")]
 pub struct HostLog<C: TypeConfig, K: EntryCodec<C>> {
-    running: Arc<Running>,
+    open_log: Arc<OpenLog>,
     types: PhantomData<fn() -> (C, K)>,
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
-    /// Opens or creates the log in the directory `folder`. `identity` names the host.
+    /// Opens or creates the log in the directory `dir`. `identity` names the host.
     ///
-    /// As [`WalLog::open`], it reads all of the log, and blocks meanwhile.
+    /// Like [`WalLog::open`], it blocks while it reads the whole log.
     ///
     /// # Errors
     ///
     /// See [`OpenError`]. A rejected log stays unchanged.
-    pub fn open(
-        folder: impl AsRef<Path>,
-        identity: &Identity,
-        options: &WalOptions,
-    ) -> Result<Self, OpenError> {
-        let folder = folder.as_ref();
-        files::create_dir(folder)?;
-        Self::open_on(Folder::new(folder), identity, options)
+    pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &WalOptions) -> Result<Self, OpenError> {
+        let dir = dir.as_ref();
+        files::create_dir(dir)?;
+        Self::open_on(Folder::new(dir), identity, options)
     }
 
     /// Like [`open`](Self::open), but first decodes every entry and passes the state of each [group](Self::groups) to `check`. If
@@ -86,12 +82,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
     ///
     /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of `open`.
     pub fn open_checked(
-        folder: impl AsRef<Path>,
+        dir: impl AsRef<Path>,
         identity: &Identity,
         options: &WalOptions,
         check: impl FnOnce(&BTreeMap<u64, LogState<C>>) -> Result<(), OpenError>,
     ) -> Result<Self, OpenError> {
-        let dir = folder.as_ref();
+        let dir = dir.as_ref();
         files::create_dir(dir)?;
         Self::open_if(Folder::new(dir), identity, options, |scan| {
             scan.map_or(Ok(()), |scan| decodable::check::<C, K>(dir, scan))?;
@@ -110,84 +106,88 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         Self::open_if(disk, identity, options, |_| Ok(()))
     }
 
-    /// Opens the log if `accept` succeeds. It runs before the first write.
+    /// Opens the log if `accept` approves the scan. Nothing is written before `accept` returns.
     pub(crate) fn open_if<D: Disk>(
         disk: D,
         identity: &Identity,
         options: &WalOptions,
         accept: impl FnOnce(Option<&Scan>) -> Result<(), OpenError>,
     ) -> Result<Self, OpenError> {
-        let running = Running::start(disk, &Owner { identity, codec: K::NAME }, options, accept)?;
-        Ok(Self { running: Arc::new(running), types: PhantomData })
+        let open_log = OpenLog::start(disk, &Owner { identity, codec: K::NAME }, options, accept)?;
+        Ok(Self { open_log: Arc::new(open_log), types: PhantomData })
     }
 
     /// What recovery found.
     pub fn report(&self) -> &OpenReport {
-        &self.running.report
+        &self.open_log.report
     }
 
     /// The groups that have stored data, in ascending order.
     pub fn groups(&self) -> Vec<u64> {
-        let groups = lock(&self.running.shared.groups);
+        let groups = lock(&self.open_log.shared.groups);
         groups.values().filter(|group| !lock(&group.state).is_empty()).map(|group| group.id).collect()
     }
 
     /// Whether a group has stored data.
     pub fn contains(&self, number: u64) -> bool {
-        lock(&self.running.shared.groups).get(&number).is_some_and(|group| !lock(&group.state).is_empty())
+        lock(&self.open_log.shared.groups).get(&number).is_some_and(|group| !lock(&group.state).is_empty())
     }
 
     /// Opens a group, which is empty if it has no stored data.
     ///
     /// # Errors
     ///
-    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) while it is open already. After an error of the disk, that one.
+    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the group is already open, or the disk error that stopped the
+    /// log.
     pub async fn group(&self, number: u64) -> io::Result<WalLog<C, K>> {
-        let view = View::new(&self.running, number)?;
-        // Whoever had it open before may have left something in the queue.
-        view.call(Call::Settle).await?;
-        WalLog::of(view)
+        let handle = GroupHandle::new(&self.open_log, number)?;
+        // The previous handle of this group may have left requests in the queue.
+        handle.call(Call::Barrier).await?;
+        WalLog::new(handle)
     }
 
     /// Durably deletes a group, if it exists. Opening its number again yields an empty group.
     ///
     /// # Errors
     ///
-    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) while it is open: drop its [`WalLog`] first. After an error of the disk, that one.
+    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the group is open: drop its [`WalLog`] first. Or the disk error
+    /// that stopped the log.
     pub async fn remove(&self, number: u64) -> io::Result<()> {
-        View::new(&self.running, number)?.call(Call::Remove).await
+        GroupHandle::new(&self.open_log, number)?.call(Call::Remove).await
     }
 
-    /// The log of a node that has the folder for itself.
+    /// Opens the only group of a single-group log.
     pub(crate) fn only_group(&self) -> Result<WalLog<C, K>, OpenError> {
-        let path = Path::new(&self.running.shared.name);
-        View::new(&self.running, ONLY_GROUP).and_then(WalLog::of).map_err(|error| About(path).io(error))
+        let path = Path::new(&self.open_log.shared.name);
+        GroupHandle::new(&self.open_log, ONLY_GROUP)
+            .and_then(WalLog::new)
+            .map_err(|error| About(path).io(error))
     }
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> Clone for HostLog<C, K> {
     fn clone(&self) -> Self {
-        Self { running: self.running.clone(), types: PhantomData }
+        Self { open_log: self.open_log.clone(), types: PhantomData }
     }
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> std::fmt::Debug for HostLog<C, K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("HostLog").field("folder", &self.running.shared.name).finish_non_exhaustive()
+        f.debug_struct("HostLog").field("folder", &self.open_log.shared.name).finish_non_exhaustive()
     }
 }
 
-/// A log that is open, with its threads. Dropping it carries out what is queued, and waits for the threads to end.
-struct Running {
+/// An open log and its threads. Dropping it completes the queued requests and joins the threads.
+struct OpenLog {
     queue: Arc<Queue<Request>>,
     shared: Arc<Shared>,
     report: OpenReport,
     identity: Identity,
-    reading: Worker<Reading>,
-    writing: Option<JoinHandle<()>>,
+    read_worker: Worker<ReadWorker>,
+    writer_thread: Option<JoinHandle<()>>,
 }
 
-impl Running {
+impl OpenLog {
     fn start<D: Disk>(
         disk: D,
         owner: &Owner<'_>,
@@ -200,52 +200,52 @@ impl Running {
             io::ErrorKind::ResourceBusy => OpenError::Locked { file: path.clone() },
             _ => about.io(error),
         })?;
-        let Opened { writer, stock, shared, report } = open(Arc::new(disk), owner, options, accept)?;
-        let reading = Reading::new(shared.clone());
-        let reading =
-            Worker::spawn("wal reader", shared.name.as_str(), reading).map_err(|error| about.io(error))?;
+        let Opened { writer, pool, shared, report } = open(Arc::new(disk), owner, options, accept)?;
+        let read_worker = ReadWorker::new(shared.clone());
+        let read_worker = Worker::spawn("wal reader", shared.name.as_str(), read_worker)
+            .map_err(|error| about.io(error))?;
         let queue = Arc::new(Queue::new());
-        let writing = threads::start(queue.clone(), writer, stock, shared.clone(), options, disk_lock);
-        let writing = Some(writing.map_err(|error| about.io(error))?);
-        Ok(Self { queue, shared, report, identity: owner.identity.clone(), reading, writing })
+        let writer_thread = threads::start(queue.clone(), writer, pool, shared.clone(), options, disk_lock);
+        let writer_thread = Some(writer_thread.map_err(|error| about.io(error))?);
+        Ok(Self { queue, shared, report, identity: owner.identity.clone(), read_worker, writer_thread })
     }
 }
 
-impl Drop for Running {
+impl Drop for OpenLog {
     fn drop(&mut self) {
         self.queue.close();
-        if let Some(writing) = self.writing.take() {
-            // A panic of the thread has been reported to whoever waited for an answer.
-            let _ = writing.join();
+        if let Some(writer_thread) = self.writer_thread.take() {
+            // If the thread panicked, its `FailureGuard` has already failed the waiting callers.
+            let _ = writer_thread.join();
         }
     }
 }
 
-/// A group that somebody has open: there is one at a time.
-pub(crate) struct View {
-    running: Arc<Running>,
+/// The exclusive handle of an open group.
+pub(crate) struct GroupHandle {
+    open_log: Arc<OpenLog>,
     group: Arc<Group>,
     progress: Arc<Progress>,
 }
 
-impl View {
-    fn new(running: &Arc<Running>, number: u64) -> io::Result<Self> {
+impl GroupHandle {
+    fn new(open_log: &Arc<OpenLog>, number: u64) -> io::Result<Self> {
         let progress = Arc::new(Progress::default());
         let group = {
-            let mut groups = lock(&running.shared.groups);
+            let mut groups = lock(&open_log.shared.groups);
             let group =
                 groups.entry(number).or_insert_with(|| Arc::new(Group { id: number, ..Group::default() }));
-            let mut view = lock(&group.view);
-            if view.is_some() {
-                let what = format!("{}: group {number} is open already", running.shared.name);
+            let mut handle = lock(&group.handle);
+            if handle.is_some() {
+                let what = format!("{}: group {number} is open already", open_log.shared.name);
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
             }
-            *view = Some(progress.clone());
+            *handle = Some(progress.clone());
             group.clone()
         };
-        let view = Self { running: running.clone(), group, progress };
-        // Either the thread that ends sees this view, or it is seen here that it ends.
-        running.shared.end.get().map_or(Ok(view), |failure: &Failure| Err(failure.error()))
+        let handle = Self { open_log: open_log.clone(), group, progress };
+        // Checked after registering `progress`, so that a writer that is stopping either fails it or is seen here.
+        open_log.shared.failure.get().map_or(Ok(handle), |failure: &Failure| Err(failure.error()))
     }
 
     pub(crate) fn group(&self) -> &Group {
@@ -253,28 +253,28 @@ impl View {
     }
 
     pub(crate) fn report(&self) -> &OpenReport {
-        &self.running.report
+        &self.open_log.report
     }
 
     pub(crate) fn owner(&self) -> openconsensus::Owner {
-        openconsensus::Owner::new(&self.running.identity.cluster, &self.running.identity.node)
+        openconsensus::Owner::new(&self.open_log.identity.cluster, &self.open_log.identity.node)
     }
 
     pub(crate) fn reader<C: TypeConfig, K: EntryCodec<C>>(&self) -> WalReader<C, K> {
-        WalReader::new(self.running.reading.handle().clone(), self.group.clone())
+        WalReader::new(self.open_log.read_worker.handle().clone(), self.group.clone())
     }
 
-    /// Queues a call at once; the future is the answer.
-    pub(crate) fn call(&self, what: Call) -> Done<'_> {
+    /// Queues the call immediately. The future only waits for its result.
+    pub(crate) fn call(&self, what: Call) -> Completion<'_> {
         let (group, progress) = (self.group.clone(), self.progress.clone());
         let call = progress.issue();
-        self.running.queue.push(Request { group, progress, call, what });
-        Done::new(&self.progress, call)
+        self.open_log.queue.push(Request { group, progress, call, what });
+        Completion::new(&self.progress, call)
     }
 }
 
-impl Drop for View {
+impl Drop for GroupHandle {
     fn drop(&mut self) {
-        *lock(&self.group.view) = None;
+        *lock(&self.group.handle) = None;
     }
 }

@@ -1,4 +1,4 @@
-//! What is known of one group in memory: cursors, and where its entries are.
+//! The in-memory index of one group: its metadata, and a sparse map from log indexes to file locations.
 
 mod runs;
 
@@ -7,117 +7,125 @@ use std::ops::Range;
 
 use openconsensus::{Index, LogId, Term};
 
-use crate::frame::{Cursors, Hard};
+use crate::frame::{GroupMeta, RawHardState};
 use crate::index::runs::Runs;
 use crate::records::Summary;
 
-/// A run ends when it has become so long, so that the index stays small and a read does not begin far before its entry.
+/// The span after which an append starts a new run. It trades the size of the index against the distance that a read
+/// must scan.
 pub(crate) const RUN_BYTES: u64 = 64 << 10;
 
-/// Where a frame stands, or several of one group.
+/// The location of one or more frames of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
-    /// The number of the segment.
+pub(crate) struct Location {
+    /// The segment number.
     pub(crate) segment: u64,
-    /// Where the first frame begins.
+    /// The offset of the first frame.
     pub(crate) offset: u64,
-    /// How much they take.
+    /// The total size of the frames, not counting frames of other groups between them.
     pub(crate) bytes: u64,
 }
 
-/// Consecutive entries of one segment. Behind them in the segment may stand what a truncation has removed; it is never looked at.
+/// Consecutive entries in one segment, found by scanning from `location`. Truncated entries may follow them in the
+/// file; reads stop at `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// The first entry.
+    /// The index of the first entry.
     pub(crate) first: Index,
-    /// The one behind the last entry.
+    /// One past the index of the last entry.
     pub(crate) end: Index,
-    pub(crate) place: Place,
+    pub(crate) location: Location,
 }
 
 impl Run {
-    /// What of it has entries of `range`, if any. How much that takes is estimated from their number.
+    /// The part of this run within `range`, if any. It keeps the offset, and its size is estimated from the entry
+    /// count.
     fn part(&self, range: Range<Index>) -> Option<Self> {
         let (first, end) = (self.first.max(range.start), self.end.min(range.end));
-        let bytes = |count: u64| (self.place.bytes * count / (self.end - self.first)).max(1);
-        (first < end).then(|| Self { first, end, place: Place { bytes: bytes(end - first), ..self.place } })
+        let bytes = |count: u64| (self.location.bytes * count / (self.end - self.first)).max(1);
+        (first < end).then(|| Self {
+            first,
+            end,
+            location: Location { bytes: bytes(end - first), ..self.location },
+        })
     }
 }
 
-/// How much of each segment is needed: what the runs of all groups take there.
+/// The live bytes in each segment, summed over the runs of all groups.
 #[derive(Debug, Default)]
-pub(crate) struct Needed {
+pub(crate) struct LiveBytes {
     segments: BTreeMap<u64, u64>,
     bytes: u64,
 }
 
-impl Needed {
-    /// The oldest segment of which something is needed.
+impl LiveBytes {
+    /// The oldest segment that has a live entry.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.segments.first_key_value().map(|(segment, _)| *segment)
     }
 
-    /// How much is needed in all.
+    /// The live bytes in all segments.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    fn add(&mut self, place: Place) {
-        *self.segments.entry(place.segment).or_default() += place.bytes;
-        self.bytes += place.bytes;
+    fn add(&mut self, location: Location) {
+        *self.segments.entry(location.segment).or_default() += location.bytes;
+        self.bytes += location.bytes;
     }
 
-    fn remove(&mut self, place: Place) {
-        let bytes = self.segments.get_mut(&place.segment).expect("it was added");
-        *bytes -= place.bytes;
+    fn remove(&mut self, location: Location) {
+        let bytes = self.segments.get_mut(&location.segment).expect("every run is counted in its segment");
+        *bytes -= location.bytes;
         if *bytes == 0 {
-            self.segments.remove(&place.segment);
+            self.segments.remove(&location.segment);
         }
-        self.bytes -= place.bytes;
+        self.bytes -= location.bytes;
     }
 }
 
-/// What is durable of one group.
+/// The durable state of one group.
 ///
-/// Invariant: `runs` are in the order of their entries, and share none. All entries that are needed are in them, but for those
-/// that a log which is being read has not come to yet. `term_starts` has the first entry of each term, as far as it is known.
+/// Invariant: `runs` are sorted by index and disjoint. They cover every live entry, except during recovery, when
+/// relocated entries may not have been replayed yet. `term_starts` holds the first known entry of each term.
 #[derive(Debug, Default)]
 pub(crate) struct GroupState {
-    cursors: Cursors,
+    meta: GroupMeta,
     runs: Runs,
     term_starts: VecDeque<LogId>,
     memberships: VecDeque<Index>,
-    /// The next entries begin a run: there are others where they would continue the last one.
-    is_cut: bool,
-    /// How often entries were truncated.
+    /// Set by a truncation. The next append must start a new run, because a scan of the last run would find the
+    /// truncated entries first.
+    needs_new_run: bool,
+    /// Counts truncations, so that a read in several steps can detect one.
     truncations: u64,
 }
 
 impl GroupState {
-    /// A group of which older segments hold entries that are not known.
-    pub(crate) fn new(cursors: Cursors) -> Self {
-        Self { cursors, ..Self::default() }
+    /// A group with known metadata, whose entries have not been located yet.
+    pub(crate) fn new(meta: GroupMeta) -> Self {
+        Self { meta, ..Self::default() }
     }
 
-    /// Whether nothing is stored.
+    /// Whether the group has no stored data.
     pub(crate) fn is_empty(&self) -> bool {
-        self.cursors == Cursors::default()
+        self.meta == GroupMeta::default()
     }
 
-    pub(crate) fn cursors(&self) -> &Cursors {
-        &self.cursors
+    pub(crate) fn meta(&self) -> &GroupMeta {
+        &self.meta
     }
 
     pub(crate) fn truncations(&self) -> u64 {
         self.truncations
     }
 
-    /// The entries that are there.
+    /// The indexes of the entries that are neither purged nor truncated.
     pub(crate) fn live(&self) -> Range<Index> {
-        self.cursors.purged.index + 1..self.cursors.last.index + 1
+        self.meta.purged.index + 1..self.meta.last.index + 1
     }
 
-    /// The first entries that should be there and are nowhere.
+    /// The first range of live entries that no run covers.
     pub(crate) fn missing(&self) -> Option<Range<Index>> {
         let live = self.live();
         let mut next = live.start;
@@ -130,23 +138,23 @@ impl GroupState {
         (next < live.end).then_some(next..live.end)
     }
 
-    /// The term of an entry that is there, or of the purged one. 0 where it is not known yet.
+    /// The term of a live entry or of the last purged one. Returns 0 if recovery has not located the entry yet.
     pub(crate) fn term_at(&self, index: Index) -> Term {
-        if index == self.cursors.purged.index {
-            return self.cursors.purged.term;
+        if index == self.meta.purged.index {
+            return self.meta.purged.term;
         }
         if !self.runs.contains(index) {
             return 0;
         }
-        let place = self.term_starts.partition_point(|start| start.index <= index);
-        place.checked_sub(1).map_or(0, |place| self.term_starts[place].term)
+        let at = self.term_starts.partition_point(|start| start.index <= index);
+        at.checked_sub(1).map_or(0, |at| self.term_starts[at].term)
     }
 
-    pub(crate) fn set_hard(&mut self, hard: Hard) {
-        self.cursors.hard = hard;
+    pub(crate) fn set_hard_state(&mut self, hard_state: RawHardState) {
+        self.meta.hard_state = hard_state;
     }
 
-    /// Why entries that begin with `first` cannot follow, if they cannot.
+    /// Checks that the entry `first` may follow the entry `last`.
     pub(crate) fn check_append(last: LogId, first: LogId) -> Result<(), String> {
         if first.index != last.index + 1 || first.term < last.term {
             return Err(format!("entry {first} cannot be appended after entry {last}"));
@@ -154,98 +162,106 @@ impl GroupState {
         Ok(())
     }
 
-    /// Entries stand in a frame. They follow the last one.
-    pub(crate) fn append(&mut self, place: Place, entries: &Summary, commit: Index, needed: &mut Needed) {
+    /// Indexes a frame of entries that follow the last entry.
+    pub(crate) fn append(
+        &mut self,
+        location: Location,
+        entries: &Summary,
+        commit: Index,
+        live_bytes: &mut LiveBytes,
+    ) {
         let (first, end) = (entries.first.index, entries.last().index + 1);
-        needed.add(place);
-        let is_cut = std::mem::take(&mut self.is_cut);
+        live_bytes.add(location);
+        let needs_new_run = std::mem::take(&mut self.needs_new_run);
         match self.runs.last_mut() {
-            Some(Run { end: last_end, place: last, .. })
-                if !is_cut
+            Some(Run { end: last_end, location: last, .. })
+                if !needs_new_run
                     && *last_end == first
-                    && last.segment == place.segment
-                    && place.offset < last.offset + RUN_BYTES =>
+                    && last.segment == location.segment
+                    && location.offset < last.offset + RUN_BYTES =>
             {
                 *last_end = end;
-                last.bytes += place.bytes;
+                last.bytes += location.bytes;
             }
-            _ => self.runs.push(Run { first, end, place }),
+            _ => self.runs.push(Run { first, end, location }),
         }
-        self.note(entries);
-        self.cursors.last = entries.last();
-        self.cursors.hint = self.cursors.hint.max(commit);
+        self.record_summary(entries);
+        self.meta.last = entries.last();
+        self.meta.commit_hint = self.meta.commit_hint.max(commit);
     }
 
-    /// Why entries that are there cannot have been written once more, if they cannot.
-    pub(crate) fn check_moved(&self, entries: &Summary) -> Result<(), String> {
+    /// Checks that relocated entries are live, and match the terms that are already known.
+    pub(crate) fn check_relocated(&self, entries: &Summary) -> Result<(), String> {
         let (first, last) = (entries.first, entries.last());
         let live = self.live();
-        let is_known = [first, last].iter().all(|id| [0, id.term].contains(&self.term_at(id.index)));
-        if !live.contains(&first.index) || !live.contains(&last.index) || !is_known {
-            let (purged, end) = (self.cursors.purged, self.cursors.last);
-            return Err(format!("entries {first} to {last} were moved in a log from {purged} to {end}"));
+        let terms_match = [first, last].iter().all(|id| [0, id.term].contains(&self.term_at(id.index)));
+        if !live.contains(&first.index) || !live.contains(&last.index) || !terms_match {
+            let (purged, end) = (self.meta.purged, self.meta.last);
+            return Err(format!(
+                "relocated entries {first} to {last} do not match the log from {purged} to {end}"
+            ));
         }
         Ok(())
     }
 
-    /// Entries that are there already are to be read in another frame.
-    pub(crate) fn relocate(&mut self, place: Place, entries: &Summary, needed: &mut Needed) {
+    /// Points live entries at their relocated copies.
+    pub(crate) fn relocate(&mut self, location: Location, entries: &Summary, live_bytes: &mut LiveBytes) {
         let (first, end) = (entries.first.index, entries.last().index + 1);
-        self.runs.replace(first..end, Some(place), needed);
-        self.note(entries);
-        let last = self.cursors.last;
+        self.runs.replace(first..end, Some(location), live_bytes);
+        self.record_summary(entries);
+        let last = self.meta.last;
         if last.term == 0 {
-            self.cursors.last.term = self.term_at(last.index);
+            self.meta.last.term = self.term_at(last.index);
         }
     }
 
-    /// Remembers the terms and the memberships of entries. Terms never fall from one entry to the next, so all entries between
-    /// two of the same term are of that term.
-    fn note(&mut self, entries: &Summary) {
+    /// Records term boundaries and membership indexes. Terms never decrease, so all entries between two of the same
+    /// term have that term.
+    fn record_summary(&mut self, entries: &Summary) {
         for start in std::iter::once(&entries.first).chain(&entries.term_changes) {
-            let place = self.term_starts.partition_point(|known| known.index < start.index);
-            if place.checked_sub(1).is_some_and(|before| self.term_starts[before].term == start.term) {
+            let at = self.term_starts.partition_point(|known| known.index < start.index);
+            if at.checked_sub(1).is_some_and(|before| self.term_starts[before].term == start.term) {
                 continue;
             }
-            match self.term_starts.get_mut(place) {
+            match self.term_starts.get_mut(at) {
                 Some(next) if next.term == start.term => next.index = start.index,
-                _ => self.term_starts.insert(place, *start),
+                _ => self.term_starts.insert(at, *start),
             }
         }
         for index in &entries.memberships {
-            if let Err(place) = self.memberships.binary_search(index) {
-                self.memberships.insert(place, *index);
+            if let Err(at) = self.memberships.binary_search(index) {
+                self.memberships.insert(at, *index);
             }
         }
     }
 
-    /// Removes the entries at and after `from`, which is above the purged one and not behind the end.
-    pub(crate) fn truncate(&mut self, from: Index, needed: &mut Needed) {
+    /// Removes the entries from `from` on, which must be the index of a live entry.
+    pub(crate) fn truncate(&mut self, from: Index, live_bytes: &mut LiveBytes) {
         let last = LogId::new(self.term_at(from - 1), from - 1);
-        self.runs.replace(from..Index::MAX, None, needed);
+        self.runs.replace(from..Index::MAX, None, live_bytes);
         while self.term_starts.back().is_some_and(|start| from <= start.index) {
             self.term_starts.pop_back();
         }
         while self.memberships.back().is_some_and(|index| from <= *index) {
             self.memberships.pop_back();
         }
-        self.cursors.last = last;
-        self.is_cut = true;
+        self.meta.last = last;
+        self.needs_new_run = true;
         self.truncations += 1;
     }
 
-    /// Removes the entries up to `upto`, which is behind the purged one.
-    pub(crate) fn purge(&mut self, upto: LogId, needed: &mut Needed) {
-        self.cursors.purged = upto;
-        if self.cursors.last.index <= upto.index {
-            self.cursors.last = upto;
-            self.runs.replace(0..Index::MAX, None, needed);
+    /// Removes the entries up to and including `upto`, which must be after the last purged entry.
+    pub(crate) fn purge(&mut self, upto: LogId, live_bytes: &mut LiveBytes) {
+        self.meta.purged = upto;
+        if self.meta.last.index <= upto.index {
+            self.meta.last = upto;
+            self.runs.replace(0..Index::MAX, None, live_bytes);
             self.term_starts.clear();
             self.memberships.clear();
             return;
         }
         let next = upto.index + 1;
-        self.runs.replace(0..next, None, needed);
+        self.runs.replace(0..next, None, live_bytes);
         while self.term_starts.get(1).is_some_and(|start| start.index <= next) {
             self.term_starts.pop_front();
         }
@@ -254,25 +270,25 @@ impl GroupState {
         }
     }
 
-    /// Removes everything.
-    pub(crate) fn clear(&mut self, needed: &mut Needed) {
-        self.runs.replace(0..Index::MAX, None, needed);
+    /// Deletes all entries and metadata.
+    pub(crate) fn clear(&mut self, live_bytes: &mut LiveBytes) {
+        self.runs.replace(0..Index::MAX, None, live_bytes);
         *self = Self { truncations: self.truncations + 1, ..Self::default() };
     }
 
-    /// The memberships among the entries in `range`.
+    /// The indexes of the membership entries in `range`.
     pub(crate) fn memberships(&self, range: &Range<Index>) -> Vec<Index> {
         let from = self.memberships.partition_point(|index| *index < range.start);
         let in_range = self.memberships.range(from..).take_while(|index| **index < range.end);
         in_range.copied().collect()
     }
 
-    /// The runs in which the entries from `index` on are; at most `count_max`.
+    /// Up to `count_max` runs that hold entries at or after `index`.
     pub(crate) fn runs_from(&self, index: Index, count_max: usize) -> Vec<Run> {
         self.runs.iter_from(index).take(count_max).collect()
     }
 
-    /// The first run of entries from `index` on that is in this segment.
+    /// The first run in `segment` that holds entries at or after `index`.
     pub(crate) fn run_in(&self, segment: u64, index: Index) -> Option<Run> {
         self.runs.first_in(segment, index)
     }
@@ -293,39 +309,38 @@ mod tests {
         }
     }
 
-    fn place(segment: u64, offset: u64) -> Place {
-        Place { segment, offset, bytes: 100 }
+    fn location(segment: u64, offset: u64) -> Location {
+        Location { segment, offset, bytes: 100 }
     }
 
-    /// A group, and what is needed of the log for it.
     #[derive(Default)]
-    struct Known {
+    struct Fixture {
         state: GroupState,
-        needed: Needed,
+        live_bytes: LiveBytes,
     }
 
-    impl Known {
+    impl Fixture {
         fn append(&mut self, segment: u64, offset: u64, entries: &Summary) {
-            self.state.append(place(segment, offset), entries, 0, &mut self.needed);
+            self.state.append(location(segment, offset), entries, 0, &mut self.live_bytes);
         }
 
         fn relocate(&mut self, segment: u64, offset: u64, entries: &Summary) {
-            self.state.check_moved(entries).unwrap();
-            self.state.relocate(place(segment, offset), entries, &mut self.needed);
+            self.state.check_relocated(entries).unwrap();
+            self.state.relocate(location(segment, offset), entries, &mut self.live_bytes);
         }
 
         fn truncate(&mut self, from: Index) {
-            self.state.truncate(from, &mut self.needed);
+            self.state.truncate(from, &mut self.live_bytes);
         }
 
         fn purge(&mut self, term: Term, index: Index) {
-            self.state.purge(LogId::new(term, index), &mut self.needed);
+            self.state.purge(LogId::new(term, index), &mut self.live_bytes);
         }
 
-        /// The runs from an entry on: first entry, segment, offset, and the entry behind the last.
+        /// The runs from `index` on, as `(first, segment, offset, end)`.
         fn runs(&self, index: Index) -> Vec<(Index, u64, u64, Index)> {
             let runs = self.state.runs_from(index, 9).into_iter();
-            runs.map(|run| (run.first, run.place.segment, run.place.offset, run.end)).collect()
+            runs.map(|run| (run.first, run.location.segment, run.location.offset, run.end)).collect()
         }
 
         fn terms<const N: usize>(&self, indexes: [Index; N]) -> [Term; N] {
@@ -334,102 +349,109 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_one_segment_become_runs_of_a_bounded_length() {
-        let mut known = Known::default();
-        known.append(1, 4096, &entries(1, 1..4));
-        known.state.append(place(1, 5000), &entries(1, 4..6), 2, &mut known.needed);
-        known.append(1, 4096 + RUN_BYTES - 8, &entries(2, 6..8));
-        known.append(1, 4096 + RUN_BYTES, &entries(2, 8..9));
-        known.append(2, 4096, &entries(2, 9..11));
+    fn appends_merge_into_bounded_runs() {
+        let mut fixture = Fixture::default();
+        fixture.append(1, 4096, &entries(1, 1..4));
+        fixture.state.append(location(1, 5000), &entries(1, 4..6), 2, &mut fixture.live_bytes);
+        fixture.append(1, 4096 + RUN_BYTES - 8, &entries(2, 6..8));
+        fixture.append(1, 4096 + RUN_BYTES, &entries(2, 8..9));
+        fixture.append(2, 4096, &entries(2, 9..11));
         let all = [(1, 1, 4096, 8), (8, 1, 4096 + RUN_BYTES, 9), (9, 2, 4096, 11)];
-        assert_eq!(known.runs(1), all);
-        assert_eq!(known.runs(7), all);
-        assert_eq!(known.runs(8), all[1..]);
-        assert_eq!(known.runs(10), all[2..]);
-        assert_eq!(known.state.runs_from(1, 2).len(), 2);
-        assert_eq!(known.state.cursors().last, LogId::new(2, 10));
-        assert_eq!(known.state.cursors().hint, 2);
-        assert_eq!(known.terms([1, 5, 6, 10]), [1, 1, 2, 2]);
-        assert_eq!((known.needed.oldest(), known.needed.bytes()), (Some(1), 500));
+        assert_eq!(fixture.runs(1), all);
+        assert_eq!(fixture.runs(7), all);
+        assert_eq!(fixture.runs(8), all[1..]);
+        assert_eq!(fixture.runs(10), all[2..]);
+        assert_eq!(fixture.state.runs_from(1, 2).len(), 2);
+        assert_eq!(fixture.state.meta().last, LogId::new(2, 10));
+        assert_eq!(fixture.state.meta().commit_hint, 2);
+        assert_eq!(fixture.terms([1, 5, 6, 10]), [1, 1, 2, 2]);
+        assert_eq!((fixture.live_bytes.oldest(), fixture.live_bytes.bytes()), (Some(1), 500));
     }
 
     #[test]
-    fn what_follows_a_truncation_begins_a_run() {
-        let mut known = Known::default();
-        known.append(1, 4096, &entries(1, 1..9));
-        known.truncate(5);
-        assert_eq!((known.state.cursors().last, known.runs(1)), (LogId::new(1, 4), vec![(1, 1, 4096, 5)]));
-        known.append(1, 4200, &entries(3, 5..7));
-        assert_eq!(known.runs(2), [(1, 1, 4096, 5), (5, 1, 4200, 7)]);
-        assert_eq!(known.terms([4, 5]), [1, 3]);
-        known.truncate(1);
-        assert_eq!((known.state.cursors().last, known.runs(1)), (LogId::ZERO, vec![]));
-        assert_eq!((known.state.truncations(), known.needed.oldest(), known.needed.bytes()), (2, None, 0));
+    fn append_after_truncation_starts_a_run() {
+        let mut fixture = Fixture::default();
+        fixture.append(1, 4096, &entries(1, 1..9));
+        fixture.truncate(5);
+        assert_eq!((fixture.state.meta().last, fixture.runs(1)), (LogId::new(1, 4), vec![(1, 1, 4096, 5)]));
+        fixture.append(1, 4200, &entries(3, 5..7));
+        assert_eq!(fixture.runs(2), [(1, 1, 4096, 5), (5, 1, 4200, 7)]);
+        assert_eq!(fixture.terms([4, 5]), [1, 3]);
+        fixture.truncate(1);
+        assert_eq!((fixture.state.meta().last, fixture.runs(1)), (LogId::ZERO, vec![]));
+        assert_eq!(
+            (fixture.state.truncations(), fixture.live_bytes.oldest(), fixture.live_bytes.bytes()),
+            (2, None, 0)
+        );
     }
 
     #[test]
-    fn a_purge_forgets_what_no_entry_needs() {
-        let mut known = Known::default();
-        known.append(1, 4096, &entries(1, 1..5));
-        known.append(2, 4096, &Summary { memberships: vec![5, 6], ..entries(2, 5..7) });
-        known.append(3, 4096, &entries(3, 7..9));
-        assert_eq!(known.state.memberships(&(5..6)), [5]);
+    fn purge_releases_dead_segments() {
+        let mut fixture = Fixture::default();
+        fixture.append(1, 4096, &entries(1, 1..5));
+        fixture.append(2, 4096, &Summary { memberships: vec![5, 6], ..entries(2, 5..7) });
+        fixture.append(3, 4096, &entries(3, 7..9));
+        assert_eq!(fixture.state.memberships(&(5..6)), [5]);
         for (upto, oldest) in [(1, 1), (3, 1), (4, 2), (5, 2), (6, 3)] {
-            known.purge(known.state.term_at(upto), upto);
-            assert_eq!(known.needed.oldest(), Some(oldest), "{upto}");
-            assert_eq!(known.terms([7, 8]), [3, 3]);
-            assert_eq!((known.state.live(), known.state.missing()), (upto + 1..9, None));
+            fixture.purge(fixture.state.term_at(upto), upto);
+            assert_eq!(fixture.live_bytes.oldest(), Some(oldest), "{upto}");
+            assert_eq!(fixture.terms([7, 8]), [3, 3]);
+            assert_eq!((fixture.state.live(), fixture.state.missing()), (upto + 1..9, None));
         }
-        assert_eq!(known.state.memberships(&(1..9)), []);
-        known.purge(4, 20);
-        assert_eq!((known.state.cursors().last, known.needed.oldest()), (LogId::new(4, 20), None));
-        known.append(3, 5000, &entries(4, 21..22));
-        assert_eq!(known.runs(21), [(21, 3, 5000, 22)]);
+        assert_eq!(fixture.state.memberships(&(1..9)), []);
+        fixture.purge(4, 20);
+        assert_eq!((fixture.state.meta().last, fixture.live_bytes.oldest()), (LogId::new(4, 20), None));
+        fixture.append(3, 5000, &entries(4, 21..22));
+        assert_eq!(fixture.runs(21), [(21, 3, 5000, 22)]);
     }
 
     #[test]
-    fn entries_that_were_moved_are_read_elsewhere_and_their_old_segment_is_not_needed() {
-        let mut known = Known::default();
-        known.append(1, 4096, &entries(1, 1..9));
-        known.append(2, 4096, &entries(2, 9..12));
-        known.purge(1, 2);
-        known.relocate(3, 4096, &entries(1, 3..6));
-        assert_eq!(known.runs(3), [(3, 3, 4096, 6), (6, 1, 4096, 9), (9, 2, 4096, 12)]);
-        assert_eq!(known.needed.oldest(), Some(1));
-        known.relocate(3, 5000, &entries(1, 6..9));
-        assert_eq!(known.runs(3), [(3, 3, 4096, 6), (6, 3, 5000, 9), (9, 2, 4096, 12)]);
-        assert_eq!((known.needed.oldest(), known.needed.bytes()), (Some(2), 300));
-        assert_eq!(known.terms([3, 8, 9, 11]), [1, 1, 2, 2]);
-        assert!(known.state.check_moved(&entries(1, 2..4)).is_err(), "entry 2 is purged");
-        assert!(known.state.check_moved(&entries(2, 11..13)).is_err(), "there is no entry 12");
-        assert!(known.state.check_moved(&entries(2, 3..5)).is_err(), "they are of another term");
+    fn relocation_releases_the_old_segment() {
+        let mut fixture = Fixture::default();
+        fixture.append(1, 4096, &entries(1, 1..9));
+        fixture.append(2, 4096, &entries(2, 9..12));
+        fixture.purge(1, 2);
+        fixture.relocate(3, 4096, &entries(1, 3..6));
+        assert_eq!(fixture.runs(3), [(3, 3, 4096, 6), (6, 1, 4096, 9), (9, 2, 4096, 12)]);
+        assert_eq!(fixture.live_bytes.oldest(), Some(1));
+        fixture.relocate(3, 5000, &entries(1, 6..9));
+        assert_eq!(fixture.runs(3), [(3, 3, 4096, 6), (6, 3, 5000, 9), (9, 2, 4096, 12)]);
+        assert_eq!((fixture.live_bytes.oldest(), fixture.live_bytes.bytes()), (Some(2), 300));
+        assert_eq!(fixture.terms([3, 8, 9, 11]), [1, 1, 2, 2]);
+        assert!(fixture.state.check_relocated(&entries(1, 2..4)).is_err(), "entry 2 is purged");
+        assert!(fixture.state.check_relocated(&entries(2, 11..13)).is_err(), "there is no entry 12");
+        assert!(fixture.state.check_relocated(&entries(2, 3..5)).is_err(), "the term differs");
     }
 
-    /// A log that is read from the first segment that is left: the entries of older ones come later, in any order.
+    /// Recovery starts at the oldest remaining segment. Entries of removed segments appear later as relocated copies,
+    /// in any order.
     #[test]
-    fn entries_that_are_found_late_fill_the_gap() {
-        let cursors = Cursors { last: LogId::new(3, 30), ..Cursors::default() };
-        let mut known = Known { state: GroupState::new(cursors), ..Known::default() };
-        known.relocate(5, 4096, &entries(1, 1..11));
-        known.append(5, 5000, &entries(3, 31..33));
-        assert_eq!(known.runs(1), [(1, 5, 4096, 11), (31, 5, 5000, 33)]);
-        assert_eq!((known.terms([30, 31]), known.state.missing()), ([0, 3], Some(11..31)));
-        assert_eq!((known.terms([10, 11]), known.state.missing()), ([1, 0], Some(11..31)));
-        // Its last entry is known by its index alone.
-        known.truncate(21);
-        assert_eq!(known.state.cursors().last, LogId::new(0, 20));
-        let rest = Summary { term_changes: vec![LogId::new(2, 15)], last_term: 2, ..entries(1, 11..21) };
-        known.relocate(6, 4096, &rest);
-        assert_eq!(known.state.cursors().last, LogId::new(2, 20));
-        assert_eq!((known.terms([1, 14, 15, 20]), known.state.missing()), ([1, 1, 2, 2], None));
+    fn relocated_entries_fill_gaps_during_recovery() {
+        let meta = GroupMeta { last: LogId::new(3, 30), ..GroupMeta::default() };
+        let mut fixture = Fixture { state: GroupState::new(meta), ..Fixture::default() };
+        fixture.relocate(5, 4096, &entries(1, 1..11));
+        fixture.append(5, 5000, &entries(3, 31..33));
+        assert_eq!(fixture.runs(1), [(1, 5, 4096, 11), (31, 5, 5000, 33)]);
+        assert_eq!((fixture.terms([30, 31]), fixture.state.missing()), ([0, 3], Some(11..31)));
+        assert_eq!((fixture.terms([10, 11]), fixture.state.missing()), ([1, 0], Some(11..31)));
+        // The new last entry has not been located, so its term is unknown.
+        fixture.truncate(21);
+        assert_eq!(fixture.state.meta().last, LogId::new(0, 20));
+        let remaining = Summary { term_changes: vec![LogId::new(2, 15)], last_term: 2, ..entries(1, 11..21) };
+        fixture.relocate(6, 4096, &remaining);
+        assert_eq!(fixture.state.meta().last, LogId::new(2, 20));
+        assert_eq!((fixture.terms([1, 14, 15, 20]), fixture.state.missing()), ([1, 1, 2, 2], None));
     }
 
     #[test]
-    fn a_group_that_is_removed_needs_nothing() {
-        let mut known = Known::default();
-        known.append(1, 4096, &entries(1, 1..9));
-        known.state.clear(&mut known.needed);
-        assert!(known.state.is_empty());
-        assert_eq!((known.needed.oldest(), known.needed.bytes(), known.state.truncations()), (None, 0, 1));
+    fn removed_group_has_no_live_bytes() {
+        let mut fixture = Fixture::default();
+        fixture.append(1, 4096, &entries(1, 1..9));
+        fixture.state.clear(&mut fixture.live_bytes);
+        assert!(fixture.state.is_empty());
+        assert_eq!(
+            (fixture.live_bytes.oldest(), fixture.live_bytes.bytes(), fixture.state.truncations()),
+            (None, 0, 1)
+        );
     }
 }

@@ -12,76 +12,77 @@ use openconsensus_store_common::{About, Identity, OpenError};
 
 use crate::decodable;
 use crate::disk::Disk;
-use crate::format::{HEADER_BYTES, SegmentHeader, segment_name, segment_number};
-use crate::frame::{ALIGN, Cursors, Hard, Head, PAGE_BYTES, Said, SegmentId};
+use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name, segment_number};
+use crate::frame::{ALIGN, FrameBody, FrameHeader, GroupMeta, PAGE_BYTES, RawHardState, SegmentId};
 use crate::records::summarize;
 use crate::scan::{Owner, Scan, check_codec, read_header, scan};
-use crate::segment::{Blocks, is_zero};
+use crate::segment::{BlockReader, is_zero};
 
-/// How much is read at once.
+/// The read size.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// The summary of an intact log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
-    /// What its last segment says of the log.
+    /// The header of the last segment in use.
     pub header: SegmentHeader,
-    /// What is stored of each group, in the order of their numbers.
+    /// The state of each group, sorted by group id.
     pub groups: Vec<GroupContent>,
     /// The number of segments in use.
     pub segments: u64,
     /// The number of spare segments.
     pub segments_ready: u64,
-    /// How many frames were read.
+    /// The number of frames read.
     pub frames: u64,
-    /// How many bytes were read.
+    /// The number of bytes read.
     pub read_bytes: u64,
-    /// The last segment.
+    /// The path of the last segment in use.
     pub file: PathBuf,
-    /// Where the frames end in it.
+    /// The offset in that file at which the frames end.
     pub end: u64,
-    /// It was closed, and not written since.
+    /// Whether the log was closed cleanly and not written since.
     pub is_closed: bool,
-    /// A torn write follows the end. Opening the log drops it.
+    /// Whether a torn write follows the end. Opening the log drops it.
     pub is_torn: bool,
 }
 
-/// What is stored of one group.
+/// The stored state of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupContent {
-    /// Its number. A log that belongs to one node has group 0 only.
+    /// The group id, which is 0 in a single-group log.
     pub group: u64,
-    /// The entry up to which it was purged.
+    /// The last purged entry.
     pub purged: LogId,
-    /// The last entry, or the purged one.
+    /// The last entry, or `purged` if the log is empty.
     pub last: LogId,
-    /// The latest term.
+    /// The current term.
     pub term: Term,
-    /// The vote in it, as the codec writes node ids.
+    /// The vote in that term, as an encoded node id.
     pub vote: Option<Vec<u8>>,
-    /// The commit index of the hard state, raised to the latest hint.
+    /// The commit index of the hard state, or the highest one passed to an append if that is greater.
     pub commit: Index,
-    /// The id of the store.
+    /// The store id.
     pub store: StoreId,
 }
 
 impl GroupContent {
-    fn new(group: u64, cursors: Cursors) -> Self {
-        let Cursors { purged, last, hint, hard: Hard { term, commit, vote, store } } = cursors;
-        let (commit, store) = (commit.max(hint), StoreId::new(store));
+    fn new(group: u64, meta: GroupMeta) -> Self {
+        let GroupMeta { purged, last, commit_hint, hard_state: RawHardState { term, commit, vote, store } } =
+            meta;
+        let (commit, store) = (commit.max(commit_hint), StoreId::new(store));
         Self { group, purged, last, term, vote, commit, store }
     }
 }
 
-/// Whether a log was ever made in `folder`. The file that is locked says nothing.
+/// Whether `dir` contains a segment. A lock file alone does not count.
 ///
 /// # Errors
 ///
-/// When the folder is there and cannot be read.
-pub fn exists(folder: &Path) -> io::Result<bool> {
-    let entries = match fs::read_dir(folder) {
+/// The directory exists but cannot be read.
+pub fn exists(dir: &Path) -> io::Result<bool> {
+    let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),
@@ -94,18 +95,16 @@ pub fn exists(folder: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Reads all of the log on `disk` as opening it would, and changes nothing. `None` when there is no log. The log must not be
-/// open.
+/// Runs the checks of recovery without changing any file. Returns `None` if there is no log. The log must not be open.
 ///
 /// # Errors
 ///
 /// Those of opening the log. Corruption is reported with file and offset.
 pub fn verify<D: Disk>(disk: &D) -> Result<Option<Verified>, OpenError> {
-    verify_of(disk, None, |_| Ok(()))
+    verify_with(disk, None, |_| Ok(()))
 }
 
-/// As [`verify`], and refuses a log of another node, or in another encoding than the [`EntryCodec`] of this
-/// name.
+/// Like [`verify`], and also rejects a log that belongs to another node or whose [`EntryCodec`] is not named `codec`.
 ///
 /// # Errors
 ///
@@ -115,7 +114,7 @@ pub fn verify_owned<D: Disk>(
     identity: &Identity,
     codec: &str,
 ) -> Result<Option<Verified>, OpenError> {
-    verify_of(disk, Some(&Owner { identity, codec }), |_| Ok(()))
+    verify_with(disk, Some(&Owner { identity, codec }), |_| Ok(()))
 }
 
 /// Like [`verify`], and also decodes every vote and every live entry with `K`.
@@ -127,32 +126,32 @@ pub fn verify_decodable<C: TypeConfig, K: EntryCodec<C>>(
     disk: &impl Disk,
 ) -> Result<Option<Verified>, OpenError> {
     let dir = disk.path("");
-    verify_of(disk, None, |scan| {
+    verify_with(disk, None, |scan| {
         check_codec(&dir, &scan.header, K::NAME)?;
         decodable::check::<C, K>(&dir, scan)
     })
 }
 
-fn verify_of<D: Disk>(
+fn verify_with<D: Disk>(
     disk: &D,
     owner: Option<&Owner<'_>>,
     check: impl FnOnce(&Scan) -> Result<(), OpenError>,
 ) -> Result<Option<Verified>, OpenError> {
-    let folder = disk.path("");
+    let dir = disk.path("");
     let _lock = disk.lock().map_err(|error| match error.kind() {
-        io::ErrorKind::ResourceBusy => OpenError::Locked { file: folder.clone() },
-        _ => About(&folder).io(error),
+        io::ErrorKind::ResourceBusy => OpenError::Locked { file: dir.clone() },
+        _ => About(&dir).io(error),
     })?;
     let Some(scan) = scan(disk, owner)? else { return Ok(None) };
     check(&scan)?;
     let last = scan.segments.last().expect("a log has a segment");
-    let groups = scan.groups.iter().map(|(id, group)| GroupContent::new(*id, group.cursors().clone()));
+    let groups = scan.groups.iter().map(|(id, group)| GroupContent::new(*id, group.meta().clone()));
     Ok(Some(Verified {
         groups: groups.collect(),
         segments: scan.segments.len() as u64,
         segments_ready: scan.spares.len() as u64,
-        frames: scan.work.frames,
-        read_bytes: scan.work.read_bytes,
+        frames: scan.stats.frames,
+        read_bytes: scan.stats.read_bytes,
         file: disk.path(&last.name()),
         end: scan.end.offset,
         is_closed: scan.end.is_closed(),
@@ -165,105 +164,107 @@ fn verify_of<D: Disk>(
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Item<'a> {
-    /// A segment begins.
+    /// The start of a segment.
     Segment {
-        /// Its file.
+        /// The path of the segment.
         file: PathBuf,
-        /// What it says of itself.
+        /// The decoded header.
         header: SegmentHeader,
     },
-    /// A file that has the name of a segment, and no header that can be read. Its frames cannot be read either.
+    /// A segment whose header is corrupt or unsupported. Its frames are skipped, because their checksums depend on the
+    /// header.
     Unreadable {
-        /// The file.
+        /// The path of the segment.
         file: PathBuf,
-        /// What is wrong with it.
+        /// Why the header cannot be decoded.
         error: OpenError,
     },
-    /// A frame whose checksum is right.
+    /// A frame with valid checksums.
     Frame(Frame<'a>),
     /// Bytes without a frame: unused space, stale content of a recycled segment, or corruption.
     Gap {
-        /// Where it begins.
+        /// The start offset.
         offset: u64,
-        /// How long it is.
+        /// The length.
         bytes: u64,
-        /// There is nothing but zeros.
+        /// Whether all bytes are zero.
         is_zero: bool,
     },
 }
 
-/// A frame.
+/// An intact frame.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Frame<'a> {
-    /// Where it begins in the file of its segment.
+    /// The offset in the segment.
     pub offset: u64,
-    /// How much it takes there.
+    /// The size, including header and padding.
     pub bytes: u64,
-    /// Its number: all frames of a log are counted.
+    /// The sequence number, which increases across the whole log.
     pub sequence: u64,
-    /// All frames up to this number were synced when it was written.
+    /// All frames up to this sequence number were fsynced before this frame was written.
     pub synced: u64,
-    /// Whose it is. A log that belongs to one node has group 0 only.
+    /// The group id, which is 0 in a single-group log.
     pub group: u64,
-    /// Its content; `None` if it is intact but cannot be decoded.
+    /// The decoded body, or `None` if this version cannot decode it.
     pub content: Option<Content<'a>>,
 }
 
-/// What a frame says.
+/// The decoded body of a frame.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Content<'a> {
-    /// A segment begins: what the older ones have said and is still true.
+    /// The first frame of a segment. Repeats the state of every group, so that older segments can be removed.
     Begin {
-        /// Where the frames end in the segment before; 0 in the first segment of the log.
+        /// The end offset of the frames in the previous segment, or 0 in segment 1.
         previous_end: u64,
-        /// What was stored of each group.
+        /// The state of each group when the segment was started.
         groups: Vec<GroupContent>,
     },
     /// A hard state was saved.
     HardState {
         /// The term.
         term: Term,
-        /// The vote in it, as the codec writes node ids.
+        /// The vote in that term, as an encoded node id.
         vote: Option<Vec<u8>>,
         /// The commit index.
         commit: Index,
-        /// The id of the store.
+        /// The store id.
         store: StoreId,
     },
-    /// Entries were appended, or moved.
+    /// Entries were appended or relocated.
     Entries {
-        /// The first one.
+        /// The first entry.
         first: LogId,
-        /// The last one.
+        /// The last entry.
         last: LogId,
-        /// The commit index that came with them.
+        /// The commit index passed to the append.
         commit: Index,
-        /// They were there already: they are written once more so that an old segment can go.
+        /// Whether these are copies of live entries, written so that an old segment can be removed.
+        #[doc(alias = "is_relocated")]
         is_moved: bool,
-        /// Those that carry a membership.
+        /// The indexes of the membership entries.
         memberships: Vec<Index>,
-        /// Their records, in the form of [`EncodedEntries`](openconsensus::EncodedEntries).
+        /// The entries, in the form of [`EncodedEntries`](openconsensus::EncodedEntries).
         records: &'a [u8],
     },
-    /// The entries from this one on were removed.
+    /// A suffix of the log was removed.
     Truncate {
-        /// The first one.
+        /// The first removed index.
         from: Index,
     },
-    /// The entries up to this one were removed.
+    /// A prefix of the log was removed.
     Purge {
-        /// The last one.
+        /// The last removed entry.
         upto: LogId,
     },
-    /// Nothing: it fills a page up.
+    /// Padding to a page boundary.
     Fill,
-    /// The log has been idle for a while: all before it was synced.
+    /// A mark written by an idle log. It proves that all earlier writes were fsynced.
     Idle,
-    /// The log was closed: all before it was synced.
+    /// A mark written when the log was closed. It proves that all earlier writes were fsynced.
     Closed,
-    /// The group was removed, with all that was stored of it.
+    /// The group and all its data were deleted.
     Removed,
     /// The log was opened.
     #[deprecated(note = "never produced: only format 1 has such frames")]
@@ -271,16 +272,16 @@ pub enum Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    fn new(said: Said<'a>) -> Option<Self> {
-        Some(match said {
-            Said::Begin { previous_end, groups } => {
-                let groups = groups.into_iter().map(|(id, cursors)| GroupContent::new(id, cursors));
+    fn new(decoded: FrameBody<'a>) -> Option<Self> {
+        Some(match decoded {
+            FrameBody::Begin { previous_end, groups } => {
+                let groups = groups.into_iter().map(|(id, meta)| GroupContent::new(id, meta));
                 Self::Begin { previous_end, groups: groups.collect() }
             }
-            Said::HardState(Hard { term, commit, vote, store }) => {
+            FrameBody::HardState(RawHardState { term, commit, vote, store }) => {
                 Self::HardState { term, vote, commit, store: StoreId::new(store) }
             }
-            Said::Entries { first, commit, count, records, is_moved } => {
+            FrameBody::Entries { first, commit, count, records, is_moved } => {
                 let summary = summarize(records, first, count)?;
                 Self::Entries {
                     first: summary.first,
@@ -291,12 +292,12 @@ impl<'a> Content<'a> {
                     records,
                 }
             }
-            Said::Truncate { from } => Self::Truncate { from },
-            Said::Purge { upto } => Self::Purge { upto },
-            Said::Fill => Self::Fill,
-            Said::Idle => Self::Idle,
-            Said::Closed => Self::Closed,
-            Said::Removed => Self::Removed,
+            FrameBody::Truncate { from } => Self::Truncate { from },
+            FrameBody::Purge { upto } => Self::Purge { upto },
+            FrameBody::Fill => Self::Fill,
+            FrameBody::Idle => Self::Idle,
+            FrameBody::Closed => Self::Closed,
+            FrameBody::Removed => Self::Removed,
         })
     }
 }
@@ -306,7 +307,7 @@ impl<'a> Content<'a> {
 ///
 /// # Errors
 ///
-/// When a file cannot be opened or read.
+/// A file cannot be opened or read.
 pub fn walk<D: Disk>(disk: &D, mut visit: impl FnMut(Item<'_>) -> ControlFlow<()>) -> io::Result<()> {
     let mut numbers: Vec<u64> = disk.list()?.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();
@@ -314,18 +315,18 @@ pub fn walk<D: Disk>(disk: &D, mut visit: impl FnMut(Item<'_>) -> ControlFlow<()
         let name = segment_name(number);
         let path = disk.path(&name);
         let file = disk.open(&name)?;
-        let shown = match read_header(&file, About(&path)) {
+        let flow = match read_header(&file, About(&path)) {
             Ok(header) => {
                 let id = header.id();
                 if visit(Item::Segment { file: path, header }).is_break() {
                     return Ok(());
                 }
-                walk_frames(&mut Blocks::new(&file, BLOCK_BYTES)?, id, &mut visit)?
+                walk_frames(&mut BlockReader::new(&file, BLOCK_BYTES)?, id, &mut visit)?
             }
             Err(OpenError::Io { error, .. }) => return Err(error),
             Err(error) => visit(Item::Unreadable { file: path, error }),
         };
-        if shown.is_break() {
+        if flow.is_break() {
             return Ok(());
         }
     }
@@ -333,24 +334,24 @@ pub fn walk<D: Disk>(disk: &D, mut visit: impl FnMut(Item<'_>) -> ControlFlow<()
 }
 
 fn walk_frames(
-    blocks: &mut Blocks<'_>,
+    reader: &mut BlockReader<'_>,
     id: SegmentId,
     visit: &mut dyn FnMut(Item<'_>) -> ControlFlow<()>,
 ) -> io::Result<ControlFlow<()>> {
-    let end = blocks.len_bytes();
-    let mut at = HEADER_BYTES as u64;
+    let end = reader.len_bytes();
+    let mut at = SEGMENT_HEADER_BYTES as u64;
     while at < end {
-        if let Some((head, body)) = blocks.frame(at, id)? {
-            let Head { sequence, synced, group, kind, .. } = head;
-            let content = Said::decode(kind, body).and_then(Content::new);
-            let frame = Frame { offset: at, bytes: head.padded(), sequence, synced, group, content };
+        if let Some((header, body)) = reader.frame(at, id)? {
+            let FrameHeader { sequence, synced, group, kind, .. } = header;
+            let content = FrameBody::decode(kind, body).and_then(Content::new);
+            let frame = Frame { offset: at, bytes: header.padded(), sequence, synced, group, content };
             if visit(Item::Frame(frame)).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
-            at += head.padded();
+            at += header.padded();
             continue;
         }
-        let (next, is_zero) = next_frame(blocks, at, id)?;
+        let (next, is_zero) = next_frame(reader, at, id)?;
         if visit(Item::Gap { offset: at, bytes: next - at, is_zero }).is_break() {
             return Ok(ControlFlow::Break(()));
         }
@@ -359,18 +360,18 @@ fn walk_frames(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Where the next whole frame begins behind `from`, or the file ends; and whether there are only zeros up to it.
-fn next_frame(blocks: &mut Blocks<'_>, from: u64, id: SegmentId) -> io::Result<(u64, bool)> {
+/// Returns the offset of the next intact frame after `from`, or else the file length, and whether the gap is all zeros.
+fn next_frame(reader: &mut BlockReader<'_>, from: u64, id: SegmentId) -> io::Result<(u64, bool)> {
     let mut next = from + ALIGN;
     let end = loop {
-        let Some((offset, _)) = blocks.find_head(next, id)? else { break blocks.len_bytes() };
-        if blocks.frame(offset, id)?.is_some() {
+        let Some((offset, _)) = reader.find_header(next, id)? else { break reader.len_bytes() };
+        if reader.frame(offset, id)?.is_some() {
             break offset;
         }
         next = offset + ALIGN;
     };
     for at in (from..end).step_by(PAGE_BYTES as usize) {
-        let page = blocks.at(at, PAGE_BYTES.min(end - at) as usize)?;
+        let page = reader.at(at, PAGE_BYTES.min(end - at) as usize)?;
         if !is_zero(page) {
             return Ok((end, false));
         }

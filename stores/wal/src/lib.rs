@@ -11,14 +11,14 @@
 //! use openconsensus_memstore::kv::Kv;
 //! use openconsensus_wal::{Identity, WalLog, WalOptions};
 //!
-//! let folder = tempfile::tempdir()?;
+//! let dir = tempfile::tempdir()?;
 //! let identity = Identity::new("example", 1);
 //! let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
-//! let mut log = WalLog::<Kv, PostcardCodec>::open(folder.path(), &identity, &options)?;
+//! let mut log = WalLog::<Kv, PostcardCodec>::open(dir.path(), &identity, &options)?;
 //! let first = Entry::new(LogId::new(1, 1), Payload::Blank);
 //! block_on(log.append(vec![first].into(), 0))?;
 //! drop(log);
-//! let log = WalLog::<Kv, PostcardCodec>::open(folder.path(), &identity, &options)?;
+//! let log = WalLog::<Kv, PostcardCodec>::open(dir.path(), &identity, &options)?;
 //! assert_eq!(log.opened_state().last, LogId::new(1, 1));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -31,7 +31,6 @@
 #![doc = include_str!("../FORMAT.md")]
 #![forbid(unsafe_code)]
 
-mod torn_tail;
 mod decodable;
 pub mod disk;
 mod format;
@@ -42,18 +41,17 @@ pub mod inspect;
 mod log;
 mod open;
 mod options;
-mod write_buffer;
 mod queue;
 mod reader;
 mod records;
 mod replay;
 mod scan;
 mod segment;
-mod shared;
 mod segment_pool;
-#[cfg(test)]
-mod testing;
+mod shared;
 mod threads;
+mod torn_tail;
+mod write_buffer;
 mod writer;
 
 pub use format::SegmentHeader;

@@ -14,8 +14,8 @@ use openconsensus_store_common::{Identity, OpenError, files};
 
 use crate::decodable;
 use crate::disk::{Disk, Folder};
-use crate::frame::Hard;
-use crate::host::{HostLog, ONLY_GROUP, View};
+use crate::frame::RawHardState;
+use crate::host::{GroupHandle, HostLog, ONLY_GROUP};
 use crate::open::OpenReport;
 use crate::options::WalOptions;
 use crate::queue::lock;
@@ -38,13 +38,13 @@ use crate::shared::{Call, Group};
 /// readers then fail.
 #[doc(alias = "write-ahead log", alias = "group commit")]
 pub struct WalLog<C: TypeConfig, K: EntryCodec<C>> {
-    view: View,
+    handle: GroupHandle,
     state: LogState<C>,
     types: PhantomData<fn() -> K>,
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
-    /// Opens or creates the log in the directory `folder`.
+    /// Opens or creates the log in the directory `dir`.
     ///
     /// Blocks while it verifies every checksum, and decodes no command. A torn last write is dropped; see
     /// [`report`](Self::report).
@@ -52,13 +52,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
     /// # Errors
     ///
     /// See [`OpenError`]. A rejected log stays unchanged.
-    pub fn open(
-        folder: impl AsRef<Path>,
-        identity: &Identity,
-        options: &WalOptions,
-    ) -> Result<Self, OpenError> {
-        files::create_dir(folder.as_ref())?;
-        Self::open_on(Folder::new(folder.as_ref()), identity, options)
+    pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &WalOptions) -> Result<Self, OpenError> {
+        files::create_dir(dir.as_ref())?;
+        Self::open_on(Folder::new(dir.as_ref()), identity, options)
     }
 
     /// Like [`open`](Self::open), but first decodes every entry and passes the state of the log to `check`. If either
@@ -68,12 +64,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
     ///
     /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of `open`.
     pub fn open_checked(
-        folder: impl AsRef<Path>,
+        dir: impl AsRef<Path>,
         identity: &Identity,
         options: &WalOptions,
         check: impl FnOnce(&LogState<C>) -> Result<(), OpenError>,
     ) -> Result<Self, OpenError> {
-        let host = HostLog::open_checked(folder, identity, options, |groups| {
+        let host = HostLog::open_checked(dir, identity, options, |groups| {
             check(groups.get(&ONLY_GROUP).unwrap_or(&LogState::default()))
         });
         host?.only_group()
@@ -92,30 +88,30 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         host?.only_group()
     }
 
-    pub(crate) fn of(view: View) -> io::Result<Self> {
-        let state = state::<C, K>(view.group())?;
-        Ok(Self { view, state, types: PhantomData })
+    pub(crate) fn new(handle: GroupHandle) -> io::Result<Self> {
+        let state = state::<C, K>(handle.group())?;
+        Ok(Self { handle, state, types: PhantomData })
     }
 
-    /// What was found when the log was opened.
+    /// The state of the log when it was opened.
     pub fn opened_state(&self) -> &LogState<C> {
         &self.state
     }
 
     /// What recovery found.
     pub fn report(&self) -> &OpenReport {
-        self.view.report()
+        self.handle.report()
     }
 }
 
-/// What is stored of a group.
+/// The current durable state of a group.
 fn state<C: TypeConfig, K: EntryCodec<C>>(group: &Group) -> io::Result<LogState<C>> {
-    let cursors = lock(&group.state).cursors().clone();
-    decodable::log_state::<C, K>(cursors).map_err(CodecError::into_unsupported)
+    let meta = lock(&group.state).meta().clone();
+    decodable::log_state::<C, K>(meta).map_err(CodecError::into_unsupported)
 }
 
-/// Fails at once.
-fn refused(what: impl std::fmt::Display) -> std::future::Ready<io::Result<()>> {
+/// An immediate `InvalidInput` error.
+fn invalid_input(what: impl std::fmt::Display) -> std::future::Ready<io::Result<()>> {
     std::future::ready(Err(io::Error::new(io::ErrorKind::InvalidInput, what.to_string())))
 }
 
@@ -123,21 +119,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
     type Reader = WalReader<C, K>;
 
     fn reader(&self) -> WalReader<C, K> {
-        self.view.reader()
+        self.handle.reader()
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
-        Some(self.view.owner())
+        Some(self.handle.owner())
     }
 
     fn command_guard(&self) -> Option<CommandGuard<C>> {
         Some(CommandGuard::of::<K>())
     }
 
-    // Each method queues its call at once and returns the answer to it: nothing depends on the first poll.
+    // Each write method queues its request before it returns, so a write does not depend on its future being polled.
 
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend {
-        std::future::ready(state::<C, K>(self.view.group()))
+        std::future::ready(state::<C, K>(self.handle.group()))
     }
 
     fn save_hard_state(&mut self, state: HardState<C>) -> impl Future<Output = io::Result<()>> + MaybeSend {
@@ -145,10 +141,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
         if let Some(id) = &state.voted_for
             && let Err(error) = K::encode_node_id(id, vote.insert(Vec::new()))
         {
-            return Either::Left(refused(error));
+            return Either::Left(invalid_input(error));
         }
-        let hard = Hard { term: state.term, commit: state.commit, vote, store: state.store.bits() };
-        Either::Right(self.view.call(Call::HardState(hard)))
+        let hard_state =
+            RawHardState { term: state.term, commit: state.commit, vote, store: state.store.bits() };
+        Either::Right(self.handle.call(Call::HardState(hard_state)))
     }
 
     fn append(
@@ -157,21 +154,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
         commit: Index,
     ) -> impl Future<Output = io::Result<()>> + MaybeSend {
         let Some(first) = entries.first() else {
-            // A hint alone is not worth a sync: it may be dropped.
+            // The commit index is only a hint, and not worth an fsync of its own.
             return Either::Left(std::future::ready(Ok(())));
         };
         match entries.encoded::<K>() {
-            Ok(records) => Either::Right(self.view.call(Call::Append { first, records, commit })),
-            Err(error) => Either::Left(refused(error)),
+            Ok(records) => Either::Right(self.handle.call(Call::Append { first, records, commit })),
+            Err(error) => Either::Left(invalid_input(error)),
         }
     }
 
     fn truncate(&mut self, from: Index) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        self.view.call(Call::Truncate { from })
+        self.handle.call(Call::Truncate { from })
     }
 
     fn purge(&mut self, upto: LogId) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        self.view.call(Call::Purge { upto })
+        self.handle.call(Call::Purge { upto })
     }
 }
 

@@ -1,8 +1,8 @@
-//! Limits of the log.
+//! `WalOptions`: sizes and limits of the log.
 
 use std::io;
 
-/// Limits of the log, each with its unit in its name.
+/// Sizes and limits of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// The size of a segment. Larger ones are allocated less often and removed later. There are at least two, and an
@@ -42,11 +42,11 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Whether all limits are in their ranges. A log checks that when it is opened.
+    /// Checks that every option is within its range. Opening a log calls this.
     ///
     /// # Errors
     ///
-    /// Of the kind [`InvalidInput`](io::ErrorKind::InvalidInput), with what is wrong and what would be right.
+    /// [`InvalidInput`](io::ErrorKind::InvalidInput), naming the option and its range.
     pub fn check(&self) -> io::Result<()> {
         let Self {
             segment_bytes,
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_allowed_and_each_limit_is_checked() {
+    fn accepts_defaults_and_rejects_values_out_of_range() {
         let options = WalOptions::default();
         options.check().unwrap();
         let wrong = [

@@ -1,8 +1,8 @@
-//! The hand-over between those who write and the thread that does the I/O, and back.
+//! The request queue of the writer thread, and the completion of requests.
 //!
-//! To wake a thread that sleeps costs as much as a short write to a fast disk. So the thread is woken only when it sleeps;
-//! before it falls asleep it looks for more for a short while, as long as that pays; and whoever waits is woken once for
-//! each call, before anything else is done.
+//! Waking a parked thread costs as much as a small write to a fast disk. So producers unpark the writer only if it is
+//! parked, and the writer spins briefly before it parks, as long as spinning finds work. Each caller is woken once per
+//! call, before any housekeeping.
 
 use std::future::Future;
 use std::io;
@@ -15,83 +15,82 @@ use std::time::{Duration, Instant};
 
 use futures::task::AtomicWaker;
 
-/// What waits for the thread, in order.
+/// A FIFO queue with many producers and one consumer thread.
 pub(crate) struct Queue<R> {
-    waiting: Mutex<Vec<R>>,
-    /// Whether there is something to do: `waiting`, or the end.
-    is_due: AtomicBool,
-    is_asleep: AtomicBool,
+    pending: Mutex<Vec<R>>,
+    /// Set when there are pending requests or the queue has been closed.
+    has_work: AtomicBool,
+    is_parked: AtomicBool,
     is_closed: AtomicBool,
-    /// The thread that takes.
-    taker: OnceLock<Thread>,
+    consumer: OnceLock<Thread>,
 }
 
 impl<R> Queue<R> {
     pub(crate) fn new() -> Self {
         Self {
-            waiting: Mutex::new(Vec::new()),
-            is_due: AtomicBool::new(false),
-            is_asleep: AtomicBool::new(false),
+            pending: Mutex::new(Vec::new()),
+            has_work: AtomicBool::new(false),
+            is_parked: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
-            taker: OnceLock::new(),
+            consumer: OnceLock::new(),
         }
     }
 
     pub(crate) fn push(&self, request: R) {
-        let mut waiting = lock(&self.waiting);
-        waiting.push(request);
-        // The thread takes all requests at once, so only the first must wake it.
-        if waiting.len() == 1 {
-            drop(waiting);
-            self.rouse();
+        let mut pending = lock(&self.pending);
+        pending.push(request);
+        // The consumer takes all requests at once, so only the first must wake it.
+        if pending.len() == 1 {
+            drop(pending);
+            self.notify();
         }
     }
 
-    /// No more will come; what is waiting is still taken.
+    /// Closes the queue. Pending requests are still delivered.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        self.rouse();
+        self.notify();
     }
 
-    fn rouse(&self) {
-        // In one order with `is_asleep`: either this thread sees that the other one sleeps, or that one sees that there
-        // is something to do before it falls asleep.
-        self.is_due.store(true, Ordering::SeqCst);
-        if self.is_asleep.swap(false, Ordering::SeqCst)
-            && let Some(taker) = self.taker.get()
+    fn notify(&self) {
+        // `SeqCst` orders this store with that of `is_parked`. Either this thread sees that the consumer is parked, or
+        // the consumer sees `has_work` before it parks.
+        self.has_work.store(true, Ordering::SeqCst);
+        if self.is_parked.swap(false, Ordering::SeqCst)
+            && let Some(consumer) = self.consumer.get()
         {
-            taker.unpark();
+            consumer.unpark();
         }
     }
 
-    /// Makes the thread that calls it the one that takes.
-    pub(crate) fn set_taker(&self) {
-        let _ = self.taker.set(std::thread::current());
+    /// Registers the calling thread as the consumer.
+    pub(crate) fn set_consumer(&self) {
+        let _ = self.consumer.set(std::thread::current());
     }
 
-    /// Whether there is something to take, or the end.
-    pub(crate) fn is_due(&self) -> bool {
-        self.is_due.load(Ordering::SeqCst)
+    /// Whether [`take`](Self::take) may have something to return.
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_work.load(Ordering::SeqCst)
     }
 
-    /// Waits for something and moves all of it into `taken`, which is empty; for `idle_after` at most, if there is a limit.
+    /// Moves all pending requests into `taken`, which must be empty. If there are none, waits for at most `idle_after`.
     pub(crate) fn take(
         &self,
         taken: &mut Vec<R>,
-        patience: &mut Patience,
+        spinner: &mut Spinner,
         idle_after: Option<Duration>,
     ) -> Taken {
         loop {
-            if !self.is_due() && !patience.spin(|| self.is_due()) && !self.sleep(idle_after) {
+            if !self.has_work() && !spinner.spin(|| self.has_work()) && !self.park_until_work(idle_after) {
                 return Taken::Idle;
             }
-            // Before the look: what is pushed after it is seen by the next call.
-            self.is_due.store(false, Ordering::SeqCst);
+            // Cleared before the swap, so that a concurrent push is either taken now or sets the flag again.
+            self.has_work.store(false, Ordering::SeqCst);
             let is_closed = self.is_closed.load(Ordering::SeqCst);
-            std::mem::swap(taken, &mut *lock(&self.waiting));
+            std::mem::swap(taken, &mut *lock(&self.pending));
             if !taken.is_empty() {
                 if is_closed {
-                    self.is_due.store(true, Ordering::SeqCst);
+                    self.has_work.store(true, Ordering::SeqCst);
                 }
                 return Taken::Requests;
             }
@@ -101,128 +100,127 @@ impl<R> Queue<R> {
         }
     }
 
-    /// Returns whether there is something to take before `limit` has passed.
-    fn sleep(&self, limit: Option<Duration>) -> bool {
+    /// Parks until there is work. Returns `false` if `limit` elapses first.
+    fn park_until_work(&self, limit: Option<Duration>) -> bool {
         let until = limit.map(|limit| Instant::now() + limit);
-        while !self.is_due() {
-            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            if left.is_some_and(|left| left.is_zero()) {
+        while !self.has_work() {
+            let remaining = until.map(|until| until.saturating_duration_since(Instant::now()));
+            if remaining.is_some_and(|remaining| remaining.is_zero()) {
                 return false;
             }
-            self.is_asleep.store(true, Ordering::SeqCst);
-            if !self.is_due() {
-                match left {
-                    Some(left) => std::thread::park_timeout(left),
+            self.is_parked.store(true, Ordering::SeqCst);
+            if !self.has_work() {
+                match remaining {
+                    Some(remaining) => std::thread::park_timeout(remaining),
                     None => std::thread::park(),
                 }
             }
-            self.is_asleep.store(false, Ordering::SeqCst);
+            self.is_parked.store(false, Ordering::SeqCst);
         }
         true
     }
 }
 
-/// What came of waiting.
+/// The result of [`Queue::take`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
     Requests,
-    /// Nothing has come for so long.
+    /// The wait timed out.
     Idle,
-    /// Nothing will come any more.
+    /// The queue is closed and empty.
     End,
 }
 
-/// How long to look for more before falling asleep: it is learned whether that pays.
-pub(crate) struct Patience {
+/// Adaptive spinning: polls for work before parking, and backs off when that keeps failing.
+pub(crate) struct Spinner {
     spin_max: Duration,
-    /// From 0 to [`TRUST_MAX`](Self::TRUST_MAX): how often looking has paid lately.
-    trust: u32,
-    /// Falls asleep at once so many times more.
+    /// Rises when a spin finds work and falls when it does not, between 0 and [`SCORE_MAX`](Self::SCORE_MAX).
+    score: u32,
+    /// The number of spins still to skip while `score` is 0.
     skips: u32,
 }
 
-impl Patience {
-    const TRUST_MAX: u32 = 8;
-    /// Without any trust it is tried once in so many times.
+impl Spinner {
+    const SCORE_MAX: u32 = 8;
+    /// The number of spins skipped between two attempts while `score` is 0.
     const SKIPS: u32 = 16;
 
     pub(crate) fn new(spin_us_max: u64) -> Self {
-        Self { spin_max: Duration::from_micros(spin_us_max), trust: Self::TRUST_MAX / 2, skips: 0 }
+        Self { spin_max: Duration::from_micros(spin_us_max), score: Self::SCORE_MAX / 2, skips: 0 }
     }
 
-    /// Looks for a while, and says whether something has come.
-    fn spin(&mut self, is_due: impl Fn() -> bool) -> bool {
+    /// Polls `has_work` for up to `spin_max`, and returns whether it became true.
+    fn spin(&mut self, has_work: impl Fn() -> bool) -> bool {
         if self.spin_max.is_zero() {
             return false;
         }
-        if self.trust == 0 && self.skips > 0 {
+        if self.score == 0 && self.skips > 0 {
             self.skips -= 1;
             return false;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            // Whoever is waited for may be waiting for this processor.
+            // The producer may need this CPU.
             std::thread::yield_now();
-            if is_due() {
-                self.trust = (self.trust + 1).min(Self::TRUST_MAX);
+            if has_work() {
+                self.score = (self.score + 1).min(Self::SCORE_MAX);
                 return true;
             }
-            if self.spin_max <= begun.elapsed() {
+            if self.spin_max <= started.elapsed() {
                 break;
             }
         }
-        self.trust = self.trust.saturating_sub(1);
+        self.score = self.score.saturating_sub(1);
         self.skips = Self::SKIPS;
         false
     }
 }
 
-/// The first error, which every later call returns: nobody knows what reached the disk.
+/// A sticky error, which every later call returns. After a failed write, the contents of the disk are unknown.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     kind: io::ErrorKind,
-    text: Arc<str>,
+    message: Arc<str>,
 }
 
 impl Failure {
-    pub(crate) fn new(kind: io::ErrorKind, text: impl Into<Arc<str>>) -> Self {
-        Self { kind, text: text.into() }
+    pub(crate) fn new(kind: io::ErrorKind, message: impl Into<Arc<str>>) -> Self {
+        Self { kind, message: message.into() }
     }
 
     pub(crate) fn error(&self) -> io::Error {
-        io::Error::new(self.kind, self.text.to_string())
+        io::Error::new(self.kind, self.message.to_string())
     }
 }
 
-/// How far the calls of one view of a group have been carried out, and who waits for them.
+/// Tracks the completion of the calls of one group handle. Calls are numbered, and complete in order.
 #[derive(Default)]
 pub(crate) struct Progress {
     issued: AtomicU64,
     done: AtomicU64,
-    /// Set once: no call behind `done` will be carried out.
+    /// Once set, no call after `done` will complete.
     failure: OnceLock<Failure>,
     waker: AtomicWaker,
 }
 
 impl Progress {
-    /// The number of the next call.
+    /// Allocates the next call number.
     pub(crate) fn issue(&self) -> u64 {
         self.issued.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// All calls up to number `call` are durable.
+    /// Reports that all calls up to and including `call` are durable.
     pub(crate) fn complete(&self, call: u64) {
         self.done.store(call, Ordering::Release);
         self.waker.wake();
     }
 
-    /// No further call will be carried out.
+    /// Fails all incomplete and future calls. The first failure is kept.
     pub(crate) fn fail(&self, failure: Failure) {
         let _ = self.failure.set(failure);
         self.waker.wake();
     }
 
-    /// Whether no further call will be carried out.
     pub(crate) fn has_failed(&self) -> bool {
         self.failure.get().is_some()
     }
@@ -232,25 +230,25 @@ impl Progress {
             return Some(Ok(()));
         }
         let failure = self.failure.get()?;
-        // It may have been done right before the end.
+        // The call may have completed between the first check and the failure.
         if call <= self.done.load(Ordering::Acquire) { Some(Ok(())) } else { Some(Err(failure.error())) }
     }
 }
 
-/// The outcome of one call. Calls of one view are waited for one at a time.
+/// The result of one call. `Progress` has a single waker, so only one call per handle may be awaited at a time.
 #[must_use = "the outcome may be an error"]
-pub(crate) struct Done<'a> {
+pub(crate) struct Completion<'a> {
     progress: &'a Progress,
     call: u64,
 }
 
-impl<'a> Done<'a> {
+impl<'a> Completion<'a> {
     pub(crate) fn new(progress: &'a Progress, call: u64) -> Self {
         Self { progress, call }
     }
 }
 
-impl Future for Done<'_> {
+impl Future for Completion<'_> {
     type Output = io::Result<()>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -258,12 +256,12 @@ impl Future for Done<'_> {
             return Poll::Ready(outcome);
         }
         self.progress.waker.register(context.waker());
-        // It may have come to an end before the waker was there.
+        // The call may have completed before the waker was registered.
         self.progress.outcome(self.call).map_or(Poll::Pending, Poll::Ready)
     }
 }
 
-/// A panic elsewhere does not make the data worse: every change is complete before the lock is given back.
+/// Ignores poisoning: every critical section completes its update before it unlocks.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -275,18 +273,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_is_pushed_is_taken_in_order_and_then_the_end() {
+    fn delivers_all_requests_in_order_before_closing() {
         for spin_us_max in [0, 50] {
             let queue = Arc::new(Queue::new());
-            let taker = std::thread::spawn({
+            let consumer = std::thread::spawn({
                 let queue = queue.clone();
                 move || {
-                    queue.set_taker();
-                    let mut patience = Patience::new(spin_us_max);
+                    queue.set_consumer();
+                    let mut spinner = Spinner::new(spin_us_max);
                     let (mut all, mut taken) = (Vec::new(), Vec::new());
                     let idle_after = (spin_us_max == 0).then_some(Duration::from_micros(100));
                     loop {
-                        match queue.take(&mut taken, &mut patience, idle_after) {
+                        match queue.take(&mut taken, &mut spinner, idle_after) {
                             Taken::Requests => all.append(&mut taken),
                             Taken::Idle => assert_eq!(taken, []),
                             Taken::End => return all,
@@ -301,15 +299,15 @@ mod tests {
                 }
             }
             queue.close();
-            assert_eq!(taker.join().unwrap(), (0..2000).collect::<Vec<_>>());
+            assert_eq!(consumer.join().unwrap(), (0..2000).collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn a_call_is_answered_when_it_is_done_and_all_others_when_none_will_be() {
+    fn failure_affects_only_incomplete_calls() {
         let progress = Progress::default();
         let calls = [progress.issue(), progress.issue()];
-        let [first, second] = calls.map(|call| Done::new(&progress, call));
+        let [first, second] = calls.map(|call| Completion::new(&progress, call));
         std::thread::scope(|scope| {
             scope.spawn(|| block_on(first).unwrap());
             progress.complete(1);
@@ -318,17 +316,17 @@ mod tests {
         progress.fail(Failure::new(io::ErrorKind::Other, "later"));
         let error = block_on(second).unwrap_err();
         assert_eq!((error.kind(), error.to_string()), (io::ErrorKind::StorageFull, "full".into()));
-        block_on(Done::new(&progress, 1)).unwrap();
+        block_on(Completion::new(&progress, 1)).unwrap();
     }
 
     #[test]
-    fn looking_for_more_ends_when_it_does_not_pay_and_begins_again_when_it_does() {
-        let mut patience = Patience::new(1);
-        while 0 < patience.trust {
-            assert!(!patience.spin(|| false));
+    fn spinner_backs_off_and_recovers() {
+        let mut spinner = Spinner::new(1);
+        while 0 < spinner.score {
+            assert!(!spinner.spin(|| false));
         }
-        let calls = std::iter::repeat_with(|| patience.spin(|| true)).take_while(|found| !found).count();
-        assert_eq!(calls, Patience::SKIPS as usize, "it looks once in so many times");
-        assert!(patience.spin(|| true));
+        let calls = std::iter::repeat_with(|| spinner.spin(|| true)).take_while(|found| !found).count();
+        assert_eq!(calls, Spinner::SKIPS as usize, "the spinner must retry after SKIPS calls");
+        assert!(spinner.spin(|| true));
     }
 }

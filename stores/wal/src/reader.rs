@@ -1,4 +1,4 @@
-//! Reads entries beside the writer, on a thread of its own.
+//! Reads entries on a dedicated thread, concurrently with the writer.
 
 use std::future::Future;
 use std::io;
@@ -14,18 +14,18 @@ use openconsensus::{
 use openconsensus_store_common::invalid_data;
 use openconsensus_store_common::worker::{Call, Handle, Work};
 
-use crate::frame::{HEAD_BYTES, Kind, Said};
+use crate::frame::{FRAME_HEADER_BYTES, FrameBody, Kind};
 use crate::index::{RUN_BYTES, Run};
 use crate::queue::lock;
 use crate::records::Record;
-use crate::segment::{Blocks, Segment};
+use crate::segment::{BlockReader, Segment};
 use crate::shared::{Group, Shared};
 
-/// How much is read at once, at most.
+/// The maximum read size.
 const BLOCK_BYTES_MAX: u64 = 1 << 20;
-/// How many runs are looked up at once.
+/// The maximum number of runs per chunk.
 const RUNS_MAX: usize = 64;
-/// By how much the size that limits count an entry with is larger than its record, at least.
+/// A lower bound on how much an entry's size, as counted against `bytes_max`, exceeds the size of its record.
 const OVERHEAD_BYTES: u64 = 48 - 13;
 
 /// Reads a [`WalLog`](crate::WalLog) concurrently with its writer. Clones are cheap and share one thread.
@@ -33,31 +33,32 @@ const OVERHEAD_BYTES: u64 = 48 - 13;
 /// A wrong checksum fails with [`InvalidData`](io::ErrorKind::InvalidData), and an intact entry that the codec cannot
 /// decode with [`Unsupported`](io::ErrorKind::Unsupported). The polling task decodes the entries.
 pub struct WalReader<C: TypeConfig, K: EntryCodec<C>> {
-    handle: Handle<Reading>,
+    handle: Handle<ReadWorker>,
     group: Arc<Group>,
-    // A function of the types, so that the reader is `Send` and `Sync` whatever they are.
+    // `fn() -> _` keeps the reader `Send` and `Sync` for any `C` and `K`.
     types: PhantomData<fn() -> (C, K)>,
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
-    pub(crate) fn new(handle: Handle<Reading>, group: Arc<Group>) -> Self {
+    pub(crate) fn new(handle: Handle<ReadWorker>, group: Arc<Group>) -> Self {
         Self { handle, group, types: PhantomData }
     }
 
     fn chunk(&self, range: Range<Index>, bytes_max: u64, truncations: Option<u64>) -> Call<Chunk> {
         let group = self.group.clone();
-        self.handle.read(move |reading| reading.read(&group, range, bytes_max, truncations))
+        self.handle.read(move |worker| worker.read(&group, range, bytes_max, truncations))
     }
 
     async fn entries(&self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
-        'anew: loop {
+        'retry: loop {
             let mut parts: Vec<Entries<C>> = Vec::new();
             let (mut next, mut bytes, mut truncations) = (range.start, 0, None);
             loop {
                 let chunk = self.chunk(next..range.end, bytes_max.saturating_sub(bytes), truncations).await?;
-                if chunk.is_cut {
-                    // What was read before is not of the same moment as what would be read now.
-                    continue 'anew;
+                if chunk.is_stale {
+                    // The earlier chunks may hold entries that have since been removed. Do not mix them with newer
+                    // ones.
+                    continue 'retry;
                 }
                 truncations = Some(chunk.truncations);
                 let entries =
@@ -66,7 +67,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
                 bytes += entries.size_bytes();
                 let is_last = chunk.is_last || entries.is_empty();
                 parts.push(entries);
-                // Records are smaller than the sizes that count, so mostly one chunk is enough.
+                // The read thread underestimates entry sizes, so one chunk usually reaches `bytes_max`.
                 if is_last || bytes_max <= bytes {
                     return Ok(Entries::concat(parts).limit_bytes(bytes_max));
                 }
@@ -76,19 +77,19 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
-    /// The index knows which entries carry one; only those are read.
-    async fn known_memberships(&self, range: Range<Index>) -> io::Result<Option<Vec<MembershipAt<C>>>> {
-        'anew: loop {
+    /// Reads only the entries that the index lists as memberships.
+    async fn read_memberships(&self, range: Range<Index>) -> io::Result<Option<Vec<MembershipAt<C>>>> {
+        'retry: loop {
             let (range, group) = (range.clone(), self.group.clone());
-            let known = self.handle.read(move |_| Ok(memberships(&group, &range))).await?;
-            let mut memberships = Vec::with_capacity(known.len());
-            for index in known {
+            let indexes = self.handle.read(move |_| Ok(memberships(&group, &range))).await?;
+            let mut memberships = Vec::with_capacity(indexes.len());
+            for index in indexes {
                 let entries = self.entries(index..index + 1, 0).await?;
                 let Some(Entry { log_id, payload: Payload::Membership(membership), .. }) =
                     entries.iter().next()
                 else {
-                    // It was truncated or purged meanwhile.
-                    continue 'anew;
+                    // The entry was truncated or purged after the lookup.
+                    continue 'retry;
                 };
                 memberships.push(MembershipAt { log_id: *log_id, membership: membership.clone() });
             }
@@ -110,7 +111,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogReader<C> for WalReader<C, K> {
         &mut self,
         range: Range<Index>,
     ) -> impl Future<Output = io::Result<Option<Vec<MembershipAt<C>>>>> + MaybeSend {
-        self.known_memberships(range)
+        self.read_memberships(range)
     }
 }
 
@@ -126,44 +127,45 @@ impl<C: TypeConfig, K: EntryCodec<C>> std::fmt::Debug for WalReader<C, K> {
     }
 }
 
-/// What the reading thread owns.
-pub(crate) struct Reading {
+/// The state of the read thread.
+pub(crate) struct ReadWorker {
     shared: Arc<Shared>,
-    /// Where blocks of files are read into, kept for its memory.
+    /// A read buffer, reused between requests.
     buffer: Vec<u8>,
 }
 
-impl Reading {
+impl ReadWorker {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, buffer: Vec::new() }
     }
 }
 
-impl Work for Reading {}
+impl Work for ReadWorker {}
 
-/// Records of consecutive entries.
+/// The records of consecutive entries: one step of a read.
 #[derive(Debug, Default)]
 struct Chunk {
     records: Bytes,
-    /// There are no more of those that were asked for.
+    /// No more entries of the requested range exist.
     is_last: bool,
-    /// Entries were truncated since the chunk before it; there are no records.
-    is_cut: bool,
+    /// A truncation or purge invalidated the previous chunks. `records` is empty.
+    is_stale: bool,
     truncations: u64,
 }
 
-/// Where to look for entries.
+/// A consistent view of the index for one chunk.
 struct Plan {
-    /// The entries, as far as they are there.
+    /// The requested range, clamped to the live entries.
     range: Range<Index>,
-    /// In which runs the first of them are.
+    /// The runs that hold a prefix of `range`. Holding their segments keeps them from being recycled.
     runs: Vec<(Run, Arc<Segment>)>,
     truncations: u64,
 }
 
-impl Reading {
-    /// As many records of `range` as have `bytes_max`, and one more; at least one, if there is one. With a number of
-    /// `truncations`, none if there were others since.
+impl ReadWorker {
+    /// Reads records of `range` until they exceed `bytes_max`, and at least one if the first entry is live.
+    ///
+    /// `truncations` is the count reported with the previous chunk. If it has changed, the result is stale.
     fn read(
         &mut self,
         group: &Group,
@@ -172,12 +174,12 @@ impl Reading {
         truncations: Option<u64>,
     ) -> io::Result<Chunk> {
         let Some(plan) = self.plan(group, range) else {
-            return Ok(Chunk { is_last: true, is_cut: truncations.is_some(), ..Chunk::default() });
+            return Ok(Chunk { is_last: true, is_stale: truncations.is_some(), ..Chunk::default() });
         };
         if truncations.is_some_and(|truncations| truncations != plan.truncations) {
-            return Ok(Chunk { is_cut: true, ..Chunk::default() });
+            return Ok(Chunk { is_stale: true, ..Chunk::default() });
         }
-        let mut records = Records::from(plan.range.start, bytes_max);
+        let mut records = Records::new(plan.range.start, bytes_max);
         for (run, segment) in plan.runs {
             let run = Run { end: run.end.min(plan.range.end), ..run };
             read_run(group.id, &run, &segment, &mut records, &mut self.buffer)
@@ -189,14 +191,15 @@ impl Reading {
         Ok(Chunk {
             is_last: records.next == plan.range.end,
             records: records.bytes.into(),
-            is_cut: false,
+            is_stale: false,
             truncations: plan.truncations,
         })
     }
 
-    /// `None` when the first entry is not there.
+    /// Returns `None` if the first entry of `range` is not live.
     fn plan(&self, group: &Group, range: Range<Index>) -> Option<Plan> {
-        // The writer removes segments only when the state does not name them any more, so all that it names are there.
+        // The writer drops a segment only after no run refers to it. So while this lock is held, the segment of each
+        // run exists.
         let state = lock(&group.state);
         let live = state.live();
         if range.is_empty() || !live.contains(&range.start) {
@@ -205,7 +208,7 @@ impl Reading {
         let range = range.start..range.end.min(live.end);
         let runs = state.runs_from(range.start, RUNS_MAX).into_iter();
         let runs = runs.take_while(|run| run.first < range.end).map(|run| {
-            let segment = self.shared.segment(run.place.segment).expect("a segment that is needed is there");
+            let segment = self.shared.segment(run.location.segment).expect("a live segment is open");
             (run, segment)
         });
         Some(Plan { runs: runs.collect(), range, truncations: state.truncations() })
@@ -218,19 +221,18 @@ fn memberships(group: &Group, range: &Range<Index>) -> Vec<Index> {
     state.memberships(&(range.start.max(live.start)..range.end.min(live.end)))
 }
 
-/// Records that have been read.
+/// Accumulates the records of consecutive entries, up to a size limit.
 pub(crate) struct Records {
-    /// The entry that comes next.
+    /// The index of the next entry to read.
     pub(crate) next: Index,
     pub(crate) bytes: Vec<u8>,
-    /// How many bytes count, at least.
+    /// A lower bound on the size of the entries read so far.
     counted: u64,
     bytes_max: u64,
 }
 
 impl Records {
-    /// Entries from `next` on are to be read.
-    pub(crate) fn from(next: Index, bytes_max: u64) -> Self {
+    pub(crate) fn new(next: Index, bytes_max: u64) -> Self {
         Self { next, bytes: Vec::new(), counted: 0, bytes_max }
     }
 
@@ -238,11 +240,11 @@ impl Records {
         self.bytes_max < self.counted
     }
 
-    /// Takes those of the entries before `end` that come next from the records of a frame, whose first entry is `first`.
+    /// Appends the entries in `self.next..end` from the `records` of one frame, which start at index `first`.
     fn take(&mut self, mut first: Index, records: &[u8], end: Index) -> io::Result<()> {
         let (mut at, mut from) = (0, 0);
         while at < records.len() && first < end && !self.is_full() {
-            let record = Record::first_of(&records[at..]);
+            let record = Record::parse(&records[at..]);
             let record =
                 record.ok_or_else(|| invalid_data(format!("the record of entry {first} is malformed")))?;
             at += record.bytes;
@@ -259,7 +261,7 @@ impl Records {
     }
 }
 
-/// Reads the entries of a run that come next.
+/// Reads the entries of `run` from `records.next` on, until the run ends or `records` is full.
 pub(crate) fn read_run(
     group: u64,
     run: &Run,
@@ -269,39 +271,42 @@ pub(crate) fn read_run(
 ) -> io::Result<()> {
     let block_bytes = records.bytes_max.saturating_add(RUN_BYTES / 2).clamp(RUN_BYTES / 2, BLOCK_BYTES_MAX);
     let memory = std::mem::take(buffer);
-    let mut blocks = Blocks::growing(&*segment.file, block_bytes as usize, memory)?;
-    let mut offset = run.place.offset;
+    let mut reader = BlockReader::growing(&*segment.file, block_bytes as usize, memory)?;
+    let mut offset = run.location.offset;
     while records.next < run.end && !records.is_full() {
-        let Some(head) = blocks.head(offset, segment.id)? else { return Err(unreadable(offset)) };
-        let body_from = HEAD_BYTES as u64 + offset;
-        let next_offset = offset + head.padded();
-        if matches!(head.kind, Kind::Entries | Kind::Moved) && head.group == group {
-            let numbers = blocks.at(body_from, 24)?;
-            let number = |at: usize| numbers.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
-            let (Some(first), Some(counts)) = (number(0), number(16)) else { return Err(unreadable(offset)) };
+        let Some(header) = reader.header(offset, segment.id)? else { return Err(corrupt_frame(offset)) };
+        let body_from = FRAME_HEADER_BYTES as u64 + offset;
+        let next_offset = offset + header.padded();
+        if matches!(header.kind, Kind::Entries | Kind::Relocated) && header.group == group {
+            let fields = reader.at(body_from, 24)?;
+            let field = |at: usize| fields.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
+            let (Some(first), Some(counts)) = (field(0), field(16)) else {
+                return Err(corrupt_frame(offset));
+            };
             let count = u64::from_le_bytes(counts) as u32;
-            // Those in front of what is wanted are passed over; if that was wrong, no frame is found in the end.
+            // Skip earlier frames without verifying their bodies. If corruption makes this skip the wanted frame, the
+            // read still fails: it reaches a later entry or the end of the frames.
             if records.next < u64::from_le_bytes(first).saturating_add(u64::from(count)) {
-                let frame = blocks.frame(offset, segment.id)?;
-                let said = frame.and_then(|(head, body)| Said::decode(head.kind, body));
-                let Some(Said::Entries { first, records: found, .. }) = said else {
-                    return Err(unreadable(offset));
+                let frame = reader.frame(offset, segment.id)?;
+                let decoded = frame.and_then(|(header, body)| FrameBody::decode(header.kind, body));
+                let Some(FrameBody::Entries { first, records: found, .. }) = decoded else {
+                    return Err(corrupt_frame(offset));
                 };
                 if records.next < first {
-                    return Err(unreadable(offset));
+                    return Err(corrupt_frame(offset));
                 }
                 records.take(first, found, run.end)?;
             }
         }
         offset = next_offset;
     }
-    *buffer = blocks.into_buffer();
-    // One that was large for the sake of one entry is not kept.
+    *buffer = reader.into_buffer();
+    // Do not retain a buffer that grew for one large entry.
     buffer.truncate(BLOCK_BYTES_MAX as usize);
     buffer.shrink_to(BLOCK_BYTES_MAX as usize);
     Ok(())
 }
 
-fn unreadable(offset: u64) -> io::Error {
+fn corrupt_frame(offset: u64) -> io::Error {
     invalid_data(format!("the frame at offset {offset} is corrupt"))
 }

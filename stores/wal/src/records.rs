@@ -1,36 +1,35 @@
-//! The records of entries, as `EncodedEntries` lays them out: looked at without decoding a command.
+//! Parses the records of `EncodedEntries` without decoding their payloads.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use openconsensus::{Index, LogId, Term};
 
-/// The number of bytes that follow, the kind, the term, and the time.
+/// A record header is the length of the rest (4 bytes), the kind (1), the term (8) and the timestamp (8).
 const LENGTH_BYTES: usize = 4;
-const HEAD_BYTES: usize = LENGTH_BYTES + 17;
+const RECORD_HEADER_BYTES: usize = LENGTH_BYTES + 17;
 const MEMBERSHIP: u8 = 2;
 const KIND_MAX: u8 = 3;
 
-/// What the index must know of consecutive entries.
+/// What the index needs to know about consecutive entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
-    /// How many there are.
     pub(crate) count: u32,
     pub(crate) first: LogId,
     /// Each later entry whose term differs from that of its predecessor.
     pub(crate) term_changes: Vec<LogId>,
     pub(crate) last_term: Term,
-    /// Those that carry a membership.
+    /// The indexes of the membership entries.
     pub(crate) memberships: Vec<Index>,
 }
 
 impl Summary {
-    /// The last one. There must be some.
+    /// The last entry. `count` must not be 0.
     pub(crate) fn last(&self) -> LogId {
         LogId::new(self.last_term, self.first.index + u64::from(self.count) - 1)
     }
 
-    fn note(&mut self, index: Index, record: &Record) {
+    fn push(&mut self, index: Index, record: &Record) {
         if self.count == 0 {
             self.first = LogId::new(record.term, index);
         } else if record.term != self.last_term {
@@ -44,40 +43,40 @@ impl Summary {
     }
 }
 
-/// The head of one record.
+/// A parsed record header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
-    /// With its own length and head.
+    /// The size of the record, including its header.
     pub(crate) bytes: usize,
     term: Term,
     is_membership: bool,
 }
 
 impl Record {
-    /// The record that `bytes` begin with.
-    pub(crate) fn first_of(bytes: &[u8]) -> Option<Self> {
-        let head = bytes.first_chunk::<HEAD_BYTES>()?;
-        let length = u32::from_le_bytes(*head.first_chunk().expect("four bytes")) as usize;
-        let term = u64::from_le_bytes(*head[LENGTH_BYTES + 1..].first_chunk().expect("eight bytes"));
-        let (whole, kind) = (LENGTH_BYTES + length, head[LENGTH_BYTES]);
-        let is_one = HEAD_BYTES <= whole && whole <= bytes.len() && kind <= KIND_MAX;
-        is_one.then_some(Self { bytes: whole, term, is_membership: kind == MEMBERSHIP })
+    /// Parses the record at the start of `bytes`. Returns `None` if it is malformed or incomplete.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let header = bytes.first_chunk::<RECORD_HEADER_BYTES>()?;
+        let length = u32::from_le_bytes(*header.first_chunk().expect("four bytes")) as usize;
+        let term = u64::from_le_bytes(*header[LENGTH_BYTES + 1..].first_chunk().expect("eight bytes"));
+        let (total, kind) = (LENGTH_BYTES + length, header[LENGTH_BYTES]);
+        let is_valid = RECORD_HEADER_BYTES <= total && total <= bytes.len() && kind <= KIND_MAX;
+        is_valid.then_some(Self { bytes: total, term, is_membership: kind == MEMBERSHIP })
     }
 }
 
-/// As many records as fit into `bytes_max`, at least one: how many bytes they have, and what they are. `None` where
-/// `records` does not begin with one, or a term falls below the one before it.
+/// Adds records to `summary` while they fit into `bytes_max`, and returns their size. An empty summary takes one record
+/// of any size. Returns `None` if a record is malformed or its term decreases.
 fn take(records: &[u8], first: Index, bytes_max: u64, summary: &mut Summary) -> Option<usize> {
     let mut at = 0;
     while at < records.len() {
-        let record = Record::first_of(&records[at..])?;
+        let record = Record::parse(&records[at..])?;
         if bytes_max < (at + record.bytes) as u64 && summary.count > 0 {
             break;
         }
         if summary.count > 0 && record.term < summary.last_term {
             return None;
         }
-        summary.note(first + u64::from(summary.count), &record);
+        summary.push(first + u64::from(summary.count), &record);
         at += record.bytes;
     }
     Some(at)
@@ -108,20 +107,20 @@ impl<'a> Span<'a> {
     }
 }
 
-/// Records that are still to be put into frames.
-pub(crate) struct Rest<'a> {
+/// Splits the records of an append into frames.
+pub(crate) struct RecordSplitter<'a> {
     parts: &'a [Bytes],
-    /// Where they begin in the first part.
+    /// The offset of the next record in the first part.
     offset: usize,
 }
 
-impl<'a> Rest<'a> {
+impl<'a> RecordSplitter<'a> {
     pub(crate) fn new(parts: &'a [Bytes]) -> Self {
         Self { parts, offset: 0 }
     }
 
-    /// The next records, which begin with entry `first` and have `bytes_max` bytes at most; at least one. `None` when there are
-    /// no more.
+    /// Takes the records for the next frame, starting at entry `first`: as many as fit into `bytes_max`, and at least
+    /// one. Returns `None` when no records remain.
     pub(crate) fn take(
         &mut self,
         first: Index,
@@ -147,7 +146,8 @@ impl<'a> Rest<'a> {
     }
 }
 
-/// What all of `records` are, which must be `count`.
+/// Summarizes `records`. Returns `None` unless they are exactly `count` well-formed records, and `first` and `count`
+/// are nonzero.
 pub(crate) fn summarize(records: &[u8], first: Index, count: u32) -> Option<Summary> {
     let mut summary = Summary::default();
     take(records, first, u64::MAX, &mut summary)?;
@@ -157,10 +157,9 @@ pub(crate) fn summarize(records: &[u8], first: Index, count: u32) -> Option<Summ
 #[cfg(test)]
 mod tests {
     use openconsensus::{Entries, Entry, Membership, Payload, PostcardCodec};
-    use openconsensus_memstore::kv::Kv;
+    use openconsensus_memstore::kv::{Command, Kv};
 
     use super::*;
-    use crate::testing::put;
 
     fn records(entries: Vec<Entry<Kv>>) -> Vec<u8> {
         Entries::from(entries).encoded::<PostcardCodec>().unwrap().parts().concat()
@@ -171,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn records_of_the_core_are_summarized_without_their_codec() {
+    fn summarizes_records_without_a_codec() {
         let bytes = records(vec![
             entry(1, 5, Payload::Blank),
-            entry(1, 6, Payload::Command(put("k", "v"))),
+            entry(1, 6, Payload::Command(Command::Put { key: "k".into(), value: "v".into() })),
             entry(3, 7, Payload::Membership(Membership::of_voters([(1, "a".into())].into()))),
             entry(4, 8, Payload::Blank),
             entry(4, 9, Payload::Membership(Membership::of_voters([(1, "a".into())].into()))),
@@ -192,12 +191,12 @@ mod tests {
         assert_eq!(summarize(&bytes, 0, 5), None);
         assert_eq!(summarize(&[], 1, 0), None);
         for len in 1..bytes.len() {
-            assert_eq!(summarize(&bytes[..len], 5, 5), None, "cut to {len}");
+            assert_eq!(summarize(&bytes[..len], 5, 5), None, "truncated to {len}");
         }
     }
 
     #[test]
-    fn a_limit_takes_whole_records_and_at_least_one() {
+    fn limit_takes_whole_records_and_at_least_one() {
         let bytes = records((1..=3).map(|index| entry(1, index, Payload::Blank)).collect());
         for (limit, count) in [(0, 1), (21, 1), (41, 1), (42, 2), (62, 2), (63, 3), (u64::MAX, 3)] {
             let mut summary = Summary::default();
@@ -207,23 +206,23 @@ mod tests {
     }
 
     #[test]
-    fn frames_cover_the_records_wherever_their_buffers_end() {
+    fn frames_span_buffer_boundaries() {
         let blanks =
             |range: Range<Index>| records(range.map(|index| entry(1, index, Payload::Blank)).collect());
         let parts = [1..4, 4..5, 5..10].map(|range| Bytes::from(blanks(range)));
         for count in 1..=9 {
-            let mut rest = Rest::new(&parts);
+            let mut splitter = RecordSplitter::new(&parts);
             for first in (1..10).step_by(count as usize) {
-                let (span, _) = rest.take(first, 21 * count).unwrap().unwrap();
+                let (span, _) = splitter.take(first, 21 * count).unwrap().unwrap();
                 let pieces: Vec<_> = span.pieces().map(|(part, range)| &part[range]).collect();
                 assert_eq!(pieces.concat(), blanks(first..10.min(first + count)));
             }
-            assert!(rest.take(10, 21).unwrap().is_none());
+            assert!(splitter.take(10, 21).unwrap().is_none());
         }
     }
 
     #[test]
-    fn a_term_that_falls_is_no_record_of_ours() {
+    fn rejects_decreasing_terms() {
         let bytes = [records(vec![entry(2, 1, Payload::Blank)]), records(vec![entry(1, 2, Payload::Blank)])];
         assert_eq!(summarize(&bytes.concat(), 1, 2), None);
     }

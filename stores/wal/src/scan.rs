@@ -1,6 +1,8 @@
-//! Reads a whole log and finds out what is in it, without changing anything: where it ends, and whether that is all.
+//! The read-only pass of recovery: replays all segments, finds the end of the log, and checks that no durable frame is
+//! missing.
 //!
-//! The argument why a torn end is told from damage stands in `FORMAT.md`, under "Recovery".
+//! Replay stops at the first invalid frame. [`crate::torn_tail`] then decides whether that is the true end or
+//! corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,82 +11,84 @@ use std::sync::Arc;
 
 use openconsensus_store_common::{About, Identity, OpenError};
 
-use crate::torn_tail::look_behind;
 use crate::disk::{Disk, DiskFile};
-use crate::format::{HEADER_BYTES, NoHeader, SegmentHeader, VERSION, segment_name, segment_number};
-use crate::frame::{Cursors, Head, Kind, Said};
-use crate::index::{GroupState, Needed, Place};
+use crate::format::{
+    HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, segment_name, segment_number,
+};
+use crate::frame::{FrameBody, FrameHeader, GroupMeta, Kind};
+use crate::index::{GroupState, LiveBytes, Location};
 use crate::replay::replay;
-use crate::segment::{Blocks, Segment};
+use crate::segment::{BlockReader, Segment};
+use crate::torn_tail::check_tail;
 
-/// How much is read at once.
+/// The read size.
 pub(crate) const BLOCK_BYTES: usize = 1 << 20;
 
-/// What a log holds.
+/// The result of scanning a log.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// The header of the last segment.
+    /// The header of the last segment in use.
     pub(crate) header: SegmentHeader,
-    /// The segments that hold the log, in order. The last one takes what comes next.
+    /// The segments in use, oldest first. The last one receives new writes.
     pub(crate) segments: Vec<Arc<Segment>>,
-    /// Segments behind those, in which nothing counts.
+    /// The preallocated segments after those. They hold no valid data.
     pub(crate) spares: Vec<Arc<Segment>>,
     pub(crate) groups: BTreeMap<u64, GroupState>,
-    pub(crate) needed: Needed,
+    pub(crate) live_bytes: LiveBytes,
     pub(crate) end: End,
-    /// What a write that was cut off has left in places that must be zeros.
+    /// The ranges that a torn write left nonzero in zero-filled segments.
     pub(crate) remains: Vec<(Arc<Segment>, Range<u64>)>,
-    pub(crate) work: ScanWork,
+    pub(crate) stats: ScanStats,
 }
 
-/// Where a log ends.
+/// The end of a log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
-    /// Where the frames end in the last segment.
+    /// The offset after the last valid frame, in the last segment in use.
     pub(crate) offset: u64,
-    /// Where the frames begin there that nobody has seen synced.
+    /// The start of the last write in that segment. No later frame proves that it was fsynced.
     pub(crate) unsynced_from: u64,
-    /// The number of the last frame, and what it is.
+    /// The sequence number of the last valid frame.
     pub(crate) last: u64,
     pub(crate) last_kind: Kind,
-    /// Greater than all numbers of frames that can be read anywhere, also of those that were cut off.
+    /// The next sequence number. It exceeds that of every readable frame, including those of torn writes.
     pub(crate) next: u64,
-    /// A write was under way when the log was left, and a piece of it is there.
+    /// Whether part of an incomplete write follows the end.
     pub(crate) is_torn: bool,
 }
 
 impl End {
-    /// The log was closed, and not written since.
+    /// Whether the log was closed cleanly and not written since.
     pub(crate) fn is_closed(&self) -> bool {
         self.last_kind == Kind::Closed && !self.is_torn
     }
 }
 
-/// How much work it was to read a log.
+/// The cost of a scan.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ScanWork {
+pub(crate) struct ScanStats {
     pub(crate) frames: u64,
     pub(crate) read_bytes: u64,
     pub(crate) summed_bytes: u64,
 }
 
-impl ScanWork {
+impl ScanStats {
     fn add(&mut self, read_bytes: u64, summed_bytes: u64) {
         self.read_bytes += read_bytes;
         self.summed_bytes += summed_bytes;
     }
 }
 
-/// Whose log is expected, and in which encoding.
+/// The identity and codec that a log must have.
 pub(crate) struct Owner<'a> {
     pub(crate) identity: &'a Identity,
     pub(crate) codec: &'a str,
 }
 
-/// Reads the log on `disk`. `None` when there is none.
+/// Scans the log on `disk`. Returns `None` if there is no segment.
 pub(crate) fn scan<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Option<Scan>, OpenError> {
-    let folder = disk.path("");
-    let names = disk.list().map_err(|error| About(&folder).io(error))?;
+    let dir = disk.path("");
+    let names = disk.list().map_err(|error| About(&dir).io(error))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();
     for pair in numbers.windows(2) {
@@ -102,22 +106,22 @@ pub(crate) fn scan<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Optio
     if segments.is_empty() {
         return Ok(None);
     }
-    let mut walk = Walk::default();
-    let used = walk.all(disk, &segments)?;
+    let mut replayer = Replayer::default();
+    let used = replayer.replay_segments(disk, &segments)?;
     let spares = segments.split_off(used);
-    let behind = look_behind(disk, walk.last, (&segments[used - 1], walk.end), &spares)?;
-    walk.work.add(behind.read_bytes, behind.summed_bytes);
+    let tail = check_tail(disk, replayer.last, (&segments[used - 1], replayer.end), &spares)?;
+    replayer.stats.add(tail.read_bytes, tail.summed_bytes);
     let end = End {
-        offset: walk.end,
-        unsynced_from: walk.unsynced_from,
-        last: walk.last,
-        last_kind: walk.last_kind,
-        next: walk.last.max(behind.greatest) + 1,
-        is_torn: walk.last < behind.greatest || !behind.remains.is_empty(),
+        offset: replayer.end,
+        unsynced_from: replayer.unsynced_from,
+        last: replayer.last,
+        last_kind: replayer.last_kind,
+        next: replayer.last.max(tail.max_sequence) + 1,
+        is_torn: replayer.last < tail.max_sequence || !tail.remains.is_empty(),
     };
     let header = headers.swap_remove(used - 1);
-    let Walk { groups, needed, work, .. } = walk;
-    let scan = Scan { header, segments, spares, groups, needed, end, remains: behind.remains, work };
+    let Replayer { groups, live_bytes, stats, .. } = replayer;
+    let scan = Scan { header, segments, spares, groups, live_bytes, end, remains: tail.remains, stats };
     check_groups(disk, &scan)?;
     Ok(Some(scan))
 }
@@ -126,7 +130,7 @@ fn open_segment<D: Disk>(
     disk: &D,
     number: u64,
     owner: Option<&Owner<'_>>,
-    before: Option<&SegmentHeader>,
+    previous: Option<&SegmentHeader>,
 ) -> Result<(SegmentHeader, Segment), OpenError> {
     let name = segment_name(number);
     let path = disk.path(&name);
@@ -141,15 +145,15 @@ fn open_segment<D: Disk>(
         check_codec(&path, &header, codec)?;
     }
     if header.number != number {
-        return Err(about.damaged(format!("it is segment {}, under the name of another", header.number)));
+        return Err(about.damaged(format!("its header has segment number {}", header.number)));
     }
-    if before.is_some_and(|before| before.log != header.log) {
-        return Err(about.damaged("it is a segment of another log than the one before it"));
+    if previous.is_some_and(|previous| previous.log != header.log) {
+        return Err(about.damaged("its log id differs from that of the previous segment"));
     }
     let len_bytes = file.len_bytes().map_err(|error| about.io(error))?;
     if len_bytes < header.segment_bytes {
-        let whole = header.segment_bytes;
-        return Err(about.damaged(format!("it is truncated: it had {whole} bytes, and has {len_bytes}")));
+        let expected = header.segment_bytes;
+        return Err(about.damaged(format!("it is truncated: it had {expected} bytes, and has {len_bytes}")));
     }
     let (bytes, is_blank) = (header.segment_bytes, header.is_blank);
     let segment = Segment { id: header.id(), file: Arc::new(file), bytes, is_blank };
@@ -168,175 +172,182 @@ pub(crate) fn check_codec(path: &Path, header: &SegmentHeader, codec: &str) -> R
 }
 
 pub(crate) fn read_header(file: &dyn DiskFile, about: About<'_>) -> Result<SegmentHeader, OpenError> {
-    let mut blocks = Blocks::new(file, HEADER_BYTES).map_err(|error| about.io(error))?;
-    let bytes = blocks.at(0, HEADER_BYTES).map_err(|error| about.io(error))?;
+    let mut reader = BlockReader::new(file, SEGMENT_HEADER_BYTES).map_err(|error| about.io(error))?;
+    let bytes = reader.at(0, SEGMENT_HEADER_BYTES).map_err(|error| about.io(error))?;
     SegmentHeader::decode(bytes).map_err(|reason| match reason {
-        NoHeader::Damaged(what) => about.damaged(format!("{what} (offset 0)")),
-        NoHeader::Foreign => about.foreign("it does not begin as a segment of a log"),
-        NoHeader::Version(version @ 1) => OpenError::NeedsMigration { file: about.0.into(), version },
-        NoHeader::Version(found) => OpenError::UnsupportedFormat {
+        HeaderError::Corrupt(what) => about.damaged(format!("{what} (offset 0)")),
+        HeaderError::Foreign => about.foreign("it does not start with a segment header"),
+        HeaderError::Version(version @ 1) => OpenError::NeedsMigration { file: about.0.into(), version },
+        HeaderError::Version(found) => OpenError::UnsupportedFormat {
             file: about.0.into(),
-            found: format!("version {found} of the format of logs"),
+            found: format!("log format version {found}"),
             supported: format!("version {VERSION}"),
         },
     })
 }
 
-/// What is known when all frames up to some place have been read.
+/// The state of the replay.
 #[derive(Default)]
-struct Walk {
+struct Replayer {
     groups: BTreeMap<u64, GroupState>,
-    needed: Needed,
-    /// The number of the last frame; 0 before the first one.
+    live_bytes: LiveBytes,
+    /// The sequence number of the last replayed frame, or 0 before the first.
     last: u64,
     last_kind: Kind,
-    /// Where the frames end in the segment that was read last.
+    /// The offset after that frame in its segment.
     end: u64,
-    /// What the last frame says of how far the log was synced before it.
+    /// The `synced` field of that frame.
     synced: u64,
-    /// Where the frames behind `synced` begin in that segment.
+    /// The offset of the first frame after `synced` in that segment.
     unsynced_from: u64,
-    work: ScanWork,
+    stats: ScanStats,
 }
 
-impl Walk {
-    /// Reads the frames of all segments, and returns how many segments have any.
-    fn all<D: Disk>(&mut self, disk: &D, segments: &[Arc<Segment>]) -> Result<usize, OpenError> {
-        for (place, segment) in segments.iter().enumerate() {
-            // While one is checked, the next one comes.
-            if let Some(next) = segments.get(place + 1) {
+impl Replayer {
+    /// Replays the segments up to the first without a valid frame, and returns how many are in use.
+    fn replay_segments<D: Disk>(&mut self, disk: &D, segments: &[Arc<Segment>]) -> Result<usize, OpenError> {
+        for (position, segment) in segments.iter().enumerate() {
+            // Prefetch the next segment while this one is verified.
+            if let Some(next) = segments.get(position + 1) {
                 next.file.will_read();
             }
             let path = disk.path(&segment.name());
-            let before = place.checked_sub(1).map(|before| disk.path(&segments[before].name()));
-            if self.segment(&path, segment, before.as_deref())? {
+            let previous = position.checked_sub(1).map(|previous| disk.path(&segments[previous].name()));
+            if self.replay_segment(&path, segment, previous.as_deref())? {
                 continue;
             }
-            if place == 0 {
-                // It always has a frame: one is written before it gets its name, or before the older ones go.
-                let what = format!("the frame at offset {HEADER_BYTES}, its first one, cannot be read");
+            if position == 0 {
+                // The oldest segment always has a durable frame. Segment 1 gets one before it is renamed into place,
+                // and any other before its predecessors are removed.
+                let what = format!("the first frame, at offset {SEGMENT_HEADER_BYTES}, cannot be read");
                 return Err(About(&path).damaged(what));
             }
-            return Ok(place);
+            return Ok(position);
         }
         Ok(segments.len())
     }
 
-    /// Reads the frames of one segment, as far as they are whole and follow each other. Returns whether there is one.
-    /// `before` is the file of the segment before it.
-    fn segment(&mut self, path: &Path, segment: &Segment, before: Option<&Path>) -> Result<bool, OpenError> {
+    /// Replays the frames of one segment while they are intact and in sequence, and returns whether there were any.
+    /// `previous` is the path of the preceding segment.
+    fn replay_segment(
+        &mut self,
+        path: &Path,
+        segment: &Segment,
+        previous: Option<&Path>,
+    ) -> Result<bool, OpenError> {
         let about = About(path);
-        let mut blocks = Blocks::new(&*segment.file, BLOCK_BYTES).map_err(|error| about.io(error))?;
-        let mut offset = HEADER_BYTES as u64;
-        while let Some((head, body)) = blocks.frame(offset, segment.id).map_err(|error| about.io(error))? {
-            let is_first = offset == HEADER_BYTES as u64;
-            // Otherwise it is older than the end, or shows that something is missing here, which is looked for later.
-            let follows = self.last < head.sequence && head.synced <= self.last;
+        let mut reader = BlockReader::new(&*segment.file, BLOCK_BYTES).map_err(|error| about.io(error))?;
+        let mut offset = SEGMENT_HEADER_BYTES as u64;
+        while let Some((header, body)) = reader.frame(offset, segment.id).map_err(|error| about.io(error))? {
+            let is_first = offset == SEGMENT_HEADER_BYTES as u64;
+            // A frame with an old sequence number is left over from a torn write. One with a higher `synced` proves
+            // that frames are missing, which `check_tail` reports.
+            let follows = self.last < header.sequence && header.synced <= self.last;
             if !is_first && !follows {
                 break;
             }
-            if head.kind == Kind::Unknown {
+            if header.kind == Kind::Unknown {
                 return Err(OpenError::UnsupportedFormat {
                     file: path.into(),
                     found: format!("a frame of an unknown kind (offset {offset})"),
                     supported: format!("the frames of version {VERSION}"),
                 });
             }
-            let damaged = |what: String| about.damaged(format!("{what} (offset {offset})"));
-            let said = Said::decode(head.kind, body);
-            let said =
-                said.ok_or_else(|| damaged("a frame has a valid checksum and a malformed body".into()))?;
-            match (is_first, &said) {
-                (true, Said::Begin { previous_end, groups }) => {
-                    if let Some(before) = before {
-                        self.check_continued(before, &head, *previous_end, path)?;
-                        self.check_begin(groups).map_err(damaged)?;
+            let corrupt = |what: String| about.damaged(format!("{what} (offset {offset})"));
+            let decoded = FrameBody::decode(header.kind, body);
+            let decoded =
+                decoded.ok_or_else(|| corrupt("a frame has a valid checksum and a malformed body".into()))?;
+            match (is_first, &decoded) {
+                (true, FrameBody::Begin { previous_end, groups }) => {
+                    if let Some(previous) = previous {
+                        self.check_previous_end(previous, &header, *previous_end, path)?;
+                        self.check_begin(groups).map_err(corrupt)?;
                     } else {
-                        let known =
-                            groups.iter().map(|(id, cursors)| (*id, GroupState::new(cursors.clone())));
-                        self.groups = known.collect();
+                        let replayed = groups.iter().map(|(id, meta)| (*id, GroupState::new(meta.clone())));
+                        self.groups = replayed.collect();
                     }
                 }
-                (false, Said::Begin { .. }) | (true, _) => {
-                    return Err(damaged("a segment begins where none can".into()));
+                (false, FrameBody::Begin { .. }) | (true, _) => {
+                    return Err(corrupt("a begin frame is missing or misplaced".into()));
                 }
-                (false, Said::Fill | Said::Idle | Said::Closed) => {}
+                (false, FrameBody::Fill | FrameBody::Idle | FrameBody::Closed) => {}
                 (false, _) => {
-                    let group = self.groups.entry(head.group).or_default();
-                    let place = Place { segment: segment.id.number, offset, bytes: head.padded() };
-                    replay(group, place, &said, &mut self.needed).map_err(damaged)?;
+                    let group = self.groups.entry(header.group).or_default();
+                    let location = Location { segment: segment.id.number, offset, bytes: header.padded() };
+                    replay(group, location, &decoded, &mut self.live_bytes).map_err(corrupt)?;
                 }
             }
-            self.note(&head, offset);
+            self.advance(&header, offset);
             offset = self.end;
         }
-        self.work.add(blocks.read_bytes, blocks.summed_bytes);
-        Ok(offset != HEADER_BYTES as u64)
+        self.stats.add(reader.read_bytes, reader.summed_bytes);
+        Ok(offset != SEGMENT_HEADER_BYTES as u64)
     }
 
-    /// Whether a segment that begins with the frame `head` continues the one before it, whose frames reached to
-    /// `previous_end`.
-    fn check_continued(
+    /// Checks that the previous segment was replayed to its end. The `Begin` frame at `path` records that end: its
+    /// `synced` is the last sequence number, and `previous_end` the offset.
+    fn check_previous_end(
         &self,
-        before: &Path,
-        head: &Head,
+        previous: &Path,
+        header: &FrameHeader,
         previous_end: u64,
         path: &Path,
     ) -> Result<(), OpenError> {
-        if head.synced == self.last && previous_end == self.end {
+        if header.synced == self.last && previous_end == self.end {
             return Ok(());
         }
-        Err(About(before).damaged(format!(
-            "the frame at offset {} cannot be read: {} says that the frames before it reach to frame {} and offset \
+        Err(About(previous).damaged(format!(
+            "the frame at offset {} cannot be read: {} shows that this segment ends with frame {} at offset \
              {previous_end}",
             self.end,
             path.display(),
-            head.synced,
+            header.synced,
         )))
     }
 
-    /// Whether a segment says the same of each group as the older ones did.
-    fn check_begin(&self, found: &[(u64, Cursors)]) -> Result<(), String> {
-        let named: BTreeSet<u64> = found.iter().map(|(id, _)| *id).collect();
-        let mut known = self.groups.iter().filter(|(_, group)| !group.is_empty());
-        if let Some((id, _)) = known.find(|(id, _)| !named.contains(id)) {
-            return Err(format!("it says nothing of group {id}, of which the segments before it know"));
+    /// Checks that the group metadata in a `Begin` frame equals the replayed state.
+    fn check_begin(&self, found: &[(u64, GroupMeta)]) -> Result<(), String> {
+        let listed: BTreeSet<u64> = found.iter().map(|(id, _)| *id).collect();
+        let mut replayed = self.groups.iter().filter(|(_, group)| !group.is_empty());
+        if let Some((id, _)) = replayed.find(|(id, _)| !listed.contains(id)) {
+            return Err(format!("its begin frame omits group {id}, which earlier segments contain"));
         }
-        for (id, cursors) in found {
-            let mut known = self.groups.get(id).map(|group| group.cursors().clone()).unwrap_or_default();
-            // The term of the last entry may be known to segments only that are gone.
-            if known.last.term == 0 {
-                known.last.term = cursors.last.term;
+        for (id, meta) in found {
+            let mut replayed = self.groups.get(id).map(|group| group.meta().clone()).unwrap_or_default();
+            // The term of the last entry is unknown if that entry is in a removed segment and its relocated copy comes
+            // later.
+            if replayed.last.term == 0 {
+                replayed.last.term = meta.last.term;
             }
-            if known != *cursors {
+            if replayed != *meta {
                 return Err(format!(
-                    "it begins with purged entry {} and last entry {} of group {id}, but the segments before it say {} \
+                    "its begin frame gives group {id} purged entry {} and last entry {}, but earlier segments give {} \
                      and {}, or another hard state",
-                    cursors.purged, cursors.last, known.purged, known.last
+                    meta.purged, meta.last, replayed.purged, replayed.last
                 ));
             }
         }
         Ok(())
     }
 
-    fn note(&mut self, head: &Head, offset: u64) {
-        if self.synced < head.synced || offset == HEADER_BYTES as u64 {
-            self.synced = head.synced;
+    fn advance(&mut self, header: &FrameHeader, offset: u64) {
+        if self.synced < header.synced || offset == SEGMENT_HEADER_BYTES as u64 {
+            self.synced = header.synced;
             self.unsynced_from = offset;
         }
-        (self.last, self.last_kind) = (head.sequence, head.kind);
-        self.end = offset + head.padded();
-        self.work.frames += 1;
+        (self.last, self.last_kind) = (header.sequence, header.kind);
+        self.end = offset + header.padded();
+        self.stats.frames += 1;
     }
 }
 
-/// Whether all entries are there that must be: some may be in segments that are missing.
+/// Checks that every live entry was found. Otherwise a segment before the oldest one has been lost.
 fn check_groups<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     let first = scan.segments.first().expect("a log has a segment").id.number;
     if let Some(missing) = scan.groups.values().find_map(GroupState::missing) {
         let path = disk.path(&segment_name(first.saturating_sub(1)));
         return Err(About(&path).damaged(format!(
-            "the file is missing, or another one before segment {first}: entries {} to {} are in it",
+            "the file is missing: entries {} to {} were in a segment before segment {first}",
             missing.start,
             missing.end - 1
         )));

@@ -1,4 +1,4 @@
-//! A segment that is open, and reading it in blocks.
+//! An open segment file, and a buffered reader for its frames.
 
 use std::io;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use openconsensus_store_common::invalid_data;
 
 use crate::disk::{Disk, DiskFile};
 use crate::format::segment_name;
-use crate::frame::{ALIGN, HEAD_BYTES, Head, PAGE_BYTES, SegmentId};
+use crate::frame::{ALIGN, FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SegmentId};
 
-/// A [`Disk`] whatever the type of its files.
+/// The object-safe subset of [`Disk`] that segment allocation needs.
 pub(crate) trait AnyDisk: Send + Sync {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -35,14 +35,14 @@ impl<D: Disk> AnyDisk for D {
     }
 }
 
-/// A segment that is open. Its header has been checked, or was written by us.
+/// An open segment whose header is known to be valid.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) id: SegmentId,
     pub(crate) file: Arc<dyn DiskFile>,
-    /// How long it is as it was made; more may have been written behind that.
+    /// The preallocated length. An oversized entry extends the file beyond it.
     pub(crate) bytes: u64,
-    /// Behind its last frame there are zeros, unless a write was cut off there.
+    /// Whether the file was zero-filled. If so, only a torn write leaves nonzero bytes after the last frame.
     pub(crate) is_blank: bool,
 }
 
@@ -52,36 +52,35 @@ impl Segment {
     }
 }
 
-/// The first block of those that grow.
+/// The initial block size of [`BlockReader::growing`].
 const SMALL_BLOCK_BYTES: usize = 8 << 10;
 
-/// A file that is read in large blocks, mostly from its front to its end.
-pub(crate) struct Blocks<'a> {
+/// A buffered reader for mostly sequential access.
+pub(crate) struct BlockReader<'a> {
     file: &'a dyn DiskFile,
     len_bytes: u64,
-    /// How much is read at once: now, and at most.
+    /// The current read size, which grows up to `block_bytes_max`.
     block_bytes: usize,
     block_bytes_max: usize,
-    /// Only the front of it, up to `filled`, holds what was read.
+    /// `buffer[..filled]` holds the file contents from `start` on.
     buffer: Vec<u8>,
     filled: usize,
-    /// Where in the file the buffer begins.
     start: u64,
-    /// How much was read in all.
+    /// The total bytes read.
     pub(crate) read_bytes: u64,
-    /// How much went through a checksum.
+    /// The total bytes checksummed.
     pub(crate) summed_bytes: u64,
-    /// Behind it, [`find_head`](Self::find_head) has seen nothing but zeros.
+    /// [`find_header`](Self::find_header) has seen only zeros after this offset.
     pub(crate) used_end: u64,
 }
 
-impl<'a> Blocks<'a> {
+impl<'a> BlockReader<'a> {
     pub(crate) fn new(file: &'a dyn DiskFile, block_bytes: usize) -> io::Result<Self> {
         Ok(Self { block_bytes, ..Self::growing(file, block_bytes, Vec::new())? })
     }
 
-    /// Blocks that begin small and grow, with the memory of others. For the entries of one group: on a host with many groups the next
-    /// frame is of another one.
+    /// A reader that reuses `buffer` and starts with small blocks. In a shared log, a group's entries may be followed
+    /// by frames of other groups, so a large first read would be wasted.
     pub(crate) fn growing(
         file: &'a dyn DiskFile,
         block_bytes_max: usize,
@@ -102,7 +101,7 @@ impl<'a> Blocks<'a> {
         })
     }
 
-    /// Its memory, for another one.
+    /// Returns the buffer for reuse.
     pub(crate) fn into_buffer(self) -> Vec<u8> {
         self.buffer
     }
@@ -111,20 +110,20 @@ impl<'a> Blocks<'a> {
         self.len_bytes
     }
 
-    /// The bytes from `offset` on: `count`, or fewer where the file ends.
+    /// Returns `count` bytes at `offset`, or fewer at the end of the file.
     pub(crate) fn at(&mut self, offset: u64, count: usize) -> io::Result<&[u8]> {
         let end = (offset + count as u64).min(self.len_bytes).max(offset);
         if offset < self.start || self.start + (self.filled as u64) < end {
             self.fill(offset, (end - offset) as usize)?;
         }
-        // Behind the end of the file, and of the buffer, there is nothing.
+        // Clamp to the buffer, since `offset` may be past the end of the file.
         let from = (offset - self.start).min(self.filled as u64) as usize;
         let to = ((end - self.start).min(self.filled as u64) as usize).max(from);
         Ok(&self.buffer[from..to])
     }
 
-    /// Has the buffer begin at `offset` and hold `needed` bytes at least.
-    fn fill(&mut self, offset: u64, needed: usize) -> io::Result<()> {
+    /// Moves the buffer to `offset`, and reads until it holds at least `min_bytes` bytes.
+    fn fill(&mut self, offset: u64, min_bytes: usize) -> io::Result<()> {
         let buffered = self.start + self.filled as u64;
         if self.start <= offset && offset <= buffered {
             self.buffer.copy_within((offset - self.start) as usize..self.filled, 0);
@@ -133,18 +132,18 @@ impl<'a> Blocks<'a> {
             self.filled = 0;
         }
         self.start = offset;
-        let rest = self.len_bytes.saturating_sub(offset);
-        let wanted = (needed.max(self.block_bytes) as u64).min(rest) as usize;
+        let remaining = self.len_bytes.saturating_sub(offset);
+        let wanted = (min_bytes.max(self.block_bytes) as u64).min(remaining) as usize;
         if self.buffer.len() < wanted {
-            // Not by `resize`: in debug builds that writes zero by zero, which took half the time of the tests.
+            // `resize` writes one byte at a time in debug builds, which would double the duration of the tests.
             let mut larger = vec![0; wanted];
             larger[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
             self.buffer = larger;
         }
-        while self.filled < needed {
+        while self.filled < min_bytes {
             let at = offset + self.filled as u64;
             let read = match self.file.read_at(at, &mut self.buffer[self.filled..wanted]) {
-                Ok(0) => return Err(invalid_data(format!("it ends at {at}, too early"))),
+                Ok(0) => return Err(invalid_data(format!("unexpected end of file at offset {at}"))),
                 Ok(read) => read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
@@ -156,34 +155,37 @@ impl<'a> Blocks<'a> {
         Ok(())
     }
 
-    /// The head of the frame at `offset`, if one stands there. Its body may be damaged.
-    pub(crate) fn head(&mut self, offset: u64, id: SegmentId) -> io::Result<Option<Head>> {
-        self.summed_bytes += HEAD_BYTES as u64;
-        let head = Head::decode(self.at(offset, HEAD_BYTES)?, id);
-        Ok(head.filter(|head| offset + HEAD_BYTES as u64 + u64::from(head.body_bytes) <= self.len_bytes))
+    /// The frame header at `offset`, if it is intact and its body fits into the file. Does not verify the body.
+    pub(crate) fn header(&mut self, offset: u64, id: SegmentId) -> io::Result<Option<FrameHeader>> {
+        self.summed_bytes += FRAME_HEADER_BYTES as u64;
+        let header = FrameHeader::decode(self.at(offset, FRAME_HEADER_BYTES)?, id);
+        Ok(header.filter(|header| {
+            offset + FRAME_HEADER_BYTES as u64 + u64::from(header.body_bytes) <= self.len_bytes
+        }))
     }
 
-    /// The frame at `offset` and its body, if a whole one stands there.
-    pub(crate) fn frame(&mut self, offset: u64, id: SegmentId) -> io::Result<Option<(Head, &[u8])>> {
-        let Some(head) = self.head(offset, id)? else { return Ok(None) };
-        self.summed_bytes += u64::from(head.body_bytes);
-        let body = self.at(offset + HEAD_BYTES as u64, head.body_bytes as usize)?;
-        Ok((crc32fast::hash(body) == head.body_sum).then_some((head, body)))
+    /// The frame at `offset`, if both its checksums are valid.
+    pub(crate) fn frame(&mut self, offset: u64, id: SegmentId) -> io::Result<Option<(FrameHeader, &[u8])>> {
+        let Some(header) = self.header(offset, id)? else { return Ok(None) };
+        self.summed_bytes += u64::from(header.body_bytes);
+        let body = self.at(offset + FRAME_HEADER_BYTES as u64, header.body_bytes as usize)?;
+        Ok((crc32fast::hash(body) == header.body_crc).then_some((header, body)))
     }
 
-    /// The first head at `from` or behind it, and where it is. No body is looked at: what a head claims costs nothing.
-    pub(crate) fn find_head(&mut self, from: u64, id: SegmentId) -> io::Result<Option<(u64, Head)>> {
+    /// Finds the first intact frame header at or after `from`, and its offset. Reads no bodies, so the cost is linear
+    /// in the file size whatever lengths the headers claim.
+    pub(crate) fn find_header(&mut self, from: u64, id: SegmentId) -> io::Result<Option<(u64, FrameHeader)>> {
         let mut at = from;
         while at < self.len_bytes {
-            let window = self.at(at, PAGE_BYTES as usize + HEAD_BYTES)?;
+            let window = self.at(at, PAGE_BYTES as usize + FRAME_HEADER_BYTES)?;
             let (mut found, mut summed_bytes, mut used_end) = (None, 0, 0);
             if !is_zero(window) {
                 used_end = at + window.len() as u64;
                 let steps = (0..window.len().min(PAGE_BYTES as usize)).step_by(ALIGN as usize);
-                for step in steps.filter(|step| Head::is_possible(&window[*step..], id)) {
-                    summed_bytes += HEAD_BYTES as u64;
-                    if let Some(head) = Head::decode(&window[step..], id) {
-                        found = Some((at + step as u64, head));
+                for step in steps.filter(|step| FrameHeader::is_possible(&window[*step..], id)) {
+                    summed_bytes += FRAME_HEADER_BYTES as u64;
+                    if let Some(header) = FrameHeader::decode(&window[step..], id) {
+                        found = Some((at + step as u64, header));
                         break;
                     }
                 }
@@ -201,7 +203,7 @@ impl<'a> Blocks<'a> {
 
 static ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
-/// Compares whole pages, which is fast in every build.
+/// Compares page-sized slices, which is fast even in debug builds.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
@@ -214,20 +216,20 @@ mod tests {
     use crate::disk::Folder;
 
     #[test]
-    fn any_part_of_a_file_can_be_read_in_any_order() {
+    fn reads_any_range_in_any_order() {
         let dir = tempfile::tempdir().unwrap();
         let file = AnyDisk::create(&Folder::new(dir.path()), "a").unwrap();
         let bytes: Vec<u8> = (0..1000_u32).map(|n| (n / 3) as u8).collect();
         file.write_at(0, &[IoSlice::new(&bytes)]).unwrap();
         for block in [1, 64, 5000] {
-            let mut blocks = Blocks::new(&*file, block).unwrap();
+            let mut reader = BlockReader::new(&*file, block).unwrap();
             for (offset, count) in
                 [(0, 10), (5, 100), (105, 0), (700, 20), (3, 900), (990, 100), (1000, 8), (0, 1)]
             {
                 let end = (offset + count).min(1000);
-                assert_eq!(blocks.at(offset as u64, count).unwrap(), &bytes[offset..end], "{offset} {count}");
+                assert_eq!(reader.at(offset as u64, count).unwrap(), &bytes[offset..end], "{offset} {count}");
             }
-            assert_eq!(blocks.at(2000, 8).unwrap(), []);
+            assert_eq!(reader.at(2000, 8).unwrap(), []);
         }
     }
 }

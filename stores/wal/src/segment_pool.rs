@@ -1,4 +1,4 @@
-//! Segments that stand ready, and those that are not needed any more: housekeeping beside the writes.
+//! Preallocates, recycles and removes segments, off the write path.
 
 use std::collections::VecDeque;
 use std::io;
@@ -6,36 +6,41 @@ use std::io::IoSlice;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use crate::disk::DiskFile;
-use crate::format::{SegmentHeader, segment_name, unfinished_name};
+use crate::format::{SegmentHeader, segment_name, temporary_name};
 use crate::options::WalOptions;
 use crate::queue::lock;
 use crate::segment::{AnyDisk, Segment};
 
-/// How many zeros are written at once.
+/// The size of each write when zero-filling.
 const ZEROS_BYTES: usize = 256 << 10;
-/// Zeros are synced when there are so many: a sync of the log must not have to wait for all of them.
+/// Zero-filling fsyncs after this many bytes, so that an fsync of the log never waits for a whole segment of dirty
+/// pages.
 const ZEROS_SYNC_BYTES: u64 = 512 << 10;
 
-/// Makes segments, and removes them. A file gets the name of a segment when it is complete and synced, never before.
-pub(crate) struct Maker {
+/// Creates, recycles and removes segment files.
+///
+/// A segment is prepared under a temporary name. Then the file is fsynced, it is renamed, and the directory is fsynced.
+/// So a file with a segment's name always has a durable header, and its name is durable before a write to it is
+/// acknowledged.
+pub(crate) struct SegmentAllocator {
     disk: Arc<dyn AnyDisk>,
-    /// What every segment of the log says, but for its number.
+    /// The template for new segment headers.
     header: SegmentHeader,
-    /// The number of the next segment.
     next_number: u64,
-    /// A file for a new segment, open and empty: one can still be made when the process has no file descriptor left.
+    /// An empty file, opened in advance, so that the next allocation works even if the process has run out of file
+    /// descriptors.
     prepared: Option<Arc<dyn DiskFile>>,
 }
 
-/// The number in the name of a new segment that is being made: none has it in the end.
-const NEW: u64 = 0;
+/// The number in the temporary name of a new segment. Real segments start at 1.
+const TEMPORARY_NUMBER: u64 = 0;
 
-impl Maker {
+impl SegmentAllocator {
     pub(crate) fn new(disk: Arc<dyn AnyDisk>, header: SegmentHeader, next_number: u64) -> Self {
         Self { disk, header, next_number, prepared: None }
     }
 
-    /// Opens a file for the segment that is made next, if that can be done. Not having one is no error before it is needed.
+    /// Tries to open the file for the next segment. A failure matters only once the file is needed.
     pub(crate) fn prepare(&mut self) {
         if self.prepared.is_none() {
             self.prepared = self.create().ok();
@@ -43,9 +48,9 @@ impl Maker {
     }
 
     fn create(&self) -> io::Result<Arc<dyn DiskFile>> {
-        let name = unfinished_name(NEW);
+        let name = temporary_name(TEMPORARY_NUMBER);
         match self.disk.create(&name) {
-            // Left by an attempt that failed.
+            // Left by a failed attempt.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 self.disk.remove(&name)?;
                 self.disk.create(&name)
@@ -54,44 +59,50 @@ impl Maker {
         }
     }
 
-    /// A new segment that holds `front` behind its header, and zeros. An error when it is not wanted any more.
-    pub(crate) fn fresh(&mut self, front: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<Segment> {
-        let made = self.fill(front, is_wanted);
-        if made.is_err() {
-            // What is left of it counts for nothing, and takes space where there may be none.
-            let _ = self.disk.remove(&unfinished_name(NEW));
+    /// Allocates a zero-filled segment with `first_frame` after its header. Aborts with an error once `is_wanted` returns
+    /// false.
+    pub(crate) fn allocate(
+        &mut self,
+        first_frame: &[u8],
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<Segment> {
+        let allocated = self.fill(first_frame, is_wanted);
+        if allocated.is_err() {
+            // Free the space of the partial file, since the disk may be full.
+            let _ = self.disk.remove(&temporary_name(TEMPORARY_NUMBER));
         }
-        made
+        allocated
     }
 
-    fn fill(&mut self, front: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<Segment> {
+    fn fill(&mut self, first_frame: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<Segment> {
         let file = match self.prepared.take() {
             Some(file) => file,
             None => self.create()?,
         };
         let header = SegmentHeader { number: self.next_number, is_blank: true, ..self.header.clone() };
-        let bytes = [&header.encode(), front].concat();
+        let bytes = [&header.encode(), first_frame].concat();
         file.write_at(0, &[IoSlice::new(&bytes)])?;
         write_zeros(&*file, bytes.len() as u64, header.segment_bytes, is_wanted)?;
-        self.name(&unfinished_name(NEW), file, &header)
+        self.publish(&temporary_name(TEMPORARY_NUMBER), file, &header)
     }
 
-    /// An old segment goes for good, or becomes the next one if that `is_wanted` and it is as long as others are.
-    fn put_away(&mut self, old: &Arc<Segment>, is_wanted: bool) -> io::Result<Option<Segment>> {
-        // A reader may hold it, too, and must not find the file changed.
-        let is_free = Arc::strong_count(old) == 1;
-        let is_regular = old.bytes == self.header.segment_bytes
+    /// Recycles `old` if a spare `is_wanted` and it has the standard size, and otherwise deletes it. On success, the
+    /// removal of its old name is durable.
+    fn retire(&mut self, old: &Arc<Segment>, is_wanted: bool) -> io::Result<Option<Segment>> {
+        // A reader that still holds the segment must not see it overwritten.
+        let is_unshared = Arc::strong_count(old) == 1;
+        let has_standard_size = old.bytes == self.header.segment_bytes
             && old.file.len_bytes().is_ok_and(|bytes| bytes == old.bytes);
-        if is_wanted && is_free && is_regular {
-            match self.recycled(old) {
+        if is_wanted && is_unshared && has_standard_size {
+            match self.recycle(old) {
                 Ok(segment) => return Ok(Some(segment)),
-                // It is removed then, whichever of its names it has.
+                // Fall back to deleting the file, under whichever name it has now.
                 Err(error) => {
                     tracing::warn!(
                         name: "wal.segment.recycle.failed", segment = old.id.number, %error,
-                        "an old segment cannot be used again"
+                        "cannot recycle an old segment"
                     );
-                    let _ = self.disk.remove(&unfinished_name(self.next_number));
+                    let _ = self.disk.remove(&temporary_name(self.next_number));
                 }
             }
         }
@@ -103,25 +114,26 @@ impl Maker {
         Ok(None)
     }
 
-    /// An old segment under a new number. What it holds does not fit the checksums of its new number.
-    fn recycled(&mut self, old: &Segment) -> io::Result<Segment> {
-        let unfinished = unfinished_name(self.next_number);
-        self.disk.rename(&old.name(), &unfinished)?;
-        // Its name must be gone for good before the next older one can go.
+    /// Gives `old` the next segment number. Its stale frames remain, but fail their checksums, which cover that number.
+    fn recycle(&mut self, old: &Segment) -> io::Result<Segment> {
+        let temporary = temporary_name(self.next_number);
+        self.disk.rename(&old.name(), &temporary)?;
+        // The old name must be durably gone before the header changes, and before the next segment is removed.
+        // Otherwise a crash could leave a mismatched header or a gap.
         self.disk.sync_folder()?;
         let header = SegmentHeader { number: self.next_number, is_blank: false, ..self.header.clone() };
         old.file.write_at(0, &[IoSlice::new(&header.encode())])?;
-        self.name(&unfinished, old.file.clone(), &header)
+        self.publish(&temporary, old.file.clone(), &header)
     }
 
-    fn name(
+    fn publish(
         &mut self,
-        unfinished: &str,
+        temporary: &str,
         file: Arc<dyn DiskFile>,
         header: &SegmentHeader,
     ) -> io::Result<Segment> {
         file.sync_data()?;
-        self.disk.rename(unfinished, &segment_name(header.number))?;
+        self.disk.rename(temporary, &segment_name(header.number))?;
         self.disk.sync_folder()?;
         self.next_number = header.number + 1;
         let SegmentHeader { segment_bytes: bytes, is_blank, .. } = *header;
@@ -129,7 +141,7 @@ impl Maker {
     }
 }
 
-/// Writes zeros from `from` to `to`, and syncs now and then, not at the end. An error when they are not wanted any more.
+/// Zero-fills `from..to`, with periodic fsyncs but no final one. Aborts with an error once `is_wanted` returns false.
 pub(crate) fn write_zeros(
     file: &dyn DiskFile,
     from: u64,
@@ -154,150 +166,150 @@ pub(crate) fn write_zeros(
     Ok(())
 }
 
-/// Segments that stand ready, and those that are to go.
+/// The spare segments, and the obsolete segments that await recycling or removal.
 ///
-/// The thread that holds the lock of `maker` makes the segments. Most often this is a thread that works [ahead of
-/// need](Self::work). A writer that finds no segment ready makes one itself. So a writer may wait for a segment that is
-/// being made, but never for a thread that has not begun.
-pub(crate) struct Stock {
-    /// Locked before `state` where both are.
-    maker: Mutex<Maker>,
+/// Normally a [background thread](Self::run) does the work. If the writer finds no spare, it locks `allocator` and
+/// allocates one itself. So the writer may wait for an allocation in progress, but never for a thread that has not
+/// started.
+pub(crate) struct SegmentPool {
+    /// Lock order: `allocator`, then `state`.
+    allocator: Mutex<SegmentAllocator>,
     state: Mutex<State>,
     changed: Condvar,
-    ready_min: usize,
-    ready_max: usize,
+    spares_min: usize,
+    spares_max: usize,
 }
 
 #[derive(Default)]
 struct State {
-    /// In the order of their numbers.
-    ready: VecDeque<Arc<Segment>>,
-    /// Not needed any more, from the oldest on. Each goes for good before the next: a log never has a gap.
-    dropped: VecDeque<Arc<Segment>>,
-    /// None could be made ahead of need. It is tried again when one is taken.
-    cannot_make: bool,
-    /// The oldest could not be removed. It is tried again when a segment is taken, or more are dropped.
-    cannot_remove: bool,
+    /// Sorted by segment number.
+    spares: VecDeque<Arc<Segment>>,
+    /// Oldest first. Each is durably removed before the next, so that a crash leaves no gap in the segment numbers.
+    obsolete: VecDeque<Arc<Segment>>,
+    /// Preallocation failed. It is retried when a spare is taken.
+    allocation_failed: bool,
+    /// Removing the oldest segment failed. It is retried when a spare is taken or more segments are released.
+    removal_failed: bool,
     is_stopped: bool,
 }
 
 impl State {
-    fn has_work(&self, ready_min: usize) -> bool {
-        let can_remove = !self.cannot_remove && !self.dropped.is_empty();
-        can_remove || !self.cannot_make && self.ready.len() < ready_min
+    fn has_work(&self, spares_min: usize) -> bool {
+        let can_remove = !self.removal_failed && !self.obsolete.is_empty();
+        can_remove || !self.allocation_failed && self.spares.len() < spares_min
     }
 }
 
-impl Stock {
-    pub(crate) fn new(maker: Maker, ready: Vec<Arc<Segment>>, options: &WalOptions) -> Self {
+impl SegmentPool {
+    pub(crate) fn new(allocator: SegmentAllocator, spares: Vec<Arc<Segment>>, options: &WalOptions) -> Self {
         Self {
-            maker: Mutex::new(maker),
-            state: Mutex::new(State { ready: ready.into(), ..State::default() }),
+            allocator: Mutex::new(allocator),
+            state: Mutex::new(State { spares: spares.into(), ..State::default() }),
             changed: Condvar::new(),
-            ready_min: options.segments_ready_min,
-            ready_max: options.segments_ready_max,
+            spares_min: options.segments_ready_min,
+            spares_max: options.segments_ready_max,
         }
     }
 
-    /// Works ahead of need until it is [stopped](Self::stop).
-    pub(crate) fn work(&self) {
+    /// The loop of the background thread. Runs until [`stop`](Self::stop).
+    pub(crate) fn run(&self) {
         loop {
-            let rests = |state: &mut State| !state.is_stopped && !state.has_work(self.ready_min);
-            let state = self.changed.wait_while(lock(&self.state), rests);
+            let is_idle = |state: &mut State| !state.is_stopped && !state.has_work(self.spares_min);
+            let state = self.changed.wait_while(lock(&self.state), is_idle);
             if state.unwrap_or_else(PoisonError::into_inner).is_stopped {
                 return;
             }
-            self.work_once();
+            self.run_once();
         }
     }
 
-    /// Does one piece of the work that there is ahead of need, if there is any.
-    pub(crate) fn work_once(&self) -> bool {
-        let mut maker = lock(&self.maker);
-        if !lock(&self.state).has_work(self.ready_min) {
+    /// Performs one pending allocation or removal. Returns `false` if there was none.
+    pub(crate) fn run_once(&self) -> bool {
+        let mut allocator = lock(&self.allocator);
+        if !lock(&self.state).has_work(self.spares_min) {
             return false;
         }
-        if let Err(error) = self.step(&mut maker) {
+        if let Err(error) = self.step(&mut allocator) {
             let mut state = lock(&self.state);
-            state.cannot_make = true;
+            state.allocation_failed = true;
             if !state.is_stopped {
-                tracing::warn!(name: "wal.segment.failed", %error, "no segment can be made ahead of need");
+                tracing::warn!(name: "wal.segment.failed", %error, "cannot preallocate a segment");
             }
         }
         true
     }
 
-    /// An old segment goes, or becomes a new one; where there is none, a new one is made.
-    fn step(&self, maker: &mut Maker) -> io::Result<()> {
+    /// Recycles or removes the oldest obsolete segment. If there is none, allocates a new one.
+    fn step(&self, allocator: &mut SegmentAllocator) -> io::Result<()> {
         let mut state = lock(&self.state);
-        let old = if state.cannot_remove { None } else { state.dropped.pop_front() };
-        let is_wanted = state.ready.len() < self.ready_max;
+        let old = if state.removal_failed { None } else { state.obsolete.pop_front() };
+        let is_wanted = state.spares.len() < self.spares_max;
         drop(state);
-        maker.prepare();
+        allocator.prepare();
         let Some(old) = old else {
-            let number = maker.next_number;
-            let made = maker.fresh(&[], &|| !lock(&self.state).is_stopped).map_err(|error| {
+            let number = allocator.next_number;
+            let allocated = allocator.allocate(&[], &|| !lock(&self.state).is_stopped).map_err(|error| {
                 let what = format!("cannot allocate log segment {number}: {error}");
                 io::Error::new(error.kind(), what)
             });
-            lock(&self.state).ready.push_back(Arc::new(made?));
-            maker.prepare();
+            lock(&self.state).spares.push_back(Arc::new(allocated?));
+            allocator.prepare();
             return Ok(());
         };
-        let put_away = maker.put_away(&old, is_wanted);
+        let retire = allocator.retire(&old, is_wanted);
         let mut state = lock(&self.state);
-        match put_away {
-            Ok(recycled) => state.ready.extend(recycled.map(Arc::new)),
+        match retire {
+            Ok(recycled) => state.spares.extend(recycled.map(Arc::new)),
             Err(error) => {
-                tracing::warn!(name: "wal.segment.stuck", segment = old.id.number, %error, "an old segment cannot be removed yet");
-                state.dropped.push_front(old);
-                state.cannot_remove = true;
+                tracing::warn!(name: "wal.segment.stuck", segment = old.id.number, %error, "cannot remove an old segment; will retry");
+                state.obsolete.push_front(old);
+                state.removal_failed = true;
             }
         }
         Ok(())
     }
 
-    /// The next segment. It is made now if none is ready, with a second attempt if the first one fails.
+    /// Takes the next segment. If there is no spare, allocates one, and retries once on failure.
     pub(crate) fn take(&self) -> io::Result<Arc<Segment>> {
-        if let Some(segment) = self.take_ready() {
+        if let Some(segment) = self.take_spare() {
             return Ok(segment);
         }
-        // Somebody may be at work on one.
-        let mut maker = lock(&self.maker);
+        // Waits for an allocation in progress, which may yield a spare.
+        let mut allocator = lock(&self.allocator);
         let mut has_failed = false;
         loop {
-            if let Some(segment) = self.take_ready() {
+            if let Some(segment) = self.take_spare() {
                 return Ok(segment);
             }
-            match self.step(&mut maker) {
+            match self.step(&mut allocator) {
                 Err(error) if has_failed => return Err(error),
                 done => has_failed |= done.is_err(),
             }
         }
     }
 
-    /// Whether the next segment can be had at once.
-    pub(crate) fn has_ready(&self) -> bool {
-        !lock(&self.state).ready.is_empty()
+    /// Whether [`take`](Self::take) would return without I/O.
+    pub(crate) fn has_spare(&self) -> bool {
+        !lock(&self.state).spares.is_empty()
     }
 
-    fn take_ready(&self) -> Option<Arc<Segment>> {
+    fn take_spare(&self) -> Option<Arc<Segment>> {
         let mut state = lock(&self.state);
-        let segment = state.ready.pop_front()?;
-        (state.cannot_make, state.cannot_remove) = (false, false);
+        let segment = state.spares.pop_front()?;
+        (state.allocation_failed, state.removal_failed) = (false, false);
         self.changed.notify_all();
         Some(segment)
     }
 
-    /// These segments are not needed any more: all older ones are not either.
-    pub(crate) fn drop_segments(&self, segments: impl IntoIterator<Item = Arc<Segment>>) {
+    /// Queues segments for recycling or removal. They must be the oldest of the log, in order.
+    pub(crate) fn release_segments(&self, segments: impl IntoIterator<Item = Arc<Segment>>) {
         let mut state = lock(&self.state);
-        state.dropped.extend(segments);
-        state.cannot_remove = false;
+        state.obsolete.extend(segments);
+        state.removal_failed = false;
         self.changed.notify_all();
     }
 
-    /// Ends [`work`](Self::work) soon.
+    /// Makes [`run`](Self::run) return, aborting any zero-filling.
     pub(crate) fn stop(&self) {
         lock(&self.state).is_stopped = true;
         self.changed.notify_all();

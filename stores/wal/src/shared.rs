@@ -1,11 +1,11 @@
-//! What the thread that writes shares with the one that reads and with those who call it.
+//! The state and requests that the writer thread shares with the read thread and with callers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use openconsensus::{EncodedEntries, Index, LogId};
 
-use crate::frame::Hard;
+use crate::frame::RawHardState;
 use crate::index::GroupState;
 use crate::queue::{Failure, Progress, lock};
 use crate::segment::Segment;
@@ -14,45 +14,45 @@ use crate::segment::Segment;
 #[derive(Default)]
 pub(crate) struct Group {
     pub(crate) id: u64,
-    /// What is durable. Changed by the writer only.
+    /// The durable state. Only the writer changes it, after each fsync.
     pub(crate) state: Mutex<GroupState>,
-    /// The calls of whoever has it open.
-    pub(crate) view: Mutex<Option<Arc<Progress>>>,
+    /// The progress of the group's open handle, if it has one.
+    pub(crate) handle: Mutex<Option<Arc<Progress>>>,
 }
 
-/// What the writer shares with the readers, and with those who call it.
+/// The shared state of one log.
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Where the log is, for people who read errors.
+    /// The directory, for error messages.
     pub(crate) name: String,
-    /// The segments that hold the log, in order, without a gap.
+    /// The segments in use, with consecutive numbers.
     pub(crate) segments: Mutex<VecDeque<Arc<Segment>>>,
-    /// Those of which something is stored, and those that are open. Locked before any of them.
+    /// The groups that have stored data or are open. Lock this map before the mutexes of any group.
     pub(crate) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
-    /// Why nothing is written any more.
-    pub(crate) end: OnceLock<Failure>,
+    /// Why the writer stopped.
+    pub(crate) failure: OnceLock<Failure>,
 }
 
 impl Shared {
-    /// The segment with this number, if it is still there.
+    /// The segment with this number, unless it has been released.
     pub(crate) fn segment(&self, number: u64) -> Option<Arc<Segment>> {
         let segments = lock(&self.segments);
-        let place = number.checked_sub(segments.front()?.id.number)?;
-        segments.get(usize::try_from(place).ok()?).cloned()
+        let position = number.checked_sub(segments.front()?.id.number)?;
+        segments.get(usize::try_from(position).ok()?).cloned()
     }
 }
 
-/// A call for the thread that writes.
+/// A request to the writer thread.
 pub(crate) struct Request {
     pub(crate) group: Arc<Group>,
     pub(crate) progress: Arc<Progress>,
-    /// Its number in `progress`.
+    /// The call number in `progress`.
     pub(crate) call: u64,
     pub(crate) what: Call,
 }
 
 pub(crate) enum Call {
-    HardState(Hard),
+    HardState(RawHardState),
     Append {
         first: LogId,
         records: EncodedEntries,
@@ -64,8 +64,8 @@ pub(crate) enum Call {
     Purge {
         upto: LogId,
     },
-    /// Removes the group with all that is stored of it.
+    /// Deletes the group and its data.
     Remove,
-    /// Nothing: it is done when all before it is.
-    Settle,
+    /// Writes nothing, and completes once all earlier requests have.
+    Barrier,
 }

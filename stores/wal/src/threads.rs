@@ -1,4 +1,4 @@
-//! The threads of a log: one writes, one makes segments ready and removes old ones.
+//! The writer thread, and the housekeeping thread that runs the segment pool.
 
 use std::io;
 use std::sync::Arc;
@@ -7,68 +7,67 @@ use std::time::Duration;
 
 use crate::frame::Kind;
 use crate::options::WalOptions;
-use crate::queue::{Failure, Patience, Queue, Taken, lock};
+use crate::queue::{Failure, Queue, Spinner, Taken, lock};
+use crate::segment_pool::SegmentPool;
 use crate::shared::{Request, Shared};
-use crate::segment_pool::Stock;
 use crate::writer::Writer;
 
-/// When nothing was written for so long, the log writes a mark which proves that everything before it was synced.
-const IDLE: Duration = Duration::from_secs(1);
+/// After this long without a write, the writer appends a mark to prove that the last write was fsynced.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the threads. The one that writes keeps `disk_lock` until all have ended.
+/// Starts both threads. The writer thread releases `disk_lock` only after the housekeeping thread has exited.
 pub(crate) fn start(
     queue: Arc<Queue<Request>>,
     writer: Writer,
-    stock: Arc<Stock>,
+    pool: Arc<SegmentPool>,
     shared: Arc<Shared>,
     options: &WalOptions,
     disk_lock: impl Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
-    let housekeeping = Housekeeping::start(stock, options.housekeeping_aside)?;
-    let patience = Patience::new(options.spin_us_max);
-    let thread = WriterThread { queue, writer, shared, housekeeping, patience };
+    let housekeeping = Housekeeping::start(pool, options.housekeeping_aside)?;
+    let spinner = Spinner::new(options.spin_us_max);
+    let thread = WriterThread { queue, writer, shared, housekeeping, spinner };
     std::thread::Builder::new().name("wal writer".into()).spawn(move || {
         thread.run();
         drop(disk_lock);
     })
 }
 
-/// The thread that writes.
 struct WriterThread {
     queue: Arc<Queue<Request>>,
     writer: Writer,
     shared: Arc<Shared>,
     housekeeping: Housekeeping,
-    patience: Patience,
+    spinner: Spinner,
 }
 
 impl WriterThread {
     fn run(mut self) {
-        self.queue.set_taker();
-        // However it ends, nobody waits for it forever.
-        let last_words = LastWords(self.shared.clone());
+        self.queue.set_consumer();
+        // Fails the waiting callers on every exit path, including a panic.
+        let failure_guard = FailureGuard(self.shared.clone());
         let result = self.write();
-        // Also when no room could be had for a write: what was written before it is whole.
-        if self.writer.is_sound()
+        // A failed segment allocation leaves earlier writes intact, so the log can still be closed cleanly.
+        if self.writer.is_healthy()
             && let Err(error) = self.writer.mark(Kind::Closed)
         {
-            tracing::warn!(name: "wal.close.failed", %error, "the log could not be marked as closed");
+            tracing::warn!(name: "wal.close.failed", %error, "cannot mark the log as closed");
         }
         if let Err(error) = &result {
-            tracing::error!(name: "wal.failed", %error, "the log cannot be written any more");
-            last_words.say(error.kind(), &error.to_string());
+            tracing::error!(name: "wal.failed", %error, "the log failed and accepts no more writes");
+            failure_guard.fail_all(error.kind(), &error.to_string());
         }
     }
 
     fn write(&mut self) -> io::Result<()> {
         let mut requests = Vec::new();
         loop {
-            // One mark for each time that it is idle. Nothing happens by the clock where runs are to be the same.
-            let wants_mark = self.housekeeping.is_aside() && !self.writer.is_marked();
-            match self.queue.take(&mut requests, &mut self.patience, wants_mark.then_some(IDLE)) {
+            // One mark per idle period. Inline housekeeping must be deterministic, so it uses no timer.
+            let wants_mark = self.housekeeping.is_background() && !self.writer.is_marked();
+            match self.queue.take(&mut requests, &mut self.spinner, wants_mark.then_some(IDLE_TIMEOUT)) {
                 Taken::Requests => {
-                    self.writer.carry_out(&mut requests)?;
-                    self.tidy()?;
+                    self.writer.execute(&mut requests)?;
+                    self.reclaim_space()?;
                 }
                 Taken::Idle => self.writer.mark(Kind::Idle)?,
                 Taken::End => return Ok(()),
@@ -76,75 +75,79 @@ impl WriterThread {
         }
     }
 
-    /// What can wait until those who write have been answered: old segments go.
-    fn tidy(&mut self) -> io::Result<()> {
-        self.writer.drop_segments();
-        self.keep_house();
-        if self.writer.move_entries()? {
-            self.writer.drop_segments();
-            self.keep_house();
+    /// Releases and relocates old segments. Runs after the callers have been woken, to keep it off their latency.
+    fn reclaim_space(&mut self) -> io::Result<()> {
+        self.writer.release_segments();
+        self.run_inline_housekeeping();
+        if self.writer.relocate_step()? {
+            self.writer.release_segments();
+            self.run_inline_housekeeping();
         }
         Ok(())
     }
 
-    /// Where no other thread does it, segments are made ready and removed as long as nobody waits.
-    fn keep_house(&self) {
-        while !self.housekeeping.is_aside() && !self.queue.is_due() && self.housekeeping.stock.work_once() {}
+    /// Without a housekeeping thread, runs the segment pool until a request arrives.
+    fn run_inline_housekeeping(&self) {
+        while !self.housekeeping.is_background()
+            && !self.queue.has_work()
+            && self.housekeeping.pool.run_once()
+        {}
     }
 }
 
-/// Makes segments ready and removes old ones, on a thread of its own if it has one.
+/// Runs the segment pool, on a background thread if so configured.
 ///
-/// Dropping it ends the thread and waits for that. Whoever owns it, and panics, gives the folder back afterwards.
+/// Dropping it stops and joins the thread. So even if the writer panics, no file changes after the directory is
+/// unlocked.
 struct Housekeeping {
-    stock: Arc<Stock>,
+    pool: Arc<SegmentPool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Housekeeping {
-    fn start(stock: Arc<Stock>, is_aside: bool) -> io::Result<Self> {
-        let thread = is_aside.then(|| {
-            let stock = stock.clone();
-            std::thread::Builder::new().name("wal segments".into()).spawn(move || stock.work())
+    fn start(pool: Arc<SegmentPool>, is_background: bool) -> io::Result<Self> {
+        let thread = is_background.then(|| {
+            let pool = pool.clone();
+            std::thread::Builder::new().name("wal segments".into()).spawn(move || pool.run())
         });
         let thread = thread.transpose()?;
         if thread.is_none() {
-            while stock.work_once() {}
+            while pool.run_once() {}
         }
-        Ok(Self { stock, thread })
+        Ok(Self { pool, thread })
     }
 
-    fn is_aside(&self) -> bool {
+    fn is_background(&self) -> bool {
         self.thread.is_some()
     }
 }
 
 impl Drop for Housekeeping {
     fn drop(&mut self) {
-        self.stock.stop();
+        self.pool.stop();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-/// Tells everybody who waits that the log is not written any more.
-struct LastWords(Arc<Shared>);
+/// Fails all pending and future calls when the writer thread exits.
+struct FailureGuard(Arc<Shared>);
 
-impl LastWords {
-    fn say(&self, kind: io::ErrorKind, why: &str) {
-        // Whoever opens a group from now on sees that; all others are told.
-        let failure = self.0.end.get_or_init(|| Failure::new(kind, format!("{}: {why}", self.0.name)));
+impl FailureGuard {
+    fn fail_all(&self, kind: io::ErrorKind, reason: &str) {
+        // Set the failure first. A group that is opened later sees it, and the loop covers those that are open already.
+        let failure = self.0.failure.get_or_init(|| Failure::new(kind, format!("{}: {reason}", self.0.name)));
         for group in lock(&self.0.groups).values() {
-            if let Some(progress) = &*lock(&group.view) {
+            if let Some(progress) = &*lock(&group.handle) {
                 progress.fail(failure.clone());
             }
         }
     }
 }
 
-impl Drop for LastWords {
+impl Drop for FailureGuard {
     fn drop(&mut self) {
-        self.say(io::ErrorKind::Other, "the log is closed, or its thread panicked");
+        self.fail_all(io::ErrorKind::Other, "the log is closed, or its thread panicked");
     }
 }

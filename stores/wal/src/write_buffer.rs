@@ -1,23 +1,23 @@
-//! Bytes that are written one behind the other, from wherever they are.
+//! `WriteBuffer`: gathers the bytes of one vectored write.
 
 use std::io::IoSlice;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// At least so many bytes are written from where they are; fewer are copied, which is cheaper than one more part of a write.
+/// Ranges of at least this size are written without a copy. For smaller ones, a copy is cheaper than another iovec.
 const SHARED_BYTES_MIN: usize = 4 << 10;
-/// How much memory is kept between writes.
+/// The capacity retained between writes.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// What one write consists of.
+/// The contents of one write.
 #[derive(Default)]
-pub(crate) struct Parts {
+pub(crate) struct WriteBuffer {
     copied: Vec<u8>,
     parts: Vec<Part>,
     bytes: u64,
-    /// Zeros behind all that, which are not counted.
-    room: Vec<u8>,
+    /// Trailing zeros, which `bytes` does not count.
+    trailing_zeros: Vec<u8>,
 }
 
 enum Part {
@@ -25,8 +25,8 @@ enum Part {
     Shared(Bytes),
 }
 
-impl Parts {
-    /// How many bytes there are.
+impl WriteBuffer {
+    /// The buffered length, without trailing zeros.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -50,9 +50,9 @@ impl Parts {
         }
     }
 
-    /// Writes so many zeros behind the last part, so that the file is longer than what it holds.
-    pub(crate) fn leave_room(&mut self, bytes: u64) {
-        self.room.resize(bytes as usize, 0);
+    /// Ends the write with `bytes` zeros, to extend the file past its frames.
+    pub(crate) fn pad_with_zeros(&mut self, bytes: u64) {
+        self.trailing_zeros.resize(bytes as usize, 0);
     }
 
     pub(crate) fn slices(&self) -> Vec<IoSlice<'_>> {
@@ -60,15 +60,15 @@ impl Parts {
             Part::Copied(range) => IoSlice::new(&self.copied[range.clone()]),
             Part::Shared(bytes) => IoSlice::new(bytes),
         });
-        let room = (!self.room.is_empty()).then(|| IoSlice::new(&self.room));
-        slices.chain(room).collect()
+        let trailing_zeros = (!self.trailing_zeros.is_empty()).then(|| IoSlice::new(&self.trailing_zeros));
+        slices.chain(trailing_zeros).collect()
     }
 
     pub(crate) fn clear(&mut self) {
         self.copied.clear();
         self.copied.shrink_to(KEPT_BYTES_MAX);
         self.parts.clear();
-        self.room.clear();
+        self.trailing_zeros.clear();
         self.bytes = 0;
     }
 }

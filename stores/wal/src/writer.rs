@@ -1,4 +1,5 @@
-//! The one that writes: gathers what waits into one write, writes and syncs it, says that it is done.
+//! Group commit: stages pending requests, writes them with one write and one fsync, then updates the index and
+//! completes them.
 
 pub(crate) mod relocate;
 
@@ -9,88 +10,88 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openconsensus::{EncodedEntries, Index, LogId};
 
-use crate::format::HEADER_BYTES;
+use crate::format::SEGMENT_HEADER_BYTES;
 use crate::frame::{
-    BODY_BYTES_MAX, Cursors, ENTRIES_HEAD_BYTES, HEAD_BYTES, Hard, Head, Kind, PAGE_BYTES, begin_body,
-    entries_head, padded, purge_body,
+    BODY_BYTES_MAX, ENTRIES_PREFIX_BYTES, FRAME_HEADER_BYTES, FrameHeader, GroupMeta, Kind, PAGE_BYTES,
+    RawHardState, begin_body, entries_prefix, padded, purge_body,
 };
-use crate::index::{GroupState, Needed, Place};
+use crate::index::{GroupState, LiveBytes, Location};
 use crate::options::WalOptions;
-use crate::write_buffer::Parts;
 use crate::queue::{Failure, Progress, lock};
-use crate::records::{Rest, Span, Summary};
+use crate::records::{RecordSplitter, Span, Summary};
 use crate::replay::{check_purge, check_truncate};
 use crate::scan::End;
 use crate::segment::Segment;
+use crate::segment_pool::SegmentPool;
 use crate::shared::{Call, Group, Request, Shared};
-use crate::segment_pool::Stock;
-use crate::writer::relocate::Leaving;
+use crate::write_buffer::WriteBuffer;
+use crate::writer::relocate::Relocation;
 
-/// How much a mark takes, with what fills up the page before it. Everything else leaves so much of a segment free.
-const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * HEAD_BYTES as u64;
+/// The maximum size of a mark and its padding. All other writes leave this much free in a segment.
+const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * FRAME_HEADER_BYTES as u64;
 
 /// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin more.
-const KEPT_CALLS_MAX: usize = 1024;
+const RETAINED_CALLS_MAX: usize = 1024;
 
-/// Why a call is not carried out.
-enum Refusal {
-    /// The contract of the trait forbids it. That is the affair of its group.
-    Misuse(String),
-    /// Nobody knows what is on the disk: nothing more is written.
-    Broken(io::Error),
+/// Why a request failed.
+enum WriteError {
+    /// The request violates the `RaftLogStorage` contract. Only its group fails.
+    Invalid(String),
+    /// An I/O error, which stops the whole log.
+    Io(io::Error),
 }
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for WriteError {
     fn from(error: io::Error) -> Self {
-        Self::Broken(error)
+        Self::Io(error)
     }
 }
 
 /// Appends to the log. Owned by one thread.
 ///
-/// Invariant: everything before `end` of `active` and in the segments before it is synced, and `synced` is the number of the
-/// last frame there. What is staged stands behind `end`, in one piece.
+/// Invariant: all earlier segments and `active` up to `end` are fsynced, and `synced` is the sequence number of the
+/// last frame in that range. Staged frames will be written contiguously at `end`.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
-    stock: Arc<Stock>,
+    pool: Arc<SegmentPool>,
     active: Arc<Segment>,
     end: u64,
     next_sequence: u64,
     synced: u64,
-    /// What the last frame is.
+    /// The kind of the last staged or written frame.
     last_kind: Kind,
-    /// A write or a sync has begun that has not succeeded: nobody knows what is behind `end`.
+    /// Set from the start of a write until its fsync succeeds. While it is set, the bytes after `end` are unknown.
     is_in_doubt: bool,
     staged: Staged,
-    needed: Needed,
-    /// How much was written since entries were last moved.
-    unmoved_bytes: u64,
-    leaving: Leaving,
+    live_bytes: LiveBytes,
+    /// The bytes written since the last relocation step.
+    bytes_since_relocation: u64,
+    relocation: Relocation,
     group_bytes_max: u64,
     frame_bytes_max: u64,
 }
 
-/// What will be written and synced at once, and what is true then.
+/// The next group commit.
 #[derive(Default)]
 struct Staged {
-    parts: Parts,
+    buffer: WriteBuffer,
     changes: Vec<(Arc<Group>, Change)>,
     done: Vec<(Arc<Progress>, u64)>,
-    /// The last entry of each group that is staged.
+    /// The last log id of each group whose entries the staged frames change.
     last: HashMap<u64, LogId>,
 }
 
-/// What becomes of a group when a frame is durable.
+/// An index update, applied once its frame is durable.
 enum Change {
-    HardState(Hard),
-    Append { place: Place, entries: Summary, commit: Index },
-    Relocate { place: Place, entries: Summary },
+    HardState(RawHardState),
+    Append { location: Location, entries: Summary, commit: Index },
+    Relocate { location: Location, entries: Summary },
     Truncate { from: Index },
     Purge { upto: LogId },
     Remove,
 }
 
-/// A frame that is to be written.
+/// A frame to stage. Its body on disk is `body` followed by `records`.
 struct Frame<'a> {
     kind: Kind,
     group: u64,
@@ -99,30 +100,31 @@ struct Frame<'a> {
 }
 
 impl Writer {
-    /// Goes on behind the last of the segments, all of which is synced up to `end`.
+    /// Resumes at `end`, up to which recovery has made the log durable.
     pub(crate) fn new(
         shared: Arc<Shared>,
-        stock: Arc<Stock>,
-        needed: Needed,
+        pool: Arc<SegmentPool>,
+        live_bytes: LiveBytes,
         end: &End,
         options: &WalOptions,
     ) -> Self {
         let active = lock(&shared.segments).back().expect("a log has a segment").clone();
         Self {
             shared,
-            stock,
+            pool,
             active,
             end: end.offset,
-            // What is left of writes that were cut off has smaller numbers, so that it never follows anything.
+            // Leftover frames of torn writes have lower sequence numbers, so replay never accepts one after a new
+            // frame.
             next_sequence: end.next,
             synced: end.last,
-            // Behind a write that was cut off there is to be another mark, from which on nothing is torn.
+            // Force a new mark after a torn write, so that the next recovery does not report it again.
             last_kind: if end.is_torn { Kind::Unknown } else { end.last_kind },
             is_in_doubt: false,
             staged: Staged::default(),
-            needed,
-            unmoved_bytes: 0,
-            leaving: Leaving::default(),
+            live_bytes,
+            bytes_since_relocation: 0,
+            relocation: Relocation::default(),
             group_bytes_max: options.group_bytes_max,
             frame_bytes_max: options.frame_bytes_max,
         }
@@ -133,14 +135,15 @@ impl Writer {
         self.last_kind.is_mark()
     }
 
-    /// Whether all that was written is known to be on the disk.
-    pub(crate) fn is_sound(&self) -> bool {
+    /// Whether no write or fsync has failed, so that it is safe to append.
+    pub(crate) fn is_healthy(&self) -> bool {
         !self.is_in_doubt
     }
 
-    /// Says in the log that all before is synced, in another page than that of which it says so.
+    /// Appends a mark, whose `synced` field proves that all earlier writes are durable. The mark starts a new page, so
+    /// that losing the page of the last write does not also lose the proof.
     ///
-    /// It never needs another segment: everything else leaves room for it.
+    /// Never allocates a segment, because other writes reserve [`MARK_BYTES_MAX`].
     pub(crate) fn mark(&mut self, kind: Kind) -> io::Result<()> {
         self.flush()?;
         if self.last_kind == kind {
@@ -148,72 +151,74 @@ impl Writer {
         }
         let mut fill_bytes = self.end.next_multiple_of(PAGE_BYTES) - self.end;
         if self.is_marked() {
-            // It has a page of its own already.
+            // The previous mark already started a new page.
             fill_bytes = 0;
-        } else if 0 < fill_bytes && fill_bytes < HEAD_BYTES as u64 {
+        } else if 0 < fill_bytes && fill_bytes < FRAME_HEADER_BYTES as u64 {
             fill_bytes += PAGE_BYTES;
         }
-        if self.active.file.len_bytes()? < self.end + fill_bytes + HEAD_BYTES as u64 {
-            // Many writes in a row were cut off right behind a mark. Nothing depends on one more.
+        if self.active.file.len_bytes()? < self.end + fill_bytes + FRAME_HEADER_BYTES as u64 {
+            // Repeated torn writes, each followed by a mark, have used up the reserve. This mark can be skipped: no
+            // data was written since the last.
             self.last_kind = kind;
             return Ok(());
         }
         if 0 < fill_bytes {
-            let body = vec![0; fill_bytes as usize - HEAD_BYTES];
-            self.put(
+            let body = vec![0; fill_bytes as usize - FRAME_HEADER_BYTES];
+            self.push_frame(
                 &Frame { kind: Kind::Fill, group: 0, body: &body, records: Span::EMPTY },
                 body.len() as u64,
             );
         }
-        self.put(&Frame { kind, group: 0, body: &[], records: Span::EMPTY }, 0);
+        self.push_frame(&Frame { kind, group: 0, body: &[], records: Span::EMPTY }, 0);
         self.flush()
     }
 
-    /// Carries out calls in order; each is answered as soon as it is durable. An error is the last thing it does.
-    pub(crate) fn carry_out(&mut self, requests: &mut Vec<Request>) -> io::Result<()> {
+    /// Executes `requests` in order, and completes each once it is durable. After an error, the caller must submit no
+    /// more.
+    pub(crate) fn execute(&mut self, requests: &mut Vec<Request>) -> io::Result<()> {
         for Request { group, progress, call, what } in requests.drain(..) {
             if progress.has_failed() {
                 continue;
             }
             let done = match what {
-                Call::HardState(hard) => self.save_hard_state(&group, hard),
+                Call::HardState(hard_state) => self.save_hard_state(&group, hard_state),
                 Call::Append { first, records, commit } => self.append(&group, first, &records, commit),
                 Call::Truncate { from } => self.truncate(&group, from),
                 Call::Purge { upto } => self.purge(&group, upto),
                 Call::Remove => self.remove(&group),
-                Call::Settle => Ok(()),
+                Call::Barrier => Ok(()),
             };
             match done {
                 Ok(()) => self.staged.done.push((progress, call)),
-                Err(Refusal::Broken(error)) => return Err(error),
-                Err(Refusal::Misuse(what)) => {
-                    tracing::error!(name: "wal.refused", group = group.id, %what, "a group may not write any more");
+                Err(WriteError::Io(error)) => return Err(error),
+                Err(WriteError::Invalid(what)) => {
+                    tracing::error!(name: "wal.refused", group = group.id, %what, "rejected an invalid write; the group accepts no more");
                     let what = format!("{}: {what}", self.shared.name);
                     progress.fail(Failure::new(io::ErrorKind::InvalidInput, what));
                 }
             }
         }
-        requests.shrink_to(KEPT_CALLS_MAX);
+        requests.shrink_to(RETAINED_CALLS_MAX);
         self.flush()
     }
 
-    /// Segments that nobody needs any more go.
-    pub(crate) fn drop_segments(&mut self) {
-        let oldest = self.needed.oldest().unwrap_or(self.active.id.number);
+    /// Passes the segments before the oldest live entry to the pool. Never releases the active segment.
+    pub(crate) fn release_segments(&mut self) {
+        let oldest = self.live_bytes.oldest().unwrap_or(self.active.id.number);
         let mut segments = lock(&self.shared.segments);
         let count = segments.partition_point(|segment| segment.id.number < oldest);
         let dropped: Vec<_> = segments.drain(..count).collect();
         drop(segments);
         if !dropped.is_empty() {
-            self.stock.drop_segments(dropped);
+            self.pool.release_segments(dropped);
         }
     }
 
-    fn save_hard_state(&mut self, group: &Arc<Group>, hard: Hard) -> Result<(), Refusal> {
+    fn save_hard_state(&mut self, group: &Arc<Group>, hard_state: RawHardState) -> Result<(), WriteError> {
         let mut body = Vec::new();
-        hard.put(&mut body);
+        hard_state.encode(&mut body);
         self.stage(&Frame { kind: Kind::HardState, group: group.id, body: &body, records: Span::EMPTY })?;
-        self.staged.changes.push((group.clone(), Change::HardState(hard)));
+        self.staged.changes.push((group.clone(), Change::HardState(hard_state)));
         Ok(())
     }
 
@@ -223,12 +228,12 @@ impl Writer {
         first: LogId,
         records: &EncodedEntries,
         commit: Index,
-    ) -> Result<(), Refusal> {
-        GroupState::check_append(self.last_of(group), first).map_err(Refusal::Misuse)?;
+    ) -> Result<(), WriteError> {
+        GroupState::check_append(self.last_of(group), first).map_err(WriteError::Invalid)?;
         self.stage_entries(group, Kind::Entries, first.index, records.parts(), commit)
     }
 
-    /// Stages entries from `first` on, in as many frames as it takes.
+    /// Stages the entries from `first` on, split into frames of at most `frame_bytes_max`.
     fn stage_entries(
         &mut self,
         group: &Arc<Group>,
@@ -236,35 +241,37 @@ impl Writer {
         first: Index,
         records: &[Bytes],
         commit: Index,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), WriteError> {
         let mut next = first;
-        let mut rest = Rest::new(records);
-        let records_bytes_max = self.frame_bytes_max.saturating_sub(ENTRIES_HEAD_BYTES as u64);
-        while let Some((records, entries)) = rest.take(next, records_bytes_max).map_err(Refusal::Misuse)? {
-            let body = entries_head(next, commit, entries.count);
-            let place = self.stage(&Frame { kind, group: group.id, body: &body, records })?;
+        let mut splitter = RecordSplitter::new(records);
+        let records_bytes_max = self.frame_bytes_max.saturating_sub(ENTRIES_PREFIX_BYTES as u64);
+        while let Some((records, entries)) =
+            splitter.take(next, records_bytes_max).map_err(WriteError::Invalid)?
+        {
+            let body = entries_prefix(next, commit, entries.count);
+            let location = self.stage(&Frame { kind, group: group.id, body: &body, records })?;
             next = entries.last().index + 1;
-            let change = if kind == Kind::Moved {
-                Change::Relocate { place, entries }
+            let change = if kind == Kind::Relocated {
+                Change::Relocate { location, entries }
             } else {
                 self.staged.last.insert(group.id, entries.last());
-                Change::Append { place, entries, commit }
+                Change::Append { location, entries, commit }
             };
             self.staged.changes.push((group.clone(), change));
         }
         Ok(())
     }
 
-    fn truncate(&mut self, group: &Arc<Group>, from: Index) -> Result<(), Refusal> {
-        self.settle(group)?;
+    fn truncate(&mut self, group: &Arc<Group>, from: Index) -> Result<(), WriteError> {
+        self.flush_group(group)?;
         let (purged, last) = {
             let state = lock(&group.state);
-            (state.cursors().purged, state.cursors().last)
+            (state.meta().purged, state.meta().last)
         };
         if last.index < from {
             return Ok(());
         }
-        check_truncate(purged, last, from).map_err(Refusal::Misuse)?;
+        check_truncate(purged, last, from).map_err(WriteError::Invalid)?;
         self.stage(&Frame {
             kind: Kind::Truncate,
             group: group.id,
@@ -277,15 +284,15 @@ impl Writer {
         Ok(())
     }
 
-    fn purge(&mut self, group: &Arc<Group>, upto: LogId) -> Result<(), Refusal> {
-        self.settle(group)?;
+    fn purge(&mut self, group: &Arc<Group>, upto: LogId) -> Result<(), WriteError> {
+        self.flush_group(group)?;
         let last = {
             let state = lock(&group.state);
-            if upto.index <= state.cursors().purged.index {
+            if upto.index <= state.meta().purged.index {
                 return Ok(());
             }
-            check_purge(&state, upto).map_err(Refusal::Misuse)?;
-            state.cursors().last
+            check_purge(&state, upto).map_err(WriteError::Invalid)?;
+            state.meta().last
         };
         self.stage(&Frame {
             kind: Kind::Purge,
@@ -298,8 +305,8 @@ impl Writer {
         Ok(())
     }
 
-    fn remove(&mut self, group: &Arc<Group>) -> Result<(), Refusal> {
-        // A hard state may be staged, of a group of which nothing is stored yet.
+    fn remove(&mut self, group: &Arc<Group>) -> Result<(), WriteError> {
+        // Flush first: a group that looks empty may have a staged hard state.
         self.flush()?;
         if !lock(&group.state).is_empty() {
             self.stage(&Frame { kind: Kind::Removed, group: group.id, body: &[], records: Span::EMPTY })?;
@@ -309,44 +316,44 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what is staged of the entries of a group: where they are is known of those only that are written. What is staged of
-    /// other groups need not be written for that.
-    fn settle(&mut self, group: &Group) -> io::Result<()> {
+    /// Flushes if the entries of `group` have staged changes, because the index reflects only durable frames. Staged
+    /// frames of other groups do not force a flush.
+    fn flush_group(&mut self, group: &Group) -> io::Result<()> {
         if self.staged.last.contains_key(&group.id) { self.flush() } else { Ok(()) }
     }
 
-    /// The last entry of a group, with what is staged.
+    /// The last log id of a group, including staged changes.
     fn last_of(&self, group: &Group) -> LogId {
         let staged = self.staged.last.get(&group.id).copied();
-        staged.unwrap_or_else(|| lock(&group.state).cursors().last)
+        staged.unwrap_or_else(|| lock(&group.state).meta().last)
     }
 
-    /// Adds a frame to what will be written, and returns where it will be.
-    fn stage(&mut self, frame: &Frame<'_>) -> Result<Place, Refusal> {
+    /// Stages a frame, and returns its future location.
+    fn stage(&mut self, frame: &Frame<'_>) -> Result<Location, WriteError> {
         let record_bytes = frame.records.bytes as u64;
         let body_bytes = frame.body.len() as u64 + record_bytes;
         if BODY_BYTES_MAX < body_bytes {
             let what = format!("an entry of {record_bytes} bytes is too large for the log");
-            return Err(Refusal::Misuse(what));
+            return Err(WriteError::Invalid(what));
         }
-        self.make_room(padded(body_bytes))?;
-        let offset = self.put(frame, body_bytes);
-        if self.active.bytes < self.end + self.staged.parts.bytes() {
-            // What is longer than a segment makes it longer, and leaves room for a mark, too.
-            self.staged.parts.leave_room(MARK_BYTES_MAX);
+        self.reserve(padded(body_bytes))?;
+        let offset = self.push_frame(frame, body_bytes);
+        if self.active.bytes < self.end + self.staged.buffer.bytes() {
+            // An oversized frame extends the file. Extend it further, to reserve space for a mark.
+            self.staged.buffer.pad_with_zeros(MARK_BYTES_MAX);
         }
-        Ok(Place { segment: self.active.id.number, offset, bytes: padded(body_bytes) })
+        Ok(Location { segment: self.active.id.number, offset, bytes: padded(body_bytes) })
     }
 
-    fn put(&mut self, frame: &Frame<'_>, body_bytes: u64) -> u64 {
-        let offset = self.end + self.staged.parts.bytes();
-        let mut body_sum = crc32fast::Hasher::new();
-        body_sum.update(frame.body);
+    fn push_frame(&mut self, frame: &Frame<'_>, body_bytes: u64) -> u64 {
+        let offset = self.end + self.staged.buffer.bytes();
+        let mut body_crc = crc32fast::Hasher::new();
+        body_crc.update(frame.body);
         for (part, range) in frame.records.pieces() {
-            body_sum.update(&part[range]);
+            body_crc.update(&part[range]);
         }
-        let head = Head {
-            body_sum: body_sum.finalize(),
+        let header = FrameHeader {
+            body_crc: body_crc.finalize(),
             body_bytes: body_bytes as u32,
             sequence: self.next_sequence,
             synced: self.synced,
@@ -355,90 +362,95 @@ impl Writer {
         };
         self.last_kind = frame.kind;
         self.next_sequence += 1;
-        self.staged.parts.copy(&head.encode(self.active.id));
-        self.staged.parts.copy(frame.body);
+        self.staged.buffer.copy(&header.encode(self.active.id));
+        self.staged.buffer.copy(frame.body);
         for (part, range) in frame.records.pieces() {
-            self.staged.parts.share(part, range);
+            self.staged.buffer.share(part, range);
         }
-        let unpadded = HEAD_BYTES as u64 + body_bytes;
-        self.staged.parts.copy(&[0; 8][..(head.padded() - unpadded) as usize]);
+        let unpadded = FRAME_HEADER_BYTES as u64 + body_bytes;
+        self.staged.buffer.copy(&[0; 8][..(header.padded() - unpadded) as usize]);
         offset
     }
 
-    /// Makes sure that `bytes` more can be staged in the active segment.
-    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
-        if 0 < self.staged.parts.bytes() && self.group_bytes_max < self.staged.parts.bytes() + bytes {
+    /// Makes space for a frame of `bytes`: flushes if the group commit is full, and starts a new segment if the active
+    /// one is.
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        if 0 < self.staged.buffer.bytes() && self.group_bytes_max < self.staged.buffer.bytes() + bytes {
             self.flush()?;
         }
-        if self.end + self.staged.parts.bytes() + bytes + MARK_BYTES_MAX <= self.active.bytes {
+        if self.end + self.staged.buffer.bytes() + bytes + MARK_BYTES_MAX <= self.active.bytes {
             return Ok(());
         }
         self.flush()?;
-        // It goes there even if it does not fit: what is larger than a segment makes one longer, and is alone in it.
+        // The frame goes into the new segment even if it does not fit. It then extends the file, and no other data
+        // follows it there.
         self.begin_segment()
     }
 
-    /// Goes on in the next segment, which begins with all that the older ones have said and is still true: they can then
-    /// be dropped without being read.
+    /// Switches to the next segment and stages its `Begin` frame. That frame repeats the metadata of every group, so
+    /// older segments can be removed without being read. Nothing may be staged, so that a write never spans segments.
     fn begin_segment(&mut self) -> io::Result<()> {
-        let segment = self.stock.take()?;
-        let body = begin_body(self.end, &self.cursors());
+        let segment = self.pool.take()?;
+        let body = begin_body(self.end, &self.meta());
         lock(&self.shared.segments).push_back(segment.clone());
         self.active = segment;
-        self.end = HEADER_BYTES as u64;
-        self.put(
+        self.end = SEGMENT_HEADER_BYTES as u64;
+        self.push_frame(
             &Frame { kind: Kind::Begin, group: 0, body: &body, records: Span::EMPTY },
             body.len() as u64,
         );
         Ok(())
     }
 
-    /// What is stored of each group but its entries.
-    fn cursors(&self) -> Vec<(u64, Cursors)> {
+    /// The metadata of every group that has stored data.
+    fn meta(&self) -> Vec<(u64, GroupMeta)> {
         let mut groups = lock(&self.shared.groups);
-        // Nobody else has those that only the map knows, and nobody can get them now.
+        // Forget empty groups that only the map refers to. The lock prevents a concurrent open from getting them.
         groups.retain(|_, group| 1 < Arc::strong_count(group) || !lock(&group.state).is_empty());
-        let cursors = groups.values().map(|group| (group.id, lock(&group.state).cursors().clone()));
-        cursors.filter(|(_, cursors)| *cursors != Cursors::default()).collect()
+        let meta = groups.values().map(|group| (group.id, lock(&group.state).meta().clone()));
+        meta.filter(|(_, meta)| *meta != GroupMeta::default()).collect()
     }
 
-    /// Writes and syncs what is staged, and answers the calls that are complete with it.
+    /// Writes and fsyncs the staged frames. Only then does it update the index and complete the staged calls, so
+    /// neither readers nor callers see data that is not durable.
     fn flush(&mut self) -> io::Result<()> {
-        if 0 < self.staged.parts.bytes() {
-            let named = |error: io::Error| {
+        if 0 < self.staged.buffer.bytes() {
+            let with_context = |error: io::Error| {
                 let name = self.active.name();
                 io::Error::new(error.kind(), format!("{name}, at offset {}: {error}", self.end))
             };
-            let slices = self.staged.parts.slices();
+            let slices = self.staged.buffer.slices();
             self.is_in_doubt = true;
-            self.active.file.write_at(self.end, &slices).map_err(named)?;
-            self.active.file.sync_data().map_err(named)?;
+            self.active.file.write_at(self.end, &slices).map_err(with_context)?;
+            self.active.file.sync_data().map_err(with_context)?;
             self.is_in_doubt = false;
-            self.end += self.staged.parts.bytes();
-            self.unmoved_bytes += self.staged.parts.bytes();
+            self.end += self.staged.buffer.bytes();
+            self.bytes_since_relocation += self.staged.buffer.bytes();
             self.synced = self.next_sequence - 1;
         }
         for (group, change) in self.staged.changes.drain(..) {
             let mut state = lock(&group.state);
             match change {
-                Change::HardState(hard) => state.set_hard(hard),
-                Change::Append { place, entries, commit } => {
-                    state.append(place, &entries, commit, &mut self.needed);
+                Change::HardState(hard_state) => state.set_hard_state(hard_state),
+                Change::Append { location, entries, commit } => {
+                    state.append(location, &entries, commit, &mut self.live_bytes);
                 }
-                Change::Relocate { place, entries } => state.relocate(place, &entries, &mut self.needed),
-                Change::Truncate { from } => state.truncate(from, &mut self.needed),
-                Change::Purge { upto } => state.purge(upto, &mut self.needed),
-                Change::Remove => state.clear(&mut self.needed),
+                Change::Relocate { location, entries } => {
+                    state.relocate(location, &entries, &mut self.live_bytes)
+                }
+                Change::Truncate { from } => state.truncate(from, &mut self.live_bytes),
+                Change::Purge { upto } => state.purge(upto, &mut self.live_bytes),
+                Change::Remove => state.clear(&mut self.live_bytes),
             }
         }
         for (progress, call) in self.staged.done.drain(..) {
             progress.complete(call);
         }
-        self.staged.parts.clear();
+        self.staged.buffer.clear();
         self.staged.last.clear();
-        self.staged.last.shrink_to(KEPT_CALLS_MAX);
-        self.staged.changes.shrink_to(KEPT_CALLS_MAX);
-        self.staged.done.shrink_to(KEPT_CALLS_MAX);
+        self.staged.last.shrink_to(RETAINED_CALLS_MAX);
+        self.staged.changes.shrink_to(RETAINED_CALLS_MAX);
+        self.staged.done.shrink_to(RETAINED_CALLS_MAX);
         Ok(())
     }
 }

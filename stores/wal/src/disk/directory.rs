@@ -1,4 +1,4 @@
-//! `Folder`: the disk of production, a folder of the operating system.
+//! `Folder`: the production `Disk`, a directory of the file system.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -10,30 +10,32 @@ use openconsensus_store_common::files;
 
 use super::{Disk, DiskFile};
 
-/// The name of the file whose lock says that a folder is in use.
+/// The name of the lock file.
 const LOCK: &str = "lock";
 
-/// A folder of the operating system. What is made in it can be read by its owner only.
+/// A directory of the file system. Only their owner can read the files that it creates.
 #[derive(Clone, Debug)]
 #[doc(alias = "Directory")]
 pub struct Folder {
     path: PathBuf,
-    /// The folder itself, for syncs: open as soon as it is locked, so that they need no file descriptor that may be missing.
+    /// The directory, opened when it is locked, so that a later fsync works even if the process has run out of file
+    /// descriptors.
     handle: Arc<OnceLock<File>>,
 }
 
 impl Folder {
-    /// The folder at `path`, which must be there.
+    /// Uses the directory at `path`, which must exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), handle: Arc::default() }
     }
 
-    /// Where it is.
+    /// The path of the directory.
     pub fn as_path(&self) -> &Path {
         &self.path
     }
 
-    /// `None` where a folder cannot be opened as a file: there the file system keeps names in order by itself.
+    /// Returns `None` on platforms that cannot open a directory as a file. There the file system itself orders
+    /// directory updates.
     fn handle(&self) -> io::Result<Option<&File>> {
         if !cfg!(unix) {
             return Ok(None);
@@ -52,7 +54,7 @@ impl Disk for Folder {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.path)? {
-            // A name that is no text is none of ours.
+            // The log creates only UTF-8 names, so skip any other.
             names.extend(entry?.file_name().into_string().ok().filter(|name| name != LOCK));
         }
         Ok(names)
@@ -78,7 +80,7 @@ impl Disk for Folder {
 
     fn sync_folder(&self) -> io::Result<()> {
         match self.handle()? {
-            Some(folder) => folder.sync_all(),
+            Some(directory) => directory.sync_all(),
             None => Ok(()),
         }
     }
@@ -124,22 +126,22 @@ impl DiskFile for FolderFile {
 
     #[cfg(target_os = "linux")]
     fn write_at(&self, mut offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        // The kernel takes no more parts at once.
+        // `IOV_MAX`.
         const PARTS_MAX: usize = 1024;
         let mut copy = parts.to_vec();
-        let mut rest = &mut copy[..];
-        IoSlice::advance_slices(&mut rest, 0);
-        while !rest.is_empty() {
-            let count = rest.len().min(PARTS_MAX);
-            let written = match rustix::io::pwritev(&self.file, &rest[..count], offset) {
+        let mut remaining = &mut copy[..];
+        IoSlice::advance_slices(&mut remaining, 0);
+        while !remaining.is_empty() {
+            let count = remaining.len().min(PARTS_MAX);
+            let written = match rustix::io::pwritev(&self.file, &remaining[..count], offset) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => written,
-                // Nothing was written; a signal came first.
+                // Interrupted by a signal before any byte was written.
                 Err(rustix::io::Errno::INTR) => continue,
                 Err(error) => return Err(error.into()),
             };
             offset += written as u64;
-            IoSlice::advance_slices(&mut rest, written);
+            IoSlice::advance_slices(&mut remaining, written);
         }
         Ok(())
     }
@@ -151,11 +153,11 @@ impl DiskFile for FolderFile {
             std::os::unix::fs::FileExt::write_all_at(&self.file, part, offset)?;
             #[cfg(windows)]
             {
-                let mut rest = &part[..];
+                let mut remaining = &part[..];
                 let mut at = offset;
-                while !rest.is_empty() {
-                    let written = std::os::windows::fs::FileExt::seek_write(&self.file, rest, at)?;
-                    rest = &rest[written..];
+                while !remaining.is_empty() {
+                    let written = std::os::windows::fs::FileExt::seek_write(&self.file, remaining, at)?;
+                    remaining = &remaining[written..];
                     at += written as u64;
                 }
             }
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_written_behind_each_other_however_many_there_are() {
+    fn vectored_write_handles_more_than_iov_max_parts() {
         let dir = tempfile::tempdir().unwrap();
         let file = Folder::new(dir.path()).create("a").unwrap();
         let bytes: Vec<u8> = (0..5000_u32).map(|n| n as u8).collect();
@@ -192,30 +194,30 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_locked_until_the_lock_is_dropped() {
+    fn lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path());
-        let lock = folder.lock().unwrap();
-        assert_eq!(folder.lock().unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        let directory = Folder::new(dir.path());
+        let lock = directory.lock().unwrap();
+        assert_eq!(directory.lock().unwrap_err().kind(), io::ErrorKind::ResourceBusy);
         drop(lock);
-        folder.lock().unwrap();
-        assert_eq!(folder.list().unwrap(), Vec::<String>::new(), "the lock is no file of the log");
+        directory.lock().unwrap();
+        assert_eq!(directory.list().unwrap(), Vec::<String>::new(), "the lock file must not be listed");
     }
 
     #[test]
-    fn files_are_made_renamed_and_removed_by_name() {
+    fn creates_renames_and_removes_files() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path());
-        let a = folder.create("a").unwrap();
+        let directory = Folder::new(dir.path());
+        let a = directory.create("a").unwrap();
         a.write_at(0, &[IoSlice::new(b"one")]).unwrap();
-        assert_eq!(folder.create("a").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-        folder.create("b").unwrap();
-        folder.rename("a", "b").unwrap();
-        folder.sync_folder().unwrap();
-        assert_eq!(folder.list().unwrap(), ["b"]);
-        assert_eq!(folder.open("b").unwrap().len_bytes().unwrap(), 3);
-        assert_eq!(folder.open("a").unwrap_err().kind(), io::ErrorKind::NotFound);
-        folder.remove("b").unwrap();
+        assert_eq!(directory.create("a").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        directory.create("b").unwrap();
+        directory.rename("a", "b").unwrap();
+        directory.sync_folder().unwrap();
+        assert_eq!(directory.list().unwrap(), ["b"]);
+        assert_eq!(directory.open("b").unwrap().len_bytes().unwrap(), 3);
+        assert_eq!(directory.open("a").unwrap_err().kind(), io::ErrorKind::NotFound);
+        directory.remove("b").unwrap();
         assert_eq!(a.len_bytes().unwrap(), 3, "a handle outlives its name");
     }
 }

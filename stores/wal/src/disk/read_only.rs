@@ -1,4 +1,4 @@
-//! `ReadOnly`: a folder in which nothing can be changed.
+//! `ReadOnly`: a `Disk` that rejects every change.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -6,26 +6,26 @@ use std::path::PathBuf;
 
 use super::{Disk, DiskFile, Folder};
 
-/// A [`Folder`] whose files are opened for reading: for [`inspect`](crate::inspect). No log can be opened on it.
+/// A [`Folder`] whose files are opened read-only, for [`inspect`](crate::inspect). Opening a log on it fails.
 #[derive(Clone, Debug)]
 pub struct ReadOnly {
-    folder: Folder,
+    dir: Folder,
 }
 
 impl ReadOnly {
-    /// The folder at `path`, which must be there.
+    /// Uses the directory at `path`, which must exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { folder: Folder::new(path) }
+        Self { dir: Folder::new(path) }
     }
 }
 
-/// A file of a [`ReadOnly`] folder.
+/// A file of a [`ReadOnly`] directory.
 #[derive(Debug)]
 pub struct ReadFile {
     file: File,
 }
 
-fn refused() -> io::Error {
+fn read_only_error() -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, "the log is open read-only")
 }
 
@@ -34,32 +34,32 @@ impl Disk for ReadOnly {
     type Lock = Option<File>;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.folder.list()
+        self.dir.list()
     }
 
     fn create(&self, _name: &str) -> io::Result<ReadFile> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn open(&self, name: &str) -> io::Result<ReadFile> {
-        Ok(ReadFile { file: File::open(self.folder.path(name))? })
+        Ok(ReadFile { file: File::open(self.dir.path(name))? })
     }
 
     fn rename(&self, _from: &str, _to: &str) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn remove(&self, _name: &str) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn sync_folder(&self) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
-    /// Only where there is a file to lock: in a copy of a folder there may be none, and none is made.
+    /// Takes the lock only if the lock file exists. A copy of a log may lack it, and this disk creates nothing.
     fn lock(&self) -> io::Result<Option<File>> {
-        let Ok(file) = File::open(self.folder.path("lock")) else { return Ok(None) };
+        let Ok(file) = File::open(self.dir.path("lock")) else { return Ok(None) };
         match file.try_lock() {
             Ok(()) => Ok(Some(file)),
             Err(std::fs::TryLockError::WouldBlock) => Err(io::ErrorKind::ResourceBusy.into()),
@@ -68,7 +68,7 @@ impl Disk for ReadOnly {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path(name)
+        self.dir.path(name)
     }
 }
 
@@ -85,10 +85,10 @@ impl DiskFile for ReadFile {
     }
 
     fn write_at(&self, _offset: u64, _parts: &[IoSlice<'_>]) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 }

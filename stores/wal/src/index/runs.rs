@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use openconsensus::Index;
 
-use super::{Needed, Place, Run};
+use super::{LiveBytes, Location, Run};
 use crate::frame::ALIGN;
 
 /// A block of this size is full. It bounds what a lookup decodes, and lies just below a capacity at which a `Vec` doubles.
@@ -34,22 +34,27 @@ impl Runs {
         if self.blocks.len() == self.blocks.capacity() {
             self.blocks.reserve_exact(1 + self.blocks.len() / 4);
         }
-        self.blocks.push(Block { last: run, earlier: Vec::new(), segment_min: run.place.segment });
+        self.blocks.push(Block { last: run, earlier: Vec::new(), segment_min: run.location.segment });
     }
 
-    /// Removes the entries in `range`. With a `place`, it records that they are now stored there.
-    pub(super) fn replace(&mut self, range: Range<Index>, place: Option<Place>, needed: &mut Needed) {
+    /// Removes the entries in `range`. Given a `location`, records that they are now stored there.
+    pub(super) fn replace(
+        &mut self,
+        range: Range<Index>,
+        location: Option<Location>,
+        live_bytes: &mut LiveBytes,
+    ) {
         // A block that ends just before the range is included, so that consecutive insertions fill it.
         let from = self.blocks.partition_point(|block| block.last.end < range.start);
         let to = (self.blocks.partition_point(|block| block.last.end < range.end) + 1).min(self.blocks.len());
         let mut kept = Self::default();
-        let mut inserted = place.map(|place| Run { first: range.start, end: range.end, place });
-        inserted.iter().for_each(|run| needed.add(run.place));
+        let mut inserted = location.map(|location| Run { first: range.start, end: range.end, location });
+        inserted.iter().for_each(|run| live_bytes.add(run.location));
         for run in self.blocks[from..to].iter().flat_map(|block| block.runs_from(0)) {
             let (before, after) = (run.part(0..range.start), run.part(range.end..Index::MAX));
             if run.first < range.end && range.start < run.end {
-                before.iter().chain(&after).for_each(|part| needed.add(part.place));
-                needed.remove(run.place);
+                before.iter().chain(&after).for_each(|part| live_bytes.add(part.location));
+                live_bytes.remove(run.location);
             }
             let between = inserted.take_if(|_| after.is_some());
             [before, between, after].into_iter().flatten().for_each(|run| kept.push(run));
@@ -74,7 +79,7 @@ impl Runs {
     /// The first run in `segment` that holds entries at or after `index`.
     pub(super) fn first_in(&self, segment: u64, index: Index) -> Option<Run> {
         let blocks = self.blocks_from(index).iter().filter(|block| block.segment_min <= segment);
-        blocks.flat_map(|block| block.runs_from(index)).find(|run| run.place.segment == segment)
+        blocks.flat_map(|block| block.runs_from(index)).find(|run| run.location.segment == segment)
     }
 
     fn blocks_from(&self, index: Index) -> &[Block] {
@@ -94,18 +99,18 @@ struct Block {
 
 impl Block {
     fn push(&mut self, next: Run) {
-        let Run { first, end, place } = std::mem::replace(&mut self.last, next);
-        self.segment_min = self.segment_min.min(next.place.segment);
-        let is_near = end == next.first && place.segment == next.place.segment;
-        let distance = next.place.offset.checked_sub(place.offset);
+        let Run { first, end, location } = std::mem::replace(&mut self.last, next);
+        self.segment_min = self.segment_min.min(next.location.segment);
+        let is_near = end == next.first && location.segment == next.location.segment;
+        let distance = next.location.offset.checked_sub(location.offset);
         let distance = distance.filter(|distance| is_near && distance.is_multiple_of(ALIGN)).unwrap_or(0);
         // A distance of 0 announces an absolute position.
         if distance == 0 {
-            for number in [next.first - end, place.segment, place.offset] {
+            for number in [next.first - end, location.segment, location.offset] {
                 push_varint(&mut self.earlier, number);
             }
         }
-        for number in [distance / ALIGN, place.bytes, end - first] {
+        for number in [distance / ALIGN, location.bytes, end - first] {
             push_varint(&mut self.earlier, number);
         }
     }
@@ -117,9 +122,9 @@ impl Block {
             let (count, bytes) = (pop()?, pop()?);
             let (offset, segment, end) = match pop()? {
                 0 => (pop()?, pop()?, next.first - pop()?),
-                distance => (next.place.offset - distance * ALIGN, next.place.segment, next.first),
+                distance => (next.location.offset - distance * ALIGN, next.location.segment, next.first),
             };
-            Some(Run { first: end - count, end, place: Place { segment, offset, bytes } })
+            Some(Run { first: end - count, end, location: Location { segment, offset, bytes } })
         })
     }
 
@@ -161,20 +166,21 @@ mod tests {
     #[test]
     fn scattered_appends_take_few_bytes_and_a_purge_frees_them() {
         // One of 1,000 groups that append 344 bytes in turn.
-        let place = |index: Index| {
+        let location = |index: Index| {
             let position = index * 1000 * 344;
-            Place { segment: position >> 26, offset: position % (1 << 26), bytes: 344 }
+            Location { segment: position >> 26, offset: position % (1 << 26), bytes: 344 }
         };
-        let (mut appended, mut recovered, mut needed) = (Runs::default(), Runs::default(), Needed::default());
+        let (mut appended, mut recovered, mut live_bytes) =
+            (Runs::default(), Runs::default(), LiveBytes::default());
         for index in 1..=5000 {
-            appended.push(Run { first: index, end: index + 1, place: place(index) });
-            recovered.replace(index..index + 1, Some(place(index)), &mut needed);
+            appended.push(Run { first: index, end: index + 1, location: location(index) });
+            recovered.replace(index..index + 1, Some(location(index)), &mut live_bytes);
         }
         assert!(appended.iter_from(0).eq(recovered.iter_from(0)));
         for runs in [&appended, &recovered] {
             assert!(heap_bytes(runs) <= 9 * 5000, "{} bytes", heap_bytes(runs));
         }
-        recovered.replace(0..4991, None, &mut needed);
+        recovered.replace(0..4991, None, &mut live_bytes);
         assert!(heap_bytes(&recovered) <= 400, "{} bytes", heap_bytes(&recovered));
     }
 
@@ -182,35 +188,40 @@ mod tests {
     fn packed_runs_behave_like_a_list() {
         for seed in 0..8 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut runs, mut needed, mut list) = (Runs::default(), Needed::default(), Vec::<Run>::new());
+            let (mut runs, mut live_bytes, mut list) =
+                (Runs::default(), LiveBytes::default(), Vec::<Run>::new());
             let base = if seed % 2 == 0 { 1 } else { Index::MAX - 100_000 };
             for _ in 0..600 {
                 let end = list.last().map_or(base, |run| run.end);
                 let (offset, bytes) = (4 * random.u64(..1 << 31), random.u64(1..70_000));
-                let place = Place { segment: random.u64(1..4), offset, bytes };
+                let location = Location { segment: random.u64(1..4), offset, bytes };
                 if 0 < random.u8(..3) {
-                    let run = Run { first: end, end: end + random.u64(1..9), place };
-                    needed.add(place);
+                    let run = Run { first: end, end: end + random.u64(1..9), location };
+                    live_bytes.add(location);
                     runs.push(run);
                     list.push(run);
                 } else {
                     let first = random.u64(base..end + 5);
                     let count_max = if random.u8(..30) == 0 { 400 } else { 9 };
-                    let (end, place) = (first + random.u64(1..count_max), random.bool().then_some(place));
-                    runs.replace(first..end, place, &mut needed);
+                    let (end, location) =
+                        (first + random.u64(1..count_max), random.bool().then_some(location));
+                    runs.replace(first..end, location, &mut live_bytes);
                     let before = list.iter().filter_map(|run| run.part(0..first));
                     let after = list.iter().filter_map(|run| run.part(end..Index::MAX));
-                    list = before.chain(place.map(|place| Run { first, end, place })).chain(after).collect();
+                    list = before
+                        .chain(location.map(|location| Run { first, end, location }))
+                        .chain(after)
+                        .collect();
                 }
                 let index = random.u64(base..end + 5);
                 let expected = || list.iter().copied().filter(|run| index < run.end);
                 assert!(runs.iter_from(index).eq(expected()), "seed {seed}");
                 assert_eq!(runs.contains(index), expected().any(|run| run.first <= index), "seed {seed}");
-                let first = expected().find(|run| run.place.segment == place.segment);
-                assert_eq!(runs.first_in(place.segment, index), first, "seed {seed}");
+                let first = expected().find(|run| run.location.segment == location.segment);
+                assert_eq!(runs.first_in(location.segment, index), first, "seed {seed}");
                 assert_eq!(
-                    needed.bytes(),
-                    list.iter().map(|run| run.place.bytes).sum::<u64>(),
+                    live_bytes.bytes(),
+                    list.iter().map(|run| run.location.bytes).sum::<u64>(),
                     "seed {seed}"
                 );
             }

@@ -1,4 +1,4 @@
-//! The log keeps its contract on a disk that loses what was not synced, fails, and is damaged.
+//! Runs the log conformance suite on the simulated disk, with crashes, I/O errors and corruption.
 
 use std::cell::RefCell;
 use std::io;
@@ -13,10 +13,10 @@ use openconsensus_wal::{HostLog, WalLog};
 use crate::disk::{SimDisk, Survival};
 use crate::helpers::{Raw, identity, options};
 
-/// Makes logs. Chance decides what of that which was not synced a crash leaves, and what is damaged.
+/// A log factory with seeded crashes and corruption.
 struct Logs {
     random: RefCell<Rng>,
-    /// The log is one of a host, which has another group already.
+    /// Whether the log is a group in a `HostLog` that has another group.
     is_shared: bool,
 }
 
@@ -28,7 +28,7 @@ impl Logs {
 
 impl Samples<Kv> for Logs {
     fn command(&self, number: u64, bytes: usize) -> Command {
-        // The codec of these tests knows puts only.
+        // The `Raw` codec supports only puts.
         match KvSamples.command(number, bytes) {
             put @ Command::Put { .. } => put,
             other => Command::Put { key: number.to_string(), value: format!("{other:?}").into_bytes() },
@@ -73,10 +73,10 @@ impl LogStorageFactory<Kv> for Logs {
         disk.record();
         let mut random = self.random.borrow_mut();
         let points = disk.take_points();
-        let left = points.iter().flat_map(|point| {
+        let survivors = points.iter().flat_map(|point| {
             [Survival::Nothing, Survival::Sectors(random.u64(..))].map(|survival| point.survive(survival))
         });
-        left.collect()
+        survivors.collect()
     }
 
     fn fail_after(&self, disk: &SimDisk, operations: u64) -> bool {
@@ -87,27 +87,27 @@ impl LogStorageFactory<Kv> for Logs {
     fn damaged(&self, disk: &SimDisk, number: u64) -> Option<SimDisk> {
         let mut random = self.random.borrow_mut();
         let mut files = disk.all_bytes();
-        // A segment that is being made is none yet.
+        // Skip temporary files.
         files.retain(|name, _| name.ends_with(".segment"));
         let chosen = random.usize(..files.len());
         let bytes = files.values_mut().nth(chosen)?;
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
-        let place = random.usize(..used);
+        let offset = random.usize(..used);
         match number % 3 {
-            0 => bytes[place] ^= 1 << random.u8(0..8),
-            1 => bytes.iter_mut().skip(place).take(512).for_each(|byte| *byte = 0),
-            _ => bytes.truncate(place),
+            0 => bytes[offset] ^= 1 << random.u8(0..8),
+            1 => bytes.iter_mut().skip(offset).take(512).for_each(|byte| *byte = 0),
+            _ => bytes.truncate(offset),
         }
         Some(SimDisk::with(files))
     }
 }
 
 #[test]
-fn the_log_conforms_with_nothing_skipped() {
+fn single_group_log_conforms() {
     block_on(check_log_storage(&Logs::new(false))).assert_passed_except(&[]);
 }
 
 #[test]
-fn a_group_of_a_host_conforms_with_nothing_skipped() {
+fn group_in_shared_log_conforms() {
     block_on(check_log_storage(&Logs::new(true))).assert_passed_except(&[]);
 }

@@ -1,7 +1,7 @@
-//! Damage at rest: what was synced is changed, lost or replaced by something older.
+//! Corruption of durable data: bytes are flipped, zeroed, misplaced or replaced by older ones.
 //!
-//! A log must not open with anything else than what was stored. Only the last write of a log that was being written when its
-//! process was killed may be taken for one that was torn, and be cut off.
+//! The log must either fail to open or return exactly what was stored. There is one exception: if the process was
+//! killed before it wrote a mark, its last write may be mistaken for a torn write and dropped.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -23,33 +23,33 @@ const PAGE: usize = 4096;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A log that was used for a while, and what is in it.
+/// The files of a used log, and their expected contents.
 struct Stored {
-    end: End,
+    end: Shutdown,
     files: Files,
-    /// What it held before `earlier`, and behind it.
+    /// The calls before `earlier` was captured. `history` has those after it.
     before: History,
     history: History,
     frames: Vec<Frame>,
-    /// An earlier state of the same log.
+    /// An older copy of the same log.
     earlier: Files,
 }
 
-/// How the process ended that used a log.
+/// How the process that wrote the log ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum Shutdown {
     Closed,
-    /// It was killed when it had not written for a while.
+    /// Killed after it wrote an idle mark.
     Idle,
-    /// It was killed right behind a write.
+    /// Killed immediately after a write.
     Killed,
 }
 
-impl End {
+impl Shutdown {
     const ALL: [Self; 3] = [Self::Closed, Self::Idle, Self::Killed];
 }
 
-fn stored(seed: u64, end: End) -> Result<Stored, String> {
+fn stored(seed: u64, end: Shutdown) -> Result<Stored, String> {
     let disk = SimDisk::default();
     disk.number_logs_from(seed);
     let mut workload = Workload::new(seed, SEGMENT_BYTES);
@@ -57,22 +57,22 @@ fn stored(seed: u64, end: End) -> Result<Stored, String> {
     let (before, opened) = make_calls_and_keep(&disk, opened, &mut workload, 12)?;
     let earlier = disk.all_bytes();
     drop(opened);
-    let setting = Setting { segment_bytes: SEGMENT_BYTES, housekeeping_aside: end == End::Idle };
+    let setting = Setting { segment_bytes: SEGMENT_BYTES, housekeeping_aside: end == Shutdown::Idle };
     let opened = open(&disk, setting).map_err(|error| error.to_string())?;
     let (history, opened) = make_calls_and_keep(&disk, opened, &mut workload, 25)?;
-    if end == End::Idle {
+    if end == Shutdown::Idle {
         wait_for_mark(&disk);
     }
     let killed = disk.all_bytes();
     drop(opened);
-    let mut files = if end == End::Closed { disk.all_bytes() } else { killed };
-    // A segment that is being made is none yet.
+    let mut files = if end == Shutdown::Closed { disk.all_bytes() } else { killed };
+    // Skip temporary files.
     files.retain(|name, _| name.ends_with(".segment"));
     let frames = frames(&files).map_err(|error| error.to_string())?;
     Ok(Stored { end, files, before, history, frames, earlier })
 }
 
-/// A frame, and where it is.
+/// A frame and its location.
 struct Frame {
     file: String,
     start: usize,
@@ -100,21 +100,21 @@ fn frames(files: &Files) -> std::io::Result<Vec<Frame>> {
     Ok(frames)
 }
 
-/// Where damage is.
+/// The part of the log that a corruption hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Region {
-    /// The first bytes of a segment that has frames.
+    /// The header of a segment in use.
     Header,
-    /// A frame that others say was synced before them.
+    /// A frame that an intact later frame proves durable.
     Synced,
-    /// A frame behind which nothing says that it was synced.
+    /// A frame that no intact frame proves durable.
     Last,
-    /// Behind the last frame, and files that hold none.
+    /// The space after the last frame, or a spare segment.
     Unused,
 }
 
 impl Stored {
-    /// What was at `offset` of the file, `len` bytes long: the part of it for which damage is worst.
+    /// The most critical region that `len` bytes at `offset` of `file` overlap.
     fn region(&self, file: &str, offset: usize, len: usize) -> Region {
         let is_in_use = self.frames.iter().any(|frame| frame.file == file);
         if !is_in_use {
@@ -124,43 +124,43 @@ impl Stored {
             return Region::Header;
         }
         let is_hit = |frame: &&Frame| frame.file == file && offset < frame.end && frame.start < offset + len;
-        let (hit, rest): (Vec<_>, Vec<_>) = self.frames.iter().partition(is_hit);
+        let (hit, intact): (Vec<_>, Vec<_>) = self.frames.iter().partition(is_hit);
         let Some(first) = hit.iter().min_by_key(|frame| frame.sequence) else { return Region::Unused };
-        let synced = rest.iter().map(|frame| frame.synced).max().unwrap_or(0);
+        let synced = intact.iter().map(|frame| frame.synced).max().unwrap_or(0);
         if first.sequence <= synced { Region::Synced } else { Region::Last }
     }
 
-    /// Whether anything is left of the last write of the damaged log that shows that there was one.
-    fn is_seen(&self, damaged: &Files) -> bool {
-        let all = frames(damaged).expect("a simulated disk can be read");
+    /// Whether `corrupted` still has a frame of the last write after a gap, so that recovery must report a torn write.
+    fn has_visible_torn_write(&self, corrupted: &Files) -> bool {
+        let all = frames(corrupted).expect("a simulated disk can be read");
         let last = self.frames.iter().map(|frame| frame.synced).max().unwrap_or(0);
         let end = all.iter().take_while(|frame| frame.sequence <= last).last();
         all.iter().any(|frame| last < frame.sequence && end.is_none_or(|end| end.end != frame.start))
     }
 }
 
-/// What became of damaged logs, by where the damage was.
+/// Counts the outcomes of opening corrupt logs, by region.
 #[derive(Debug, Default)]
 struct Outcomes {
-    refused: BTreeMap<Region, usize>,
-    cut: BTreeMap<Region, usize>,
+    rejected: BTreeMap<Region, usize>,
+    dropped: BTreeMap<Region, usize>,
     harmless: BTreeMap<Region, usize>,
 }
 
 impl Outcomes {
-    /// Opens the damaged log and notes what comes of it. Fails where it had no right to.
-    fn note(&mut self, stored: &Stored, region: Region, damaged: Files) -> Result<(), String> {
-        let disk = SimDisk::with(damaged.clone());
+    /// Opens and verifies the corrupt log, and records the outcome. Fails if that outcome is not allowed for `region`.
+    fn record(&mut self, stored: &Stored, region: Region, corrupted: Files) -> Result<(), String> {
+        let disk = SimDisk::with(corrupted.clone());
         let verdict = verify(&disk);
         let opened = open(&disk, SEGMENT_BYTES);
         let (opened, verified) = match (opened, verdict) {
             (Err(error), Err(verdict)) => {
                 let (text, verdict) = (error.to_string(), verdict.to_string());
                 if text != verdict {
-                    return Err(format!("it was refused: {text}\nand looked at:  {verdict}"));
+                    return Err(format!("open failed with:   {text}\nverify failed with: {verdict}"));
                 }
                 if !text.contains(".segment") || !text.contains("offset") && !text.contains("file") {
-                    return Err(format!("the error names no place: {text}"));
+                    return Err(format!("the error names no location: {text}"));
                 }
                 if !["replace the node", "give the path", "the version of the program"]
                     .iter()
@@ -168,105 +168,105 @@ impl Outcomes {
                 {
                     return Err(format!("the error does not say what to do: {text}"));
                 }
-                if disk.all_bytes() != damaged {
-                    return Err(format!("it was refused, and files were changed: {text}"));
+                if disk.all_bytes() != corrupted {
+                    return Err(format!("a failed open changed the files: {text}"));
                 }
-                *self.refused.entry(region).or_default() += 1;
+                *self.rejected.entry(region).or_default() += 1;
                 return Ok(());
             }
-            (Ok(opened), Ok(verified)) => (opened, verified.ok_or("no log was found by those who look")?),
-            (Ok(_), Err(verdict)) => return Err(format!("it opened, but whoever looks finds: {verdict}")),
-            (Err(error), Ok(_)) => return Err(format!("it does not open, but looks whole: {error}")),
+            (Ok(opened), Ok(verified)) => (opened, verified.ok_or("verify found no log")?),
+            (Ok(_), Err(verdict)) => return Err(format!("open succeeded, but verify failed: {verdict}")),
+            (Err(error), Ok(_)) => return Err(format!("verify succeeded, but open failed: {error}")),
         };
-        if verified.is_torn != opened.cut.is_some() {
-            return Err("whoever looks at it sees another end".into());
+        if verified.is_torn != opened.torn_tail.is_some() {
+            return Err("verify and open disagree on whether the tail is torn".into());
         }
         let lost = stored.history.last().differs(&opened.found);
         let Some(lost) = lost else {
             *self.harmless.entry(region).or_default() += 1;
             return match region {
-                Region::Header => Err("a damaged header was not noticed".into()),
+                Region::Header => Err("a corrupt header was not detected".into()),
                 Region::Synced | Region::Last | Region::Unused => Ok(()),
             };
         };
         stored.history.check_any(&opened.found)?;
-        if stored.end != End::Killed {
-            return Err(format!("what was acknowledged was cut off ({:?}): {lost}", stored.end));
+        if stored.end != Shutdown::Killed {
+            return Err(format!("acknowledged writes were dropped ({:?}): {lost}", stored.end));
         }
-        if opened.cut.is_none() && stored.is_seen(&damaged) {
-            return Err(format!("the end was cut off without a word: {lost}"));
+        if opened.torn_tail.is_none() && stored.has_visible_torn_write(&corrupted) {
+            return Err(format!("the tail was dropped without a report: {lost}"));
         }
-        *self.cut.entry(region).or_default() += 1;
+        *self.dropped.entry(region).or_default() += 1;
         match region {
             Region::Last => Ok(()),
             Region::Header | Region::Synced | Region::Unused => {
-                Err(format!("what was synced was cut off: {lost}"))
+                Err(format!("frames that are proven durable were dropped: {lost}"))
             }
         }
     }
 }
 
-/// Damages `len` bytes of a file at `offset`.
-fn damage(
+/// Applies `change` to `len` bytes at `offset` of `file`, and checks the outcome.
+fn corrupt(
     stored: &Stored,
     outcomes: &mut Outcomes,
     (file, offset, len): (&str, usize, usize),
     change: impl FnOnce(&mut [u8]),
 ) -> Result<(), String> {
     let mut files = stored.files.clone();
-    let bytes = files.get_mut(file).expect("the file is there");
+    let bytes = files.get_mut(file).expect("the file exists");
     let end = (offset + len).min(bytes.len());
     let before = bytes[offset..end].to_vec();
     change(&mut bytes[offset..end]);
     if before == bytes[offset..end] {
         return Ok(());
     }
-    // What is written with the value that it had is not damaged.
+    // Only the bytes that changed count as corrupt.
     let first = (offset..end).find(|at| before[at - offset] != bytes[*at]).expect("it was changed");
     let last = (offset..end).rfind(|at| before[at - offset] != bytes[*at]).expect("it was changed");
     let region = stored.region(file, first, last + 1 - first);
     outcomes
-        .note(stored, region, files)
+        .record(stored, region, files)
         .map_err(|error| format!("bytes {first} to {last} of {file} ({region:?}):\n{error}"))
 }
 
 #[test]
-fn a_bit_that_flips_anywhere_is_noticed_where_it_counts() {
+fn detects_bit_flips() {
     let mut outcomes = Outcomes::default();
-    for_seeds("damage::a_bit_that_flips", 0..1, |seed| {
-        for end in End::ALL {
+    for_seeds("corruption::detects_bit_flips", 0..1, |seed| {
+        for end in Shutdown::ALL {
             let stored = stored(seed, end)?;
             let mut random = Rng::with_seed(seed);
-            let mut places = Vec::new();
+            let mut offsets = Vec::new();
             for (name, bytes) in &stored.files {
-                // All kinds of places of a header, and some of what is not used.
-                places.extend((0..64).map(|at| (name.as_str(), at)));
-                places.extend((0..10).map(|_| (name.as_str(), random.usize(64..bytes.len().max(65)))));
+                // Every header field, and a sample of the other bytes.
+                offsets.extend((0..64).map(|at| (name.as_str(), at)));
+                offsets.extend((0..10).map(|_| (name.as_str(), random.usize(64..bytes.len().max(65)))));
             }
             for (number, frame) in stored.frames.iter().enumerate() {
                 let Frame { file, start, end, .. } = frame;
-                // Every byte of some heads, and some of all.
+                // Every byte of some frame headers, and a sample from all others.
                 let step = if number % 16 == 0 { 1 } else { 11 };
-                places.extend((0..40).step_by(step).map(|at| (file.as_str(), start + at)));
-                places.extend((0..3).map(|_| (file.as_str(), random.usize(*start..*end))));
-                // The end of the body, and what fills it up.
-                places.extend((0..9).map(|at| (file.as_str(), end - 1 - at)));
+                offsets.extend((0..40).step_by(step).map(|at| (file.as_str(), start + at)));
+                offsets.extend((0..3).map(|_| (file.as_str(), random.usize(*start..*end))));
+                // The end of the body, and the padding.
+                offsets.extend((0..9).map(|at| (file.as_str(), end - 1 - at)));
             }
-            for (file, at) in places {
+            for (file, at) in offsets {
                 if at < stored.files[file].len() {
                     let bit = 1 << random.u8(0..8);
-                    damage(&stored, &mut outcomes, (file, at, 1), |bytes| bytes[0] ^= bit)?;
+                    corrupt(&stored, &mut outcomes, (file, at, 1), |bytes| bytes[0] ^= bit)?;
                 }
             }
         }
         Ok(())
     });
     println!("{outcomes:?}");
-    assert!(outcomes.refused[&Region::Header] > 0 && outcomes.refused[&Region::Synced] > 0);
+    assert!(outcomes.rejected[&Region::Header] > 0 && outcomes.rejected[&Region::Synced] > 0);
 }
 
 #[test]
-fn a_bit_that_flips_anywhere_in_a_short_log_is_noticed_where_it_counts() {
+fn detects_a_flip_in_every_byte_of_a_short_log() {
     let mut outcomes = Outcomes::default();
     let disk = SimDisk::default();
     let mut workload = Workload::new(3, SEGMENT_BYTES);
@@ -278,21 +278,21 @@ fn a_bit_that_flips_anywhere_in_a_short_log_is_noticed_where_it_counts() {
     let end = frames.iter().map(|frame| frame.end).max().unwrap().min(HEADER_BYTES + 800);
     let file = frames[0].file.clone();
     let before = History::new(history.state(0).clone());
-    let stored = Stored { end: End::Killed, earlier: files.clone(), files, before, history, frames };
+    let stored = Stored { end: Shutdown::Killed, earlier: files.clone(), files, before, history, frames };
     for at in HEADER_BYTES..end {
         let bit = 1 << (at % 8);
-        damage(&stored, &mut outcomes, (&file, at, 1), |bytes| bytes[0] ^= bit).unwrap();
+        corrupt(&stored, &mut outcomes, (&file, at, 1), |bytes| bytes[0] ^= bit).unwrap();
     }
-    assert!(outcomes.refused[&Region::Synced] > 300, "{outcomes:?}");
+    assert!(outcomes.rejected[&Region::Synced] > 300, "{outcomes:?}");
 }
 
-/// The last 4 KiB of a log that had been closed came back as zeros: five acknowledged entries, a purge and the vote were gone, and
-/// nothing was said. The frame that proved the end stood in the page that was lost.
+/// Includes the loss of the last page of a closed log, which is detectable only because the mark is in a page of its
+/// own.
 #[test]
-fn a_sector_or_page_that_is_lost_old_or_of_another_place_is_noticed_where_it_counts() {
+fn detects_lost_stale_or_misplaced_sectors() {
     let mut outcomes = Outcomes::default();
-    for_seeds("damage::a_sector_or_page", 0..2, |seed| {
-        for end in End::ALL {
+    for_seeds("corruption::detects_lost_stale_or_misplaced_sectors", 0..2, |seed| {
+        for end in Shutdown::ALL {
             let stored = stored(seed, end)?;
             let mut random = Rng::with_seed(seed);
             let last = |file: &str| {
@@ -302,16 +302,16 @@ fn a_sector_or_page_that_is_lost_old_or_of_another_place_is_noticed_where_it_cou
             for (name, bytes) in &stored.files {
                 let used = last(name).unwrap_or(HEADER_BYTES);
                 for at in (0..used).step_by(unit) {
-                    let place = (name.as_str(), at, unit);
-                    damage(&stored, &mut outcomes, place, |part| part.fill(0))?;
+                    let range = (name.as_str(), at, unit);
+                    corrupt(&stored, &mut outcomes, range, |part| part.fill(0))?;
                     if let Some(earlier) = stored.earlier.get(name) {
-                        damage(&stored, &mut outcomes, place, |part| {
+                        corrupt(&stored, &mut outcomes, range, |part| {
                             let from = earlier.get(at..at + part.len()).unwrap_or_default();
                             part[..from.len()].copy_from_slice(from);
                         })?;
                     }
                     let other = unit * random.usize(0..bytes.len() / unit);
-                    damage(&stored, &mut outcomes, place, |part| {
+                    corrupt(&stored, &mut outcomes, range, |part| {
                         let from = &bytes[other..(other + part.len()).min(bytes.len())];
                         part[..from.len()].copy_from_slice(from);
                     })?;
@@ -321,14 +321,14 @@ fn a_sector_or_page_that_is_lost_old_or_of_another_place_is_noticed_where_it_cou
         Ok(())
     });
     println!("{outcomes:?}");
-    assert!(outcomes.refused[&Region::Header] > 0 && outcomes.refused[&Region::Synced] > 0);
+    assert!(outcomes.rejected[&Region::Header] > 0 && outcomes.rejected[&Region::Synced] > 0);
 }
 
 #[test]
-fn a_segment_that_is_missing_short_old_or_of_another_log_is_noticed() {
-    for_seeds("damage::a_segment_that_is_missing", 0..4, |seed| {
-        let stored = stored(seed, End::Killed)?;
-        let other = self::stored(seed + 100, End::Killed)?;
+fn detects_missing_truncated_or_replaced_segments() {
+    for_seeds("corruption::detects_missing_truncated_or_replaced_segments", 0..4, |seed| {
+        let stored = stored(seed, Shutdown::Killed)?;
+        let other = self::stored(seed + 100, Shutdown::Killed)?;
         let in_use = |name: &String| stored.frames.iter().any(|frame| frame.file == *name);
         let used: Vec<_> = stored.files.keys().filter(|name| in_use(name)).cloned().collect();
         for name in &used {
@@ -338,12 +338,12 @@ fn a_segment_that_is_missing_short_old_or_of_another_log_is_noticed() {
             cases.push(("missing", without));
             for len in [0, 100, HEADER_BYTES, HEADER_BYTES + 1] {
                 let mut short = stored.files.clone();
-                short.get_mut(name).expect("it is there").truncate(len);
+                short.get_mut(name).expect("the file exists").truncate(len);
                 cases.push(("short", short));
             }
             for (what, files) in [("earlier", &stored.earlier), ("of another log", &other.files)] {
-                // The only segment, with nothing that stands ready behind it, is the whole log: another log, be it an older one of the
-                // same node, is as good as this one.
+                // If there is only one file, replacing it replaces the whole log, and nothing is left to compare it
+                // with.
                 if stored.files.len() == 1 {
                     continue;
                 }
@@ -356,14 +356,14 @@ fn a_segment_that_is_missing_short_old_or_of_another_log_is_noticed() {
             for twin in used.iter().filter(|twin| *twin != name) {
                 let mut double = stored.files.clone();
                 double.insert(name.clone(), stored.files[twin].clone());
-                cases.push(("the same as another", double));
+                cases.push(("a copy of another segment", double));
             }
             for (what, files) in cases {
                 let about = |error: String| format!("{name} is {what}:\n{error}");
                 if let Ok(opened) = open(&SimDisk::with(files), SEGMENT_BYTES) {
                     let found = &opened.found;
-                    // One that nobody needs any more is as good as removed. Lost with its name, the last one may never have been
-                    // begun, as far as anybody can tell.
+                    // Losing a segment without live entries is harmless. Losing the last segment is undetectable,
+                    // because the log looks as if that segment was never started.
                     let is_last = used.last() == Some(name);
                     match stored.history.last().differs(found) {
                         None => {}
@@ -379,8 +379,8 @@ fn a_segment_that_is_missing_short_old_or_of_another_log_is_noticed() {
 }
 
 #[test]
-fn what_is_no_segment_is_left_alone_or_refused() {
-    let stored = stored(1, End::Closed).unwrap();
+fn foreign_files_are_ignored_or_rejected() {
+    let stored = stored(1, Shutdown::Closed).unwrap();
     for (name, bytes) in [("notes.txt", b"hello".to_vec()), ("00000000000000000001.segment.bak", vec![0; 10])]
     {
         let mut files = stored.files.clone();
@@ -392,13 +392,16 @@ fn what_is_no_segment_is_left_alone_or_refused() {
     }
     let mut files = stored.files.clone();
     files.insert("09999999999999999999.segment".into(), b"hello".to_vec());
-    assert!(open(&SimDisk::with(files), SEGMENT_BYTES).is_err(), "a segment that is none");
+    assert!(
+        open(&SimDisk::with(files), SEGMENT_BYTES).is_err(),
+        "a foreign file with a segment's name must be rejected"
+    );
 }
 
-/// A process was killed behind a write, and a byte of that write changed later. It was cut off like a torn one; but of a torn one a
-/// part is missing, and in a segment that was made of zeros that can be seen.
+/// In a zero-filled segment, a torn frame has unwritten zeros. A last frame that has none and fails its checksum is
+/// corrupt, even without a mark.
 #[test]
-fn a_last_write_of_which_nothing_is_missing_is_damaged_and_not_torn() {
+fn complete_last_frame_with_wrong_checksum_is_corrupt() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, SEGMENT_BYTES).unwrap();
     for index in 1..3 {
@@ -408,18 +411,18 @@ fn a_last_write_of_which_nothing_is_missing_is_damaged_and_not_torn() {
     }
     let files = disk.all_bytes();
     let last = frames(&files).unwrap().pop().unwrap();
-    let damaged = |place: std::ops::Range<usize>, change: fn(&mut u8)| {
+    let corrupted = |range: std::ops::Range<usize>, change: fn(&mut u8)| {
         let mut files = files.clone();
-        files.get_mut(&last.file).unwrap()[place].iter_mut().for_each(change);
+        files.get_mut(&last.file).unwrap()[range].iter_mut().for_each(change);
         open(&SimDisk::with(files), SEGMENT_BYTES)
     };
-    let error = damaged(last.start + 700..last.start + 701, |byte| *byte ^= 1).map(|_| ()).unwrap_err();
+    let error = corrupted(last.start + 700..last.start + 701, |byte| *byte ^= 1).map(|_| ()).unwrap_err();
     assert!(
         error.to_string().contains(&format!("the frame at offset {} is complete", last.start)),
         "{error}"
     );
-    // A sector that is still zero.
+    // With a zeroed sector, the same frame looks torn.
     let sector = (last.start + 600).next_multiple_of(SECTOR);
-    let torn = damaged(sector..sector + SECTOR, |byte| *byte = 0).unwrap();
-    assert_eq!((torn.found.last(), torn.cut.unwrap().offset), (LogId::new(1, 1), last.start as u64));
+    let torn = corrupted(sector..sector + SECTOR, |byte| *byte = 0).unwrap();
+    assert_eq!((torn.found.last(), torn.torn_tail.unwrap().offset), (LogId::new(1, 1), last.start as u64));
 }

@@ -1,13 +1,13 @@
-//! A crash at every operation of random workloads.
+//! Crashes random workloads at every disk operation.
 
 use openconsensus::{Entry, LogId};
 
 use crate::disk::{SimDisk, Survival};
-use crate::explore::{Effort, Seen, explore, for_seeds};
+use crate::explore::{Coverage, Effort, explore, for_seeds};
 use crate::helpers::open;
 use crate::model::{Call, command};
 
-/// In a campaign, seeds beyond the first ones get more.
+/// Seeds beyond the default range, as in a soak test, get more effort.
 fn effort(seed: u64) -> Effort {
     if seed < 3 {
         Effort { calls: 24, survivals: 4, again_one_in: 25, calls_again: 2, is_killed: seed == 0 }
@@ -17,31 +17,31 @@ fn effort(seed: u64) -> Effort {
 }
 
 fn crash_at_any_operation(test: &str, housekeeping_aside: bool) {
-    let (mut seen, mut runs) = (Seen::default(), 0);
+    let (mut coverage, mut runs) = (Coverage::default(), 0);
     for_seeds(test, 0..3, |seed| {
-        seen += explore(seed, housekeeping_aside, effort(seed))?;
+        coverage += explore(seed, housekeeping_aside, effort(seed))?;
         runs += 1;
         Ok(())
     });
-    println!("{runs} runs: {seen:?}");
-    // A single run may be one of few entries.
-    assert!(runs < 3 || runs < seen.segments, "the log hardly went on to other segments: {seen:?}");
+    println!("{runs} runs: {coverage:?}");
+    // A single run may write too little to fill a segment.
+    assert!(runs < 3 || runs < coverage.segments, "the workloads filled too few segments: {coverage:?}");
 }
 
 #[test]
-fn a_crash_at_any_operation_leaves_what_was_acknowledged_and_no_more_than_was_asked_for() {
-    crash_at_any_operation("a_crash_at_any_operation_leaves", false);
+fn any_crash_keeps_acknowledged_writes() {
+    crash_at_any_operation("crash::any_crash_keeps_acknowledged_writes", false);
 }
 
-/// The same with a thread that makes segments beside the writes: what works without it may wait for it for ever.
+/// Also exercises the housekeeping thread, to detect a deadlock between it and the writer.
 #[test]
 #[ignore = "needs a long run"]
-fn a_crash_at_any_operation_of_all_threads_leaves_the_same() {
-    crash_at_any_operation("a_crash_at_any_operation_of_all_threads", true);
+fn background_housekeeping_is_crash_safe() {
+    crash_at_any_operation("crash::background_housekeeping", true);
 }
 
 #[test]
-fn entries_in_a_segment_that_a_killed_process_named_survive_a_power_loss() {
+fn unsynced_segment_rename_survives_kill_then_power_loss() {
     const SEGMENT_BYTES: usize = 64 << 10;
     let disk = SimDisk::default();
     disk.record();
@@ -53,7 +53,7 @@ fn entries_in_a_segment_that_a_killed_process_named_survive_a_power_loss() {
     (1..=2).for_each(|index| first.call(&append(index)).unwrap());
     let mut points = disk.take_points();
     points.retain(|point| point.has_unsynced_segment_name());
-    assert!(2 <= points.len(), "the log named fewer than two segments");
+    assert!(2 <= points.len(), "expected at least two unsynced segment renames");
     for point in points {
         let disk = point.killed();
         let mut restarted = open(&disk, SEGMENT_BYTES).unwrap();

@@ -1,9 +1,8 @@
-//! A simulated disk: files and a folder in memory that a crash, a failure or damage treats as badly as real ones may.
+//! An in-memory disk that simulates crashes, I/O errors and a full file system.
 //!
-//! What a crash leaves is decided sector by sector. A file remembers for each sector what was last made durable, and every
-//! version that was written since; after a crash any of them may be there, whatever happened to its neighbours. The
-//! folder remembers which names are durable; each creation, renaming and removal since the last sync of the folder may
-//! have happened or not.
+//! The crash model is per sector. A file keeps the durable version of each sector and every version written since. A
+//! crash picks any of them, independently of other sectors. Likewise, a crash keeps or undoes each creation, rename and
+//! removal since the last fsync of the directory.
 
 mod content;
 mod crash;
@@ -15,5 +14,5 @@ pub(crate) use crash::{CrashPoint, Survival};
 pub(crate) use faults::Fault;
 pub(crate) use files::{Operation, SimDisk, SimFile};
 
-/// What a disk writes as a whole: the smallest sector that there is.
+/// The smallest sector size of real disks.
 pub(crate) const SECTOR: usize = 512;

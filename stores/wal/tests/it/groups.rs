@@ -1,4 +1,4 @@
-//! Many groups in one log: whatever happens to one, or to the machine, each finds what is its own.
+//! Many groups in one `HostLog`: isolation, crash recovery and relocation.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,15 +17,15 @@ use openconsensus_wal::{HostLog, OpenError, WalLog};
 
 use crate::disk::{CrashPoint, SimDisk, Survival};
 use crate::explore::for_seeds;
-use crate::helpers::{Raw, identity, make, options, within_a_minute};
+use crate::helpers::{Raw, execute, identity, options, within_a_minute};
 use crate::model::{Call, History, Model, command};
 use crate::workload::Workload;
 
 const SEGMENT_BYTES: usize = 65_536;
-/// The first of them purges nothing: without moves it would keep all segments.
+/// Group 1 never purges, so without relocation it would pin every segment.
 const GROUPS: u64 = 4;
 
-/// The log of a host that is open, with all its groups, and what was found in them.
+/// An open `HostLog` with all its groups, and their recovered states.
 struct Host {
     log: HostLog<Kv, Raw>,
     groups: BTreeMap<u64, WalLog<Kv, Raw>>,
@@ -40,14 +40,14 @@ fn open_log(disk: &SimDisk) -> Result<HostLog<Kv, Raw>, OpenError> {
 fn open(disk: &SimDisk) -> Result<Host, String> {
     let log = open_log(disk).map_err(|error| error.to_string())?;
     let mut host = Host { log, groups: BTreeMap::new(), found: BTreeMap::new() };
-    let left = host.log.groups();
+    let stored = host.log.groups();
     for number in 1..=GROUPS {
         let mut group = block_on(host.log.group(number)).map_err(|error| error.to_string())?;
         let state = block_on(group.load()).map_err(|error| error.to_string())?;
         let all = block_on(group.reader().read(state.purged.index + 1..Index::MAX, u64::MAX));
         let found = Model::found(&state, all.map_err(|error| format!("group {number}: {error}"))?);
-        if !left.contains(&number) && found != Model::default() {
-            return Err(format!("group {number} is not among {left:?}, and has {found}"));
+        if !stored.contains(&number) && found != Model::default() {
+            return Err(format!("group {number} is not among {stored:?}, and has {found}"));
         }
         host.groups.insert(number, group);
         host.found.insert(number, found);
@@ -55,7 +55,7 @@ fn open(disk: &SimDisk) -> Result<Host, String> {
     Ok(host)
 }
 
-/// What was done to all groups.
+/// The calls made to all groups.
 struct Run {
     histories: BTreeMap<u64, History>,
     /// The group of each call, in order.
@@ -63,19 +63,19 @@ struct Run {
 }
 
 impl Run {
-    /// Fails unless `found` is what a crash may leave after `acknowledged` calls, of `made`.
-    fn check(&self, acknowledged: usize, made: usize, found: &BTreeMap<u64, Model>) -> Result<(), String> {
+    /// Checks that `found` is a valid recovery after `issued` calls, of which `acknowledged` had completed.
+    fn check(&self, acknowledged: usize, issued: usize, found: &BTreeMap<u64, Model>) -> Result<(), String> {
         for (group, history) in &self.histories {
             let of_group = |calls: usize| self.order[..calls].iter().filter(|other| *other == group).count();
             history
-                .check(of_group(acknowledged), of_group(made.min(self.order.len())), &found[group])
+                .check(of_group(acknowledged), of_group(issued.min(self.order.len())), &found[group])
                 .map_err(|error| format!("group {group}:\n{error}"))?;
         }
         Ok(())
     }
 }
 
-/// The next call to a group.
+/// Picks the next call for `group`.
 fn next_call(group: u64, workload: &mut Workload, model: &Model, random: &mut Rng) -> Call {
     if group != 1 && model.purged.index < model.last().index && random.u8(0..3) == 0 {
         return Call::Purge(model.last());
@@ -89,12 +89,12 @@ fn next_call(group: u64, workload: &mut Workload, model: &Model, random: &mut Rn
     }
 }
 
-/// Makes so many calls to groups that chance chooses.
+/// Makes `calls` calls to random groups.
 fn use_groups(disk: &SimDisk, mut host: Host, seed: u64, calls: usize) -> Result<Run, String> {
     let mut random = Rng::with_seed(seed);
     let histories = host.found.iter().map(|(group, found)| (*group, History::new(found.clone()))).collect();
     let mut run = Run { histories, order: Vec::new() };
-    let workload = |group, term| Workload::behind(seed << 8 | group, SEGMENT_BYTES.into(), term);
+    let workload = |group, term| Workload::resume(seed << 8 | group, SEGMENT_BYTES.into(), term);
     let mut workloads: BTreeMap<_, _> = (1..=GROUPS).map(|group| (group, workload(group, 1000))).collect();
     for number in 0..calls {
         let group = random.u64(1..=GROUPS);
@@ -106,21 +106,21 @@ fn use_groups(disk: &SimDisk, mut host: Host, seed: u64, calls: usize) -> Result
         match call {
             Call::Reopen => {
                 drop(host);
-                host = open(disk).map_err(|error| format!("opening it again: {error}"))?;
+                host = open(disk).map_err(|error| format!("reopening: {error}"))?;
                 run.check(number + 1, number + 1, &host.found)
-                    .map_err(|error| format!("opened again:\n{error}"))?;
+                    .map_err(|error| format!("after reopening:\n{error}"))?;
             }
             Call::Remove => {
                 host.groups.remove(&group);
                 let removed = block_on(host.log.remove(group));
                 removed.map_err(|error| format!("call {number}, remove group {group}: {error}"))?;
-                // What was removed must not be taken for what comes later.
+                // Use a new term, so that removed entries cannot be mistaken for new ones.
                 workloads.insert(group, workload(group, workloads[&group].term() + 1));
                 host.groups.insert(group, block_on(host.log.group(group)).unwrap());
             }
             _ => {
                 let log = host.groups.get_mut(&group).unwrap();
-                make(log, &call)
+                execute(log, &call)
                     .map_err(|error| format!("call {number} to group {group}, {call}: {error}"))?;
             }
         }
@@ -129,26 +129,27 @@ fn use_groups(disk: &SimDisk, mut host: Host, seed: u64, calls: usize) -> Result
     Ok(run)
 }
 
-/// How many frames of moved entries there are.
-fn moved(disk: &SimDisk) -> usize {
-    let mut moved = 0;
+/// The number of frames with relocated entries.
+fn relocated_frames(disk: &SimDisk) -> usize {
+    let mut relocated_frames = 0;
     let visit = |item: Item<'_>| {
         if let Item::Frame(frame) = item {
-            moved += usize::from(matches!(frame.content, Some(Content::Entries { is_moved: true, .. })));
+            relocated_frames +=
+                usize::from(matches!(frame.content, Some(Content::Entries { is_moved: true, .. })));
         }
         ControlFlow::Continue(())
     };
     walk(disk, visit).unwrap();
-    moved
+    relocated_frames
 }
 
 fn crash_at(point: &CrashPoint, run: &Run, random: &mut Rng) -> Result<(), String> {
-    for survival in Survival::some(point, 3, random) {
+    for survival in Survival::sample(point, 3, random) {
         let about = |error: String| format!("{survival:?}:\n{error}");
         let disk = point.survive(survival);
-        let host = open(&disk).map_err(|error| about(format!("it does not open: {error}")))?;
-        run.check(point.acknowledged, point.made, &host.found).map_err(about)?;
-        // Some are used further, and found once more.
+        let host = open(&disk).map_err(|error| about(format!("recovery failed: {error}")))?;
+        run.check(point.acknowledged, point.issued, &host.found).map_err(about)?;
+        // Sometimes continue on the recovered disk, and crash again.
         if random.u8(0..20) == 0 {
             let later = use_groups(&disk, host, random.u64(..) >> 8, 8).map_err(about)?;
             let host = open(&disk.point().survive(Survival::Nothing)).map_err(about)?;
@@ -160,9 +161,9 @@ fn crash_at(point: &CrashPoint, run: &Run, random: &mut Rng) -> Result<(), Strin
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_crash_at_any_operation_leaves_each_group_what_is_its_own() {
-    let (mut runs, mut with_moves) = (0, 0);
-    for_seeds("groups::a_crash_at_any_operation", 0..4, |seed| {
+fn any_crash_keeps_each_groups_writes() {
+    let (mut runs, mut with_relocations) = (0, 0);
+    for_seeds("groups::any_crash_keeps_each_groups_writes", 0..4, |seed| {
         let mut random = Rng::with_seed(seed);
         let disk = SimDisk::default();
         disk.record();
@@ -170,15 +171,15 @@ fn a_crash_at_any_operation_leaves_each_group_what_is_its_own() {
         let run = use_groups(&disk, host, seed, 80)?;
         let points = disk.take_points();
         runs += 1;
-        with_moves += usize::from(0 < moved(&disk));
+        with_relocations += usize::from(0 < relocated_frames(&disk));
         for (number, point) in points.iter().enumerate() {
             crash_at(point, &run, &mut random)
                 .map_err(|error| format!("a crash after operation {number} ({}), {error}", point.what))?;
         }
         Ok(())
     });
-    println!("{runs} runs, {with_moves} with entries that were moved");
-    assert!(runs < 4 || 0 < with_moves, "no entry was ever moved");
+    println!("{runs} runs, {with_relocations} with relocations");
+    assert!(runs < 4 || 0 < with_relocations, "no entry was ever relocated");
 }
 
 fn entries(range: std::ops::Range<Index>, bytes: usize) -> Entries<Kv> {
@@ -189,9 +190,9 @@ fn entries(range: std::ops::Range<Index>, bytes: usize) -> Entries<Kv> {
     range.map(entry).collect::<Vec<_>>().into()
 }
 
-/// One group of many was down for a week, and the log of the host grew until the disk was full.
+/// Without relocation, one group that never purges would make the log grow until the disk is full.
 #[test]
-fn a_group_that_lags_for_ever_keeps_no_more_than_its_own() {
+fn lagging_group_does_not_pin_segments() {
     let disk = SimDisk::default();
     let log = open_log(&disk).unwrap();
     let mut lagging = block_on(log.group(1)).unwrap();
@@ -211,9 +212,9 @@ fn a_group_that_lags_for_ever_keeps_no_more_than_its_own() {
     assert_eq!(host.found[&2].purged, LogId::new(1, 399));
 }
 
-/// Entries that cannot be read any more concern the group that needs them. They must not end the log of all others.
+/// Unreadable entries affect only their own group.
 #[test]
-fn an_old_segment_that_cannot_be_read_stays_and_the_others_write_on() {
+fn unreadable_segment_is_kept_and_writes_continue() {
     let disk = SimDisk::default();
     let log = open_log(&disk).unwrap();
     let [mut lagging, mut busy] = [1, 2].map(|number| block_on(log.group(number)).unwrap());
@@ -223,19 +224,22 @@ fn an_old_segment_that_cannot_be_read_stays_and_the_others_write_on() {
         block_on(busy.append(entries(index..index + 1, 10_000), 0)).unwrap();
         block_on(busy.purge(LogId::new(1, index))).unwrap();
     }
-    assert!(disk.names().contains(&"00000000000000000001.segment".into()), "its entries are nowhere else");
+    assert!(
+        disk.names().contains(&"00000000000000000001.segment".into()),
+        "the only copy of the entries must be kept"
+    );
     block_on(lagging.append(entries(21..22, 1000), 0)).unwrap();
 }
 
-/// To move entries takes room before it gives any. On a full disk that ended the log, although there was room for what clients wrote.
+/// Relocation uses space before it frees any, so on a full disk it must not take the space that writes still have.
 #[test]
-fn on_a_full_disk_nothing_is_moved_that_needs_more_room() {
+fn relocation_pauses_on_a_full_disk() {
     for before in 1..40 {
         let disk = SimDisk::default();
         let log = open_log(&disk).unwrap();
         let [mut lagging, mut busy] = [1, 2].map(|number| block_on(log.group(number)).unwrap());
         block_on(lagging.append(entries(1..51, 1000), 0)).unwrap();
-        // Five of these leave space in a segment for the small entries, also if no spare segment is ready.
+        // Five of these fill a segment, and leave space for the small entries even if there is no spare.
         for index in 1..=before {
             block_on(busy.append(entries(index..index + 1, 10_000), 0)).unwrap();
             block_on(busy.purge(LogId::new(1, index))).unwrap();
@@ -248,9 +252,10 @@ fn on_a_full_disk_nothing_is_moved_that_needs_more_room() {
     }
 }
 
-/// Each group writes much once, and then needs its last entry only. All that they had written counted as needed, so the log stayed long.
+/// Each group purges all but the last entry of a large append. If the whole append still counted as live, relocation
+/// would never start.
 #[test]
-fn what_groups_have_purged_does_not_count_as_needed() {
+fn purged_entries_do_not_count_as_live() {
     let disk = SimDisk::default();
     let log = open_log(&disk).unwrap();
     for number in 1..40 {
@@ -274,17 +279,18 @@ fn what_groups_have_purged_does_not_count_as_needed() {
     }
 }
 
-/// What a group has queued when it is dropped is written. If it is removed right behind that, all goes in one write, and nothing is left.
+/// A dropped group's queued write and its removal reach the writer in one batch. The removal must also delete that
+/// write.
 #[test]
-fn a_group_that_is_removed_while_it_is_written_is_gone() {
+fn removal_deletes_queued_writes() {
     let disk = SimDisk::default();
     let log = open_log(&disk).unwrap();
     let [mut first, mut second] = [1, 2].map(|number| block_on(log.group(number)).unwrap());
     disk.hold_syncs(true);
     let state = HardState { term: 3, ..HardState::default() };
     drop(first.save_hard_state(state));
-    assert!(disk.wait_for_held_sync(|| false), "the first write is under way");
-    // Both of these wait for it.
+    assert!(disk.wait_for_held_sync(|| false), "the first write is in flight");
+    // The next two requests wait for that write.
     drop(second.save_hard_state(state));
     drop(second);
     let mut removed = pin!(log.remove(2));
@@ -293,13 +299,13 @@ fn a_group_that_is_removed_while_it_is_written_is_gone() {
     block_on(removed).unwrap();
     assert_eq!(log.groups(), [1]);
     drop(first);
-    let left = SimDisk::with(disk.all_bytes());
-    assert_eq!(open_log(&left).unwrap().groups(), [1]);
+    let stored = SimDisk::with(disk.all_bytes());
+    assert_eq!(open_log(&stored).unwrap().groups(), [1]);
 }
 
-/// A host has thousands of groups: the mistake of one must not end the others.
+/// A bug in one group must not stop the thousands of others on its host.
 #[test]
-fn a_group_that_breaks_the_contract_ends_alone_and_can_be_opened_again() {
+fn contract_violation_fails_only_its_group() {
     let log = open_log(&SimDisk::default()).unwrap();
     let [mut good, mut bad] = [1, 2].map(|number| block_on(log.group(number)).unwrap());
     block_on(bad.append(entries(1..3, 10), 0)).unwrap();
@@ -307,7 +313,7 @@ fn a_group_that_breaks_the_contract_ends_alone_and_can_be_opened_again() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     assert!(error.to_string().contains("entry 4(t1) cannot be appended after entry 2(t1)"), "{error}");
     let again = block_on(bad.append(entries(3..4, 10), 0)).unwrap_err();
-    assert_eq!(again.to_string(), error.to_string(), "it has been told to stop");
+    assert_eq!(again.to_string(), error.to_string(), "the error is sticky");
     block_on(good.append(entries(1..2, 10), 0)).unwrap();
     drop(bad);
     let mut bad = block_on(log.group(2)).unwrap();
@@ -316,13 +322,13 @@ fn a_group_that_breaks_the_contract_ends_alone_and_can_be_opened_again() {
 }
 
 #[test]
-fn a_group_is_open_once_and_is_removed_only_when_it_is_not() {
+fn open_group_cannot_be_reopened_or_removed() {
     let log = open_log(&SimDisk::default()).unwrap();
     let mut group = block_on(log.group(5)).unwrap();
-    assert!(log.groups().is_empty(), "nothing is stored of it yet");
+    assert!(log.groups().is_empty(), "the group has no data yet");
     block_on(group.append(entries(1..3, 10), 0)).unwrap();
-    for refused in [block_on(log.group(5)).map(drop), block_on(log.remove(5))] {
-        let error = refused.unwrap_err();
+    for rejected in [block_on(log.group(5)).map(drop), block_on(log.remove(5))] {
+        let error = rejected.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ResourceBusy);
         assert!(error.to_string().ends_with("group 5 is open already"), "{error}");
     }
@@ -336,7 +342,7 @@ fn a_group_is_open_once_and_is_removed_only_when_it_is_not() {
 }
 
 #[test]
-fn after_an_error_of_the_disk_no_group_writes_and_none_can_be_opened() {
+fn disk_error_fails_all_groups() {
     let disk = SimDisk::default();
     let log = open_log(&disk).unwrap();
     let [mut first, mut second] = [1, 2].map(|number| block_on(log.group(number)).unwrap());

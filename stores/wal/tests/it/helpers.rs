@@ -1,4 +1,4 @@
-//! What several tests need.
+//! Shared test helpers.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -21,12 +21,12 @@ pub(crate) fn identity() -> Identity {
     Identity::new("test", 1)
 }
 
-/// How a test uses a log.
+/// The options that vary between tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) segment_bytes: usize,
-    /// Segments are made ready and removed by a thread of their own, as in production. Without it everything happens in an
-    /// order that depends on the calls alone.
+    /// Runs housekeeping on a background thread, as in production. Without it, the order of disk operations depends
+    /// only on the calls.
     pub(crate) housekeeping_aside: bool,
 }
 
@@ -36,7 +36,7 @@ impl From<usize> for Setting {
     }
 }
 
-/// Small things have many parts, and everything happens on one thread.
+/// Tiny frames and group commits, and no background housekeeping.
 pub(crate) fn options(segment_bytes: usize) -> WalOptions {
     WalOptions {
         segment_bytes: segment_bytes as u64,
@@ -49,7 +49,7 @@ pub(crate) fn options(segment_bytes: usize) -> WalOptions {
     }
 }
 
-/// Commands as they are, which is quick also without optimization: key and value behind the length of the key.
+/// A codec for puts that is fast in debug builds: key length, key, value.
 pub(crate) struct Raw;
 
 impl EntryCodec<Kv> for Raw {
@@ -96,16 +96,16 @@ impl EntryCodec<Kv> for Raw {
     }
 }
 
-/// A log that is open, and what was found.
+/// An open log and its recovered state.
 pub(crate) struct Opened {
     pub(crate) log: WalLog<Kv, Raw>,
     pub(crate) found: Model,
     pub(crate) setting: Setting,
-    /// Where something was cut off.
-    pub(crate) cut: Option<TornTail>,
+    /// The torn write that recovery dropped.
+    pub(crate) torn_tail: Option<TornTail>,
 }
 
-/// What `work` returns, which must not take longer than a minute: a log that hangs must not hang its test.
+/// Runs `work` with a one-minute timeout, so that a deadlock fails the test instead of hanging it.
 pub(crate) fn within_a_minute<T: Send + 'static>(what: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = std::sync::mpsc::channel();
     let thread = std::thread::spawn(move || {
@@ -113,15 +113,15 @@ pub(crate) fn within_a_minute<T: Send + 'static>(what: &str, work: impl FnOnce()
     });
     match receiver.recv_timeout(Duration::from_secs(60)) {
         Ok(result) => result,
-        Err(RecvTimeoutError::Timeout) => panic!("{what} has not come to an end within a minute"),
+        Err(RecvTimeoutError::Timeout) => panic!("{what} did not finish within a minute"),
         Err(RecvTimeoutError::Disconnected) => match thread.join() {
             Err(panic) => std::panic::resume_unwind(panic),
-            Ok(()) => unreachable!("a thread that ends has sent its result"),
+            Ok(()) => unreachable!("the thread sends its result before it exits"),
         },
     }
 }
 
-/// Opens the log and reads all of it.
+/// Opens the log and reads all its entries.
 pub(crate) fn open(disk: &SimDisk, setting: impl Into<Setting>) -> Result<Opened, OpenError> {
     let setting = setting.into();
     let Setting { segment_bytes, housekeeping_aside } = setting;
@@ -133,29 +133,33 @@ pub(crate) fn open(disk: &SimDisk, setting: impl Into<Setting>) -> Result<Opened
     let state = block_on(log.load()).map_err(about)?;
     let range = state.purged.index + 1..Index::MAX;
     let entries = block_on(log.reader().read(range, u64::MAX)).map_err(about)?;
-    assert_eq!(entries.last().unwrap_or(state.purged), state.last, "the reader ends elsewhere than the log");
-    let cut = log.report().torn.clone();
-    Ok(Opened { log, found: Model::found(&state, entries), setting, cut })
+    assert_eq!(
+        entries.last().unwrap_or(state.purged),
+        state.last,
+        "reader and state disagree on the last entry"
+    );
+    let torn_tail = log.report().torn.clone();
+    Ok(Opened { log, found: Model::found(&state, entries), setting, torn_tail })
 }
 
 impl Opened {
     pub(crate) fn call(&mut self, call: &Call) -> io::Result<()> {
-        make(&mut self.log, call)
+        execute(&mut self.log, call)
     }
 }
 
-/// Makes a call, and waits until it is done.
-pub(crate) fn make(log: &mut WalLog<Kv, Raw>, call: &Call) -> io::Result<()> {
+/// Makes a call and waits for its result.
+pub(crate) fn execute(log: &mut WalLog<Kv, Raw>, call: &Call) -> io::Result<()> {
     match call.clone() {
         Call::HardState(state) => block_on(log.save_hard_state(state)),
         Call::Append(entries, commit) => block_on(log.append(entries, commit)),
         Call::Truncate(from) => block_on(log.truncate(from)),
         Call::Purge(upto) => block_on(log.purge(upto)),
-        Call::Reopen | Call::Remove => panic!("not a call of a group"),
+        Call::Reopen | Call::Remove => panic!("not a storage call"),
     }
 }
 
-/// Waits until the log has noticed that nobody writes.
+/// Waits until the log ends with a mark.
 pub(crate) fn wait_for_mark(disk: &SimDisk) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let is_marked = || {

@@ -1,4 +1,4 @@
-//! Segments that are made and removed beside the writes: what goes wrong there, and who waits for it.
+//! Segment preallocation, recycling and removal under faults, and idle marks.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -21,11 +21,10 @@ fn append(log: &mut WalLog<Kv, Raw>, index: u64, value_bytes: usize) -> std::io:
     block_on(log.append(vec![Entry::new(log_id, command(log_id, value_bytes))].into(), 0))
 }
 
-/// The system could not remove an old segment, once. Hours later the log needed a new one, remembered the error, and the node
-/// stopped.
+/// A transient failure to remove a segment must not resurface when the log later needs a new one.
 #[test]
-fn an_old_segment_that_cannot_be_removed_once_goes_later() {
-    for kind in [Operation::Remove, Operation::Rename, Operation::SyncFolder] {
+fn failed_segment_removal_is_retried() {
+    for kind in [Operation::Remove, Operation::Rename, Operation::SyncDir] {
         for number in 1..6 {
             let disk = SimDisk::default();
             let Opened { mut log, .. } = open(&disk, SEGMENT_BYTES).unwrap();
@@ -49,10 +48,10 @@ fn an_old_segment_that_cannot_be_removed_once_goes_later() {
     }
 }
 
-/// A file system that writes nothing in place needs room to write over an old segment, too. On a full disk it was neither used
-/// again nor removed, under another name: a purge freed nothing.
+/// On a full copy-on-write file system, even recycling a segment fails. The segment must then be deleted, or a purge
+/// would free nothing.
 #[test]
-fn an_old_segment_that_cannot_be_used_again_gives_its_room_back() {
+fn failed_recycling_deletes_the_segment() {
     for number in 1..4 {
         let disk = SimDisk::default();
         let options = WalOptions { segments_ready_max: 8, ..options(SEGMENT_BYTES) };
@@ -69,16 +68,16 @@ fn an_old_segment_that_cannot_be_used_again_gives_its_room_back() {
         }
         drop(log);
         let names = disk.names();
-        let unfinished: Vec<_> = names.iter().filter(|name| name.ends_with(".new")).collect();
-        // The one for the next segment is empty.
-        assert!(unfinished.iter().all(|name| disk.bytes(name).is_empty()), "{number}: {names:?}");
+        let temporary: Vec<_> = names.iter().filter(|name| name.ends_with(".new")).collect();
+        // Only the empty file for the next segment may remain.
+        assert!(temporary.iter().all(|name| disk.bytes(name).is_empty()), "{number}: {names:?}");
     }
 }
 
-/// The thread that writes panicked, and gave the folder back while the thread that makes segments still worked in it: another
-/// process could open the log, and had its files changed.
+/// If the writer panics, the lock must be held until the housekeeping thread exits. Otherwise that thread could change
+/// the files of another process that opens the log.
 #[test]
-fn a_folder_is_locked_until_all_threads_of_its_log_have_ended() {
+fn lock_is_held_until_all_threads_exit() {
     let disk = SimDisk::default();
     let options = WalOptions {
         segments_ready_min: 64,
@@ -88,7 +87,7 @@ fn a_folder_is_locked_until_all_threads_of_its_log_have_ended() {
     };
     let mut log: WalLog<Kv, Raw> = WalLog::open_on(disk.clone(), &identity(), &options).unwrap();
     disk.hold_syncs(true);
-    assert!(disk.wait_for_held_sync(|| false), "64 segments are being made");
+    assert!(disk.wait_for_held_sync(|| false), "preallocation is in progress");
     disk.panic_at_next_write();
     append(&mut log, 1, 10).unwrap_err();
     for _ in 0..10_000 {
@@ -98,13 +97,13 @@ fn a_folder_is_locked_until_all_threads_of_its_log_have_ended() {
     disk.hold_syncs(false);
     let deadline = Instant::now() + Duration::from_secs(60);
     while disk.lock().is_err() {
-        assert!(Instant::now() < deadline, "the folder is still locked");
+        assert!(Instant::now() < deadline, "the directory is still locked");
         std::thread::yield_now();
     }
 }
 
 #[test]
-fn a_write_that_finds_no_room_leaves_a_log_that_is_whole_and_closed() {
+fn full_disk_closes_the_log_cleanly() {
     let disk = SimDisk::default();
     let Opened { mut log, .. } = open(&disk, SEGMENT_BYTES).unwrap();
     append(&mut log, 1, 25_000).unwrap();
@@ -117,18 +116,18 @@ fn a_write_that_finds_no_room_leaves_a_log_that_is_whole_and_closed() {
         }
     };
     assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
-    assert!(1 < last, "a segment stood ready");
+    assert!(1 < last, "writes continued in the spare segment");
     let verified = verify(&SimDisk::with(disk.all_bytes())).unwrap().unwrap();
     assert!(verified.is_closed && !verified.is_torn, "{verified:?}");
     drop(log);
-    // Still full: it opens, and says the same.
+    // The log reopens on the full disk, with the same entries.
     let opened = open(&disk, SEGMENT_BYTES).unwrap();
-    assert_eq!((opened.found.last(), opened.cut), (LogId::new(1, last), None));
+    assert_eq!((opened.found.last(), opened.torn_tail), (LogId::new(1, last), None));
 }
 
-/// The disk of an idle node may sleep.
+/// Repeated marks would keep the disk of an idle node from sleeping.
 #[test]
-fn an_idle_log_is_marked_once_and_then_left_alone() {
+fn idle_log_is_marked_only_once() {
     let setting = Setting { segment_bytes: SEGMENT_BYTES, housekeeping_aside: true };
     let idle = || {
         let disk = SimDisk::default();
@@ -139,7 +138,7 @@ fn an_idle_log_is_marked_once_and_then_left_alone() {
     };
     let (disk, _opened) = idle();
     let marked = disk.bytes("00000000000000000001.segment");
-    // As long as it takes another one to be marked, this one could have been marked again.
+    // Use a second log as the clock: while it waits for its mark, the first could have written another.
     idle();
-    assert!(disk.bytes("00000000000000000001.segment") == marked, "it was written to again");
+    assert!(disk.bytes("00000000000000000001.segment") == marked, "the idle log was written again");
 }

@@ -1,4 +1,4 @@
-//! What is on the disk, byte by byte, and what recovery makes of it when a byte is another one.
+//! The byte layout on a real file system, and recovery after targeted changes to it.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -28,13 +28,13 @@ fn open(dir: &Path) -> Log {
     open_as(dir, identity()).unwrap()
 }
 
-fn refusal(dir: &Path) -> String {
+fn corruption_error(dir: &Path) -> String {
     let error = open_as(dir, identity()).unwrap_err();
     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
     error.to_string()
 }
 
-/// Entries of `term`, each with a command of some 100 bytes.
+/// Entries of `term` with commands of about 100 bytes.
 fn entries(term: Term, range: std::ops::Range<Index>) -> Entries<Kv> {
     let entry = |index| {
         let value = format!("{index:0>100}").into_bytes();
@@ -52,7 +52,7 @@ fn segment(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:020}.segment"))
 }
 
-/// What a process leaves that is killed now.
+/// Copies `dir`, as a process kill would leave it.
 fn killed(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     for file in fs::read_dir(dir).unwrap() {
@@ -62,14 +62,14 @@ fn killed(dir: &Path) -> tempfile::TempDir {
     copy
 }
 
-/// Changes a file.
+/// Edits the bytes of a file.
 fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(path).unwrap();
     change(&mut bytes);
     fs::write(path, bytes).unwrap();
 }
 
-/// Where each frame of a segment is, and its kind.
+/// The offset and kind of each frame in a segment.
 fn frames(dir: &Path, number: u64) -> Vec<(u64, &'static str)> {
     let mut frames = Vec::new();
     let mut current = PathBuf::new();
@@ -99,7 +99,7 @@ fn frames(dir: &Path, number: u64) -> Vec<(u64, &'static str)> {
 }
 
 #[test]
-fn a_log_is_laid_out_as_documented() {
+fn log_matches_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     block_on(log.save_hard_state(HardState {
@@ -114,13 +114,13 @@ fn a_log_is_laid_out_as_documented() {
     drop(log);
     let bytes = fs::read(segment(dir.path(), 1)).unwrap();
     assert_eq!(bytes.len(), 64 << 10);
-    let log_number = &bytes[16..24];
-    // Each frame: its number, how far the log was synced, its kind, its body.
+    let log_id = &bytes[16..24];
+    // Each frame as `(sequence, synced, kind, body)`.
     let long = |number: u64| number.to_le_bytes();
     let hard_state = [&long(2)[..], &long(0), &[1, 0, 0, 0, 1, 0, 0, 0], &[1], &long(7), &long(0)].concat();
     let entry =
         [&long(1)[..], &long(0), &[1, 0, 0, 0, 0, 0, 0, 0], &[17, 0, 0, 0, 0], &long(2), &long(0)].concat();
-    // 56 bytes of the first frame, 88 of each of the next two, and the head of this one.
+    // The page less the first frame (56 bytes), the next two (88 each) and this frame's header.
     let fill = vec![0; 4096 - 56 - 88 - 88 - 40];
     let bodies: [(u64, u64, u8, Vec<u8>); 5] = [
         (1, 0, 1, [long(0), long(0)].concat()),
@@ -132,7 +132,7 @@ fn a_log_is_laid_out_as_documented() {
     let mut expected = bytes[..4096].to_vec();
     for (sequence, synced, kind, body) in bodies {
         let summed = [
-            &[log_number[0], log_number[1], kind, 0][..],
+            &[log_id[0], log_id[1], kind, 0][..],
             &long(sequence),
             &long(synced),
             &long(0),
@@ -140,18 +140,18 @@ fn a_log_is_laid_out_as_documented() {
             &crc32fast::hash(&body).to_le_bytes(),
         ]
         .concat();
-        expected.extend(crc32fast::hash(&[log_number, &long(1), &summed].concat()).to_le_bytes());
+        expected.extend(crc32fast::hash(&[log_id, &long(1), &summed].concat()).to_le_bytes());
         expected.extend(summed);
         expected.extend(body);
         expected.resize(expected.len().next_multiple_of(8), 0);
     }
-    assert_eq!(expected.len(), 8192 + 40, "the mark stands in a page of its own");
+    assert_eq!(expected.len(), 8192 + 40, "the mark must start a new page");
     expected.resize(64 << 10, 0);
-    assert!(bytes == expected, "what is in the file is not what is documented");
+    assert!(bytes == expected, "the file differs from FORMAT.md");
 }
 
 #[test]
-fn an_end_that_is_torn_is_cut_and_told_and_does_not_come_back() {
+fn torn_tail_is_dropped_and_reported_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     append(&mut log, 1, 1..4);
@@ -167,14 +167,14 @@ fn an_end_that_is_torn_is_cut_and_told_and_does_not_come_back() {
     let all = frames(crashed.path(), 1);
     let kinds: Vec<_> = all.iter().map(|(_, kind)| *kind).collect();
     assert_eq!(kinds, ["begin", "entries", "entries", "entries"]);
-    // Of the last write one sector has not come to the disk.
+    // Part of the last write did not reach the disk.
     let torn = all[3].0;
     change(&segment(crashed.path(), 1), |bytes| bytes[torn as usize + 200..torn as usize + 260].fill(0));
     let log = open(crashed.path());
     assert_eq!(log.opened_state().last, LogId::new(1, 5));
     let report = log.report();
-    let cut = report.torn.as_ref().unwrap();
-    assert_eq!((cut.file.clone(), cut.offset), (segment(crashed.path(), 1), torn));
+    let torn_tail = report.torn.as_ref().unwrap();
+    assert_eq!((torn_tail.file.clone(), torn_tail.offset), (segment(crashed.path(), 1), torn));
     assert!(!report.was_closed && !report.is_new);
     drop(log);
     let log = open(crashed.path());
@@ -183,46 +183,46 @@ fn an_end_that_is_torn_is_cut_and_told_and_does_not_come_back() {
 }
 
 #[test]
-fn damage_before_what_was_synced_is_refused_wherever_it_is() {
+fn rejects_corruption_of_any_frame_proven_durable() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     append(&mut log, 1, 1..4);
     block_on(log.truncate(3)).unwrap();
     append(&mut log, 2, 3..6);
     append(&mut log, 2, 6..9);
-    let left = killed(dir.path());
-    let all = frames(left.path(), 1);
+    let copy = killed(dir.path());
+    let all = frames(copy.path(), 1);
     let name = segment(Path::new(""), 1).display().to_string();
     for (number, (offset, kind)) in all.iter().enumerate() {
-        let crashed = killed(left.path());
+        let crashed = killed(copy.path());
         change(&segment(crashed.path(), 1), |bytes| bytes[*offset as usize + 12] ^= 1);
         if number + 1 == all.len() {
-            // Nobody can tell it from a write that was under way.
+            // Indistinguishable from a torn write.
             assert_eq!(open(crashed.path()).opened_state().last, LogId::new(2, 5));
             continue;
         }
-        let text = refusal(crashed.path());
+        let text = corruption_error(crashed.path());
         assert!(text.contains(&name) && text.contains(&format!("offset {offset}")), "{kind}: {text}");
         assert!(text.contains("replace the node, under a new id"), "{text}");
     }
-    // When it was closed, the end can be told, too.
+    // After a clean close, the mark also protects the last write.
     drop(log);
     for (offset, kind) in &frames(dir.path(), 1) {
         let closed = killed(dir.path());
         change(&segment(closed.path(), 1), |bytes| bytes[*offset as usize + 12] ^= 1);
         if ["fill", "closed"].contains(kind) {
-            // They only say that what is before them was synced.
+            // These frames hold no data.
             assert_eq!(open(closed.path()).opened_state().last, LogId::new(2, 8));
             continue;
         }
-        let text = refusal(closed.path());
+        let text = corruption_error(closed.path());
         assert!(text.contains(&format!("offset {offset}")), "{kind}: {text}");
     }
     open(dir.path());
 }
 
 #[test]
-fn segments_that_are_missing_cut_off_or_of_another_log_are_refused() {
+fn rejects_missing_truncated_or_foreign_segments() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     for index in 1..1500 {
@@ -234,12 +234,14 @@ fn segments_that_are_missing_cut_off_or_of_another_log_are_refused() {
     for number in 1..verified.segments {
         let gone = killed(dir.path());
         fs::remove_file(segment(gone.path(), number)).unwrap();
-        let text = refusal(gone.path());
+        let text = corruption_error(gone.path());
         assert!(text.contains("missing"), "{text}");
     }
-    let cut = killed(dir.path());
-    change(&segment(cut.path(), 2), |bytes| bytes.truncate(60_000));
-    assert!(refusal(cut.path()).contains("it is truncated: it had 65536 bytes, and has 60000"));
+    let truncated = killed(dir.path());
+    change(&segment(truncated.path(), 2), |bytes| bytes.truncate(60_000));
+    assert!(
+        corruption_error(truncated.path()).contains("it is truncated: it had 65536 bytes, and has 60000")
+    );
     // The same bytes, written by another log.
     let other = tempfile::tempdir().unwrap();
     let mut log = open(other.path());
@@ -248,27 +250,27 @@ fn segments_that_are_missing_cut_off_or_of_another_log_are_refused() {
     }
     drop(log);
     fs::copy(segment(other.path(), 2), segment(dir.path(), 2)).unwrap();
-    assert!(refusal(dir.path()).contains("a segment of another log"));
+    assert!(corruption_error(dir.path()).contains("its log id differs"));
 }
 
 #[test]
-fn the_place_where_a_segment_ends_is_known_to_the_next() {
+fn next_segment_detects_a_corrupt_last_frame() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     for index in 1..1000 {
         append(&mut log, 1, index..index + 1);
     }
     drop(log);
-    // The last frame of a segment that is not the last one: nothing in its own file follows it.
+    // Corrupt the last frame of a middle segment. Only the next segment can prove that it was durable.
     let (offset, _) = *frames(dir.path(), 2).last().unwrap();
     change(&segment(dir.path(), 2), |bytes| bytes[offset as usize + 60] ^= 1);
-    let text = refusal(dir.path());
+    let text = corruption_error(dir.path());
     assert!(text.contains(&format!("at offset {offset} cannot be read")), "{text}");
     assert!(text.contains(&segment(dir.path(), 2).display().to_string()), "{text}");
 }
 
 #[test]
-fn a_log_of_another_node_or_version_or_codec_is_refused() {
+fn rejects_wrong_owner_second_open_and_newer_version() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     let error = open_as(dir.path(), Identity::new("test", 2)).unwrap_err();
@@ -287,12 +289,12 @@ fn a_log_of_another_node_or_version_or_codec_is_refused() {
     let error = open_as(dir.path(), identity()).unwrap_err();
     assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
     let text = error.to_string();
-    assert!(text.contains("version 6 of the format of logs, but this program knows version 5"), "{text}");
+    assert!(text.contains("log format version 6, but this program knows version 5"), "{text}");
     assert!(text.ends_with("use the version of the program that wrote it"), "{text}");
 }
 
 #[test]
-fn segments_whose_entries_are_purged_are_used_again() {
+fn purged_segments_are_recycled() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     block_on(log.save_hard_state(HardState {

@@ -1,8 +1,8 @@
-//! Tests of the write-ahead log through its public interface, most of them on a simulated disk.
+//! Tests of the write-ahead log through its public API, mostly on a simulated disk.
 
 mod conformance;
-mod crash;
 mod corruption;
+mod crash;
 mod disk;
 mod explore;
 mod faults;

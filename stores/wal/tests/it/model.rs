@@ -1,20 +1,20 @@
-//! What a log must hold: the model that is compared with what is found after a crash.
+//! The reference model that a recovered log is checked against.
 
 use std::fmt;
 
 use openconsensus::{Entries, HardState, Index, LogId, LogState, Payload};
 use openconsensus_memstore::kv::{Command, Kv};
 
-/// One call of the writing side, or the end of the process.
+/// One step of a workload.
 #[derive(Clone)]
 pub(crate) enum Call {
     HardState(HardState<Kv>),
     Append(Entries<Kv>, Index),
     Truncate(Index),
     Purge(LogId),
-    /// Closes the log and opens it again, on a machine that goes on.
+    /// Closes and reopens the log, without a crash.
     Reopen,
-    /// Removes the group from the log of its host.
+    /// Removes the group from its `HostLog`.
     Remove,
 }
 
@@ -35,7 +35,7 @@ impl fmt::Display for Call {
     }
 }
 
-/// Entries in few words.
+/// A short description of `entries`.
 pub(crate) fn describe(entries: &Entries<Kv>) -> String {
     match (entries.first(), entries.last()) {
         (Some(first), Some(last)) => format!("{first} to {last}, {} bytes", entries.size_bytes()),
@@ -43,11 +43,11 @@ pub(crate) fn describe(entries: &Entries<Kv>) -> String {
     }
 }
 
-/// What is stored.
+/// The contents of a log.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Model {
     pub(crate) hard_state: HardState<Kv>,
-    /// The greatest commit index that came with entries.
+    /// The highest commit index passed to an append.
     pub(crate) hint: Index,
     pub(crate) purged: LogId,
     pub(crate) entries: Entries<Kv>,
@@ -73,7 +73,7 @@ impl fmt::Display for Model {
 }
 
 impl Model {
-    /// What was found by a log that was opened, and all its entries.
+    /// The model of a recovered log.
     pub(crate) fn found(state: &LogState<Kv>, entries: Entries<Kv>) -> Self {
         Self { hard_state: state.hard_state, hint: 0, purged: state.purged, entries }
     }
@@ -82,12 +82,12 @@ impl Model {
         self.entries.last().unwrap_or(self.purged)
     }
 
-    /// Nothing at or below it is truncated.
+    /// The highest index that must not be truncated.
     pub(crate) fn committed(&self) -> Index {
         self.hint.max(self.hard_state.commit).max(self.purged.index)
     }
 
-    /// The name of the entry at `index`, if it is stored or the last that was purged.
+    /// The log id at `index`, if that entry is live or the last purged one.
     pub(crate) fn log_id(&self, index: Index) -> Option<LogId> {
         if index == self.purged.index {
             return Some(self.purged);
@@ -114,7 +114,7 @@ impl Model {
         model
     }
 
-    /// What is wrong with `found`, if a log that holds this may not report it.
+    /// Describes how `found` differs from this model. A recovered commit index may lag the hint.
     pub(crate) fn differs(&self, found: &Self) -> Option<String> {
         let (least, most) = (self.hard_state.commit, self.hard_state.commit.max(self.hint));
         let commit = found.hard_state.commit;
@@ -131,11 +131,11 @@ impl Model {
         if found.last() != self.last() {
             return Some(format!("the last entry is {}", found.last()));
         }
-        (found.entries != self.entries).then(|| "entries have other contents".into())
+        (found.entries != self.entries).then(|| "entry contents differ".into())
     }
 
-    /// Whether `found` is this, or what it becomes by a start of the entries of `next`.
-    pub(crate) fn is_here_or_on_the_way(&self, found: &Self, next: Option<&Call>) -> bool {
+    /// Whether `found` equals this model, or this model plus a prefix of the entries that `next` appends.
+    pub(crate) fn matches_with_partial_append(&self, found: &Self, next: Option<&Call>) -> bool {
         if self.differs(found).is_none() {
             return true;
         }
@@ -146,16 +146,16 @@ impl Model {
     }
 }
 
-/// The calls of one run, and what the log must hold after each of them.
+/// The calls of one run, and the model after each.
 #[derive(Default)]
 pub(crate) struct History {
-    /// Before the first call, and after each.
+    /// The initial state, then one per call.
     states: Vec<Model>,
     calls: Vec<Call>,
 }
 
 impl History {
-    /// A run that begins with what was found.
+    /// Starts from a recovered state.
     pub(crate) fn new(found: Model) -> Self {
         Self { states: vec![found], calls: Vec::new() }
     }
@@ -169,22 +169,22 @@ impl History {
         self.calls.push(call);
     }
 
-    /// How many calls there are.
+    /// The number of calls.
     pub(crate) fn len(&self) -> usize {
         self.calls.len()
     }
 
-    /// Fails unless `found` is what a crash may leave after `acknowledged` calls, of `made`.
-    pub(crate) fn check(&self, acknowledged: usize, made: usize, found: &Model) -> Result<(), String> {
-        let made = made.min(self.len());
-        let is_right = (acknowledged..=made).any(|number| {
-            let next = if number < made { self.calls.get(number) } else { None };
-            self.states[number].is_here_or_on_the_way(found, next)
+    /// Checks that `found` is a valid recovery after `issued` calls, of which `acknowledged` had completed.
+    pub(crate) fn check(&self, acknowledged: usize, issued: usize, found: &Model) -> Result<(), String> {
+        let issued = issued.min(self.len());
+        let is_valid = (acknowledged..=issued).any(|number| {
+            let next = if number < issued { self.calls.get(number) } else { None };
+            self.states[number].matches_with_partial_append(found, next)
         });
-        if is_right {
+        if is_valid {
             return Ok(());
         }
-        let calls: Vec<_> = self.calls[acknowledged..made].iter().map(ToString::to_string).collect();
+        let calls: Vec<_> = self.calls[acknowledged..issued].iter().map(ToString::to_string).collect();
         Err(format!(
             "found:        {found}\nacknowledged: {}\n              ({})\nin flight:    {}\nbefore:       {}",
             self.states[acknowledged],
@@ -200,18 +200,18 @@ impl History {
         ))
     }
 
-    /// Fails unless `found` is what the log held at some time, or may have held.
+    /// Checks that `found` is a state that the log had at some time, even in the middle of an append.
     pub(crate) fn check_any(&self, found: &Model) -> Result<(), String> {
         self.check(0, self.len(), found)
     }
 
-    /// What the log held after so many calls.
+    /// The state after `calls` calls.
     pub(crate) fn state(&self, calls: usize) -> &Model {
         &self.states[calls]
     }
 }
 
-/// The value of an entry: no other entry has it.
+/// A value that is unique to `log_id`.
 pub(crate) fn value_of(log_id: LogId, bytes: usize) -> Vec<u8> {
     let mut random = fastrand::Rng::with_seed(log_id.term << 40 ^ log_id.index);
     let mut value = format!("{log_id} ").into_bytes();
@@ -221,7 +221,7 @@ pub(crate) fn value_of(log_id: LogId, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// A command whose value tells it from all others.
+/// A command that is unique to `log_id`.
 pub(crate) fn command(log_id: LogId, bytes: usize) -> Payload<Kv> {
     Payload::Command(Command::Put { key: format!("k{}", log_id.index % 7), value: value_of(log_id, bytes) })
 }

@@ -1,4 +1,4 @@
-//! Opening comes to an end, and does not depend on anything that only runs later.
+//! Recovery terminates in bounded time, and needs neither free space nor a background thread.
 
 use futures::executor::block_on;
 use openconsensus::{Entry, LogId, Payload, RaftLogStorage};
@@ -12,11 +12,10 @@ use crate::workload::Workload;
 
 const SEGMENT_BYTES: usize = 65_536;
 
-/// A node was killed when the last frame of its log ended a few bytes before the end of a segment, and no other segment stood
-/// ready. Its next start wanted room for one more frame, waited for the thread that makes segments, and that thread was to be
-/// started later: the node hung for ever, and so did all nodes of a cluster that had lost its power.
+/// The last frame ends just before the end of its segment, and there is no spare. Recovery must not wait for a new
+/// segment, because the housekeeping thread starts only afterwards.
 #[test]
-fn a_log_opens_however_little_room_its_last_segment_has() {
+fn opens_with_a_nearly_full_last_segment() {
     let aside = Setting { segment_bytes: SEGMENT_BYTES, housekeeping_aside: true };
     for value_bytes in (60_900..SEGMENT_BYTES - 4096).step_by(8) {
         let disk = SimDisk::default();
@@ -24,7 +23,7 @@ fn a_log_opens_however_little_room_its_last_segment_has() {
         let log_id = LogId::new(1, 1);
         let entry = Entry::new(log_id, command(log_id, value_bytes));
         block_on(opened.log.append(vec![entry].into(), 0)).unwrap();
-        // Killed now; the segment that stood ready had not been made yet.
+        // Simulate a kill before the spare segment was allocated.
         let mut files = disk.all_bytes();
         files.retain(|name, bytes| {
             let frames = bytes.get(4096..).unwrap_or_default();
@@ -36,26 +35,26 @@ fn a_log_opens_however_little_room_its_last_segment_has() {
     }
 }
 
-/// A client wrote values that consisted of heads of frames, each of which claimed to be 30 MiB long. Their entries were purged, the
-/// segments were used again, and the next start computed the checksum of 30 MiB for each: it took an hour.
+/// Client values can imitate frame headers that claim huge bodies, and they persist in recycled segments. Checksumming
+/// each claimed body would make recovery quadratic.
 #[test]
-fn a_start_computes_no_checksums_of_what_values_claim_to_be() {
+fn fake_headers_in_values_do_not_slow_recovery() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, 4 * SEGMENT_BYTES).unwrap();
     let name = |number| format!("{number:020}.segment");
-    let number_of_log = disk.bytes(&name(1))[16..24].to_vec();
-    // As right as it can be for somebody who even knows the number of the log, but for the checksum.
-    let mut head = vec![0; 4];
-    head.extend([number_of_log[0], number_of_log[1], 3, 0]);
+    let raw_log_id = disk.bytes(&name(1))[16..24].to_vec();
+    // The best imitation possible with knowledge of the log id: only the checksum is wrong.
+    let mut header = vec![0; 4];
+    header.extend([raw_log_id[0], raw_log_id[1], 3, 0]);
     for number in [1 << 40, 1, 0, 100_000_u64] {
-        head.extend(number.to_le_bytes());
+        header.extend(number.to_le_bytes());
     }
     let log_id = LogId::new(1, 1);
-    // With a key of two bytes heads stand where heads can stand.
-    let payload = Payload::Command(Command::Put { key: "kk".into(), value: head.repeat(5000) });
+    // A two-byte key aligns the fake headers.
+    let payload = Payload::Command(Command::Put { key: "kk".into(), value: header.repeat(5000) });
     block_on(opened.log.append(vec![Entry::new(log_id, payload)].into(), 0)).unwrap();
     let mut files = disk.all_bytes();
-    // The same segment, used again under the next number.
+    // Add a recycled copy of the segment under the next number.
     let mut segment = files[&name(1)].clone();
     segment[24] = 2;
     segment[52] = 0;
@@ -65,17 +64,17 @@ fn a_start_computes_no_checksums_of_what_values_claim_to_be() {
     files.retain(|file, _| [name(1), name(2)].contains(file));
     let again = open(&SimDisk::with(files), 4 * SEGMENT_BYTES).unwrap();
     let summed = again.log.report().summed_bytes;
-    // The entry, and 40 bytes for each head.
+    // The entry itself, plus 40 bytes per fake header.
     assert!(
         (400_000..500_000).contains(&summed),
-        "{summed} bytes were summed for one entry of 200,000 bytes"
+        "{summed} bytes were checksummed for one entry of 200,000 bytes"
     );
 }
 
-/// All disks were full, and every node stopped. Started again they wanted to write to the log that they were opened.
+/// A node that stopped on a full disk must be able to restart, any number of times.
 #[test]
-fn a_log_opens_on_a_disk_that_is_completely_full() {
-    for_seeds("opening::a_log_opens_on_a_disk", 0..8, |seed| {
+fn opens_on_a_full_disk() {
+    for_seeds("opening::opens_on_a_full_disk", 0..8, |seed| {
         let setting = Setting { segment_bytes: SEGMENT_BYTES, housekeeping_aside: seed.is_multiple_of(2) };
         let disk = SimDisk::default();
         let mut workload = Workload::new(seed, setting);

@@ -1,4 +1,4 @@
-//! What the log does with the means of its process: rights on files, and file descriptors.
+//! File permissions and file descriptor exhaustion.
 #![cfg(unix)]
 
 use std::fs::{self, File};
@@ -16,62 +16,62 @@ use crate::helpers::{identity, within_a_minute};
 
 type Log = WalLog<Kv, PostcardCodec>;
 
-fn open(folder: &Path) -> Log {
+fn open(log_dir: &Path) -> Log {
     let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
-    let folder = folder.to_owned();
-    within_a_minute("opening the log", move || WalLog::open(folder, &identity(), &options)).unwrap()
+    let log_dir = log_dir.to_owned();
+    within_a_minute("opening the log", move || WalLog::open(log_dir, &identity(), &options)).unwrap()
 }
 
-/// Everybody on the machine could read what was written to the log.
 #[test]
-fn only_the_owner_can_read_what_is_in_a_log() {
+fn files_are_readable_only_by_their_owner() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("data").join("log");
-    drop(open(&folder));
+    let log_dir = dir.path().join("data").join("log");
+    drop(open(&log_dir));
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode(&folder), mode(folder.parent().unwrap())), (0o700, 0o700));
-    let files: Vec<_> = fs::read_dir(&folder).unwrap().map(|file| file.unwrap().path()).collect();
+    assert_eq!((mode(&log_dir), mode(log_dir.parent().unwrap())), (0o700, 0o700));
+    let files: Vec<_> = fs::read_dir(&log_dir).unwrap().map(|file| file.unwrap().path()).collect();
     assert!(files.len() > 1);
     for file in files {
         assert_eq!(mode(&file), 0o600, "{}", file.display());
     }
 }
 
-/// Clients opened 1,100 connections and said nothing. The log needed its next segment, there was no file descriptor left for it,
-/// and the node stopped for good. The test runs itself again in a process that may have few files open.
+/// Idle client connections can use up all file descriptors. The log must still get its next segment. The test
+/// re-executes itself under a low `ulimit`.
 #[test]
-fn a_log_goes_on_when_its_process_has_no_file_descriptor_left() {
-    const FOLDER: &str = "OPENCONSENSUS_TEST_FOLDER";
-    if let Ok(folder) = std::env::var(FOLDER) {
+fn survives_file_descriptor_exhaustion() {
+    const DIR_VARIABLE: &str = "OPENCONSENSUS_TEST_FOLDER";
+    if let Ok(log_dir) = std::env::var(DIR_VARIABLE) {
         return within_a_minute("a log without descriptors", move || {
-            go_on_without_descriptors(Path::new(&folder))
+            write_without_descriptors(Path::new(&log_dir))
         });
     }
     let dir = tempfile::tempdir().unwrap();
-    let name = "process::a_log_goes_on_when_its_process_has_no_file_descriptor_left";
+    let name = "process::survives_file_descriptor_exhaustion";
     let script = format!("ulimit -n 64 && exec \"$0\" --exact {name} --nocapture");
     let test = std::env::current_exe().unwrap();
-    let ended = Process::new("sh").args(["-c", &script]).arg(test).env(FOLDER, dir.path()).output().unwrap();
+    let ended =
+        Process::new("sh").args(["-c", &script]).arg(test).env(DIR_VARIABLE, dir.path()).output().unwrap();
     let out = String::from_utf8_lossy(&ended.stdout).into_owned() + &String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success() && out.contains("1 passed"), "{out}");
     assert_eq!(open(dir.path()).opened_state().last, LogId::new(1, 100));
 }
 
-fn go_on_without_descriptors(folder: &Path) {
-    let mut log = open(folder);
-    // The second segment stands ready, and the file of the third one is open.
+fn write_without_descriptors(log_dir: &Path) {
+    let mut log = open(log_dir);
+    // Wait until the second segment is allocated and the file for the third is open.
     let deadline = Instant::now() + Duration::from_secs(60);
     while ["2.segment", "0.segment.new"]
         .iter()
-        .any(|name| !folder.join(format!("{:0>19}{name}", "")).exists())
+        .any(|name| !log_dir.join(format!("{:0>19}{name}", "")).exists())
     {
-        assert!(Instant::now() < deadline, "no segment has been made ready within a minute");
+        assert!(Instant::now() < deadline, "no spare segment was allocated within a minute");
         std::thread::yield_now();
     }
     let taken: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
     assert!(!taken.is_empty() && taken.len() < 64);
     for index in 1..=100 {
-        // Two fill a segment.
+        // Two entries fill a segment.
         let put = Command::Put { key: "k".into(), value: vec![b'x'; 20 << 10] };
         let entry = Entry::new(LogId::new(1, index), Payload::Command(put));
         block_on(log.append(vec![entry].into(), 0))

@@ -1,4 +1,4 @@
-//! The log keeps its contract: the suite of conformance, in folders of the operating system.
+//! Runs the log conformance suite on a real file system.
 
 use std::cell::RefCell;
 use std::fs;
@@ -13,34 +13,34 @@ use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, ch
 use openconsensus_wal::{Identity, WalLog, WalOptions};
 use tempfile::TempDir;
 
-/// Makes logs. Chance decides what is damaged.
-struct Folders {
+/// A log factory with seeded corruption.
+struct RealLogs {
     random: RefCell<Rng>,
     options: WalOptions,
 }
 
-impl Folders {
+impl RealLogs {
     fn new(options: WalOptions) -> Self {
         Self { random: RefCell::new(Rng::with_seed(1)), options }
     }
 }
 
-fn folder() -> TempDir {
-    TempDir::new().expect("there is a place for temporary files")
+fn temp_dir() -> TempDir {
+    TempDir::new().expect("a temporary directory can be created")
 }
 
-/// What a process leaves that is killed now: the operating system still has what was not synced.
+/// Copies the directory as a process kill would leave it, including unsynced data.
 fn copy(from: &Path) -> TempDir {
-    let to = folder();
-    for file in fs::read_dir(from).expect("the folder can be read") {
-        let file = file.expect("the folder can be read").path();
-        // One that is being made may be gone or renamed meanwhile, as it may be in a folder of a killed process.
+    let to = temp_dir();
+    for file in fs::read_dir(from).expect("the directory can be read") {
+        let file = file.expect("the directory can be read").path();
+        // A temporary file may be renamed or removed during the copy. A kill could leave it missing too.
         let _ = fs::copy(&file, to.path().join(file.file_name().expect("a file has a name")));
     }
     to
 }
 
-impl Samples<Kv> for Folders {
+impl Samples<Kv> for RealLogs {
     fn command(&self, number: u64, bytes: usize) -> Command {
         KvSamples.command(number, bytes)
     }
@@ -54,12 +54,12 @@ impl Samples<Kv> for Folders {
     }
 }
 
-impl LogStorageFactory<Kv> for Folders {
+impl LogStorageFactory<Kv> for RealLogs {
     type Disk = TempDir;
     type Log = WalLog<Kv, PostcardCodec>;
 
     fn disk(&self) -> TempDir {
-        folder()
+        temp_dir()
     }
 
     async fn open(&self, disk: &TempDir) -> io::Result<Self::Log> {
@@ -71,27 +71,28 @@ impl LogStorageFactory<Kv> for Folders {
     }
 
     fn damaged(&self, disk: &TempDir, number: u64) -> Option<TempDir> {
-        let damaged = copy(disk.path());
+        let corrupted = copy(disk.path());
         let mut random = self.random.borrow_mut();
-        let mut files: Vec<_> = fs::read_dir(damaged.path()).ok()?.map(|file| file.unwrap().path()).collect();
+        let mut files: Vec<_> =
+            fs::read_dir(corrupted.path()).ok()?.map(|file| file.unwrap().path()).collect();
         files.retain(|file| file.extension().is_some_and(|extension| extension == "segment"));
         files.sort();
         let file = &files[random.usize(..files.len())];
         let mut bytes = fs::read(file).ok()?;
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
-        let place = random.usize(..used);
+        let offset = random.usize(..used);
         match number % 4 {
-            0 => bytes[place] ^= 1 << random.u8(0..8),
-            1 => bytes.iter_mut().skip(place).take(512).for_each(|byte| *byte = 0),
-            2 => bytes.truncate(place),
-            _ => bytes.iter_mut().skip(place).take(64).for_each(|byte| *byte = random.u8(..)),
+            0 => bytes[offset] ^= 1 << random.u8(0..8),
+            1 => bytes.iter_mut().skip(offset).take(512).for_each(|byte| *byte = 0),
+            2 => bytes.truncate(offset),
+            _ => bytes.iter_mut().skip(offset).take(64).for_each(|byte| *byte = random.u8(..)),
         }
         fs::write(file, bytes).ok()?;
-        Some(damaged)
+        Some(corrupted)
     }
 }
 
-/// Segments, groups and frames so small that every test goes through many of them.
+/// Tiny segments, group commits and frames, so that every test spans many.
 fn small() -> WalOptions {
     WalOptions {
         segment_bytes: 64 << 10,
@@ -101,12 +102,12 @@ fn small() -> WalOptions {
     }
 }
 
-/// What the suite skips: a folder shows neither the middle of writes nor failures.
+/// These cases need crashes in the middle of a write or injected errors, which real files cannot provide.
 const SKIPPED: &[&str] =
     &["a_crash_in_the_middle_leaves_the_old_or_the_new", "a_write_that_fails_is_reported"];
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_log_of_small_segments_conforms() {
-    block_on(check_log_storage(&Folders::new(small()))).assert_passed_except(SKIPPED);
+fn log_with_small_segments_conforms() {
+    block_on(check_log_storage(&RealLogs::new(small()))).assert_passed_except(SKIPPED);
 }

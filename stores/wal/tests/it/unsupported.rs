@@ -69,7 +69,7 @@ fn assert_unsupported(dir: &TempDir) {
 }
 
 #[test]
-fn a_command_of_a_newer_application_is_unsupported_until_it_is_truncated() {
+fn newer_command_is_unsupported_until_truncated() {
     let dir = written(1, u64::MAX);
     assert_unsupported(&dir);
     let mut log = Log::<Older>::open(&dir, &identity(), &options(65_536)).unwrap();
@@ -81,7 +81,7 @@ fn a_command_of_a_newer_application_is_unsupported_until_it_is_truncated() {
 }
 
 #[test]
-fn a_vote_of_a_newer_application_is_unsupported() {
+fn newer_vote_is_unsupported() {
     let dir = written(u64::MAX, 1);
     assert_unsupported(&dir);
     let before = files(&dir);
@@ -91,7 +91,7 @@ fn a_vote_of_a_newer_application_is_unsupported() {
 }
 
 #[test]
-fn a_frame_of_an_unknown_kind_is_unsupported() {
+fn unknown_frame_kind_is_unsupported() {
     let dir = written(1, 1);
     let path = dir.path().join(format!("{:020}.segment", 1));
     let mut bytes = std::fs::read(&path).unwrap();
@@ -104,7 +104,7 @@ fn a_frame_of_an_unknown_kind_is_unsupported() {
 }
 
 #[test]
-fn a_log_that_the_caller_rejects_stays_unchanged() {
+fn rejected_log_stays_unchanged() {
     let dir = written(1, 1);
     let before = files(&dir);
     let opened = Log::<Older>::open_checked(&dir, &identity(), &options(65_536), |state| {
@@ -115,7 +115,7 @@ fn a_log_that_the_caller_rejects_stays_unchanged() {
 }
 
 #[test]
-fn the_log_of_every_group_guards_commands_with_its_codec() {
+fn group_log_provides_a_command_guard() {
     let dir = TempDir::new().unwrap();
     let host = HostLog::<Older, PostcardCodec>::open(&dir, &identity(), &options(65_536)).unwrap();
     assert!(block_on(host.group(7)).unwrap().command_guard().is_some());

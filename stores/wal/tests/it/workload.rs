@@ -1,4 +1,4 @@
-//! Random calls that a driver might make, the same for the same seed.
+//! A seeded generator of calls that obey the log storage contract.
 
 use fastrand::Rng;
 use openconsensus::{Entries, Entry, HardState, LogId, Membership, Payload, Term};
@@ -7,13 +7,12 @@ use openconsensus_memstore::kv::Kv;
 use crate::helpers::Setting;
 use crate::model::{Call, Model, command};
 
-/// Makes calls.
 pub(crate) struct Workload {
     pub(crate) random: Rng,
-    /// The greatest term of an entry there ever was: an entry that replaces another one is of a later term.
+    /// The highest term used so far. An entry that replaces a truncated one gets a higher term.
     term: Term,
     was_truncated: bool,
-    /// How the log is opened on which the calls are made.
+    /// The options of the log under test.
     setting: Setting,
 }
 
@@ -22,12 +21,12 @@ impl Workload {
         Self { random: Rng::with_seed(seed), term: 1, was_truncated: false, setting: setting.into() }
     }
 
-    /// Goes on behind what another run has left, in which terms up to `term` may have been used.
-    pub(crate) fn behind(seed: u64, setting: Setting, term: Term) -> Self {
+    /// Continues after an earlier run that used terms up to `term`.
+    pub(crate) fn resume(seed: u64, setting: Setting, term: Term) -> Self {
         Self { random: Rng::with_seed(seed), term, was_truncated: true, setting }
     }
 
-    /// The greatest term that was used.
+    /// The highest term used so far.
     pub(crate) fn term(&self) -> Term {
         self.term
     }
@@ -36,7 +35,7 @@ impl Workload {
         self.setting
     }
 
-    /// The next call to a log that holds what `model` says.
+    /// The next call for a log in the state `model`.
     pub(crate) fn next(&mut self, model: &Model) -> Call {
         let last = model.last();
         let committed = model.committed();
@@ -75,12 +74,12 @@ impl Workload {
                 Entry::new(log_id, self.payload(log_id))
             })
             .collect();
-        let news = if self.random.u8(0..3) == 0 { self.random.u64(0..3) } else { 0 };
-        let commit = (model.committed() + news).min(last.index);
-        // Sometimes in several allocations, as the driver may have them.
+        let advance = if self.random.u8(0..3) == 0 { self.random.u64(0..3) } else { 0 };
+        let commit = (model.committed() + advance).min(last.index);
+        // Sometimes split the batch across allocations, as the driver does.
         let entries = Entries::from(entries);
-        let cut = self.random.u64(first..=first + count);
-        let entries = Entries::concat([entries.slice(0..cut), entries.slice(cut..first + count)]);
+        let split = self.random.u64(first..=first + count);
+        let entries = Entries::concat([entries.slice(0..split), entries.slice(split..first + count)]);
         Call::Append(entries, commit)
     }
 
@@ -93,7 +92,7 @@ impl Workload {
                 Payload::Membership(Membership::of_voters(nodes))
             }
             2 => command(log_id, self.random.usize(segment / 4..segment + segment / 2)),
-            // The records end at all places of a sector.
+            // Vary the sizes so that records end at every offset within a sector.
             3..8 => command(log_id, self.random.usize(300..1200)),
             _ => command(log_id, self.random.usize(0..100)),
         }

@@ -1,4 +1,4 @@
-//! What one file holds: what programs see, what is durable, and what of the rest a crash may leave.
+//! The contents of one file: the page cache, the durable bytes, and the versions that a crash may leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,31 +6,31 @@ use std::sync::Arc;
 use super::SECTOR;
 use super::crash::Choice;
 
-/// When something was written: the number of an operation of the disk.
+/// Logical time: the number of a disk operation.
 pub(crate) type Time = u64;
 
-/// Bytes of one sector, as they were at one time.
+/// One written version of a sector.
 #[derive(Clone, Debug)]
 struct Version {
     time: Time,
     bytes: Arc<[u8]>,
 }
 
-/// One file. Cheap to clone: what does not change is shared.
+/// One file. Clones share their bytes until one is written.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
-    /// What programs see.
-    now: Arc<Vec<u8>>,
-    /// What was there when the file was last synced.
+    /// The bytes that reads return.
+    cached: Arc<Vec<u8>>,
+    /// The bytes as of the last fsync.
     durable: Arc<Vec<u8>>,
-    /// By the number of the sector: what was written and may be on the disk or not, in the order of time.
+    /// The unsynced versions of each sector, oldest first. Any of them may have reached the disk.
     uncertain: BTreeMap<usize, Vec<Version>>,
-    /// Lengths that the file had since it was synced, in the order of time.
+    /// The unsynced file lengths, oldest first.
     lengths: Vec<(Time, usize)>,
-    /// Sectors that the next sync must write. One that a failed sync was to write is not among them: systems forget such
-    /// sectors, and a later sync that succeeds says nothing about them.
+    /// The sectors that the next fsync writes. As on Linux, a failed fsync clears this set, so a later successful fsync
+    /// does not make them durable.
     dirty: BTreeSet<usize>,
-    /// Whether the next sync must make the length durable.
+    /// Whether the next fsync must make the length durable.
     is_length_dirty: bool,
 }
 
@@ -38,11 +38,11 @@ impl Content {
     /// A file whose bytes are all durable.
     pub(super) fn of(bytes: Vec<u8>) -> Self {
         let bytes = Arc::new(bytes);
-        Self { now: Arc::clone(&bytes), durable: bytes, ..Self::default() }
+        Self { cached: Arc::clone(&bytes), durable: bytes, ..Self::default() }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
-        &self.now
+        &self.cached
     }
 
     pub(super) fn write(&mut self, time: Time, offset: usize, data: &[u8]) {
@@ -50,48 +50,48 @@ impl Content {
             return;
         }
         let end = offset + data.len();
-        if self.now.len() < end {
+        if self.cached.len() < end {
             self.set_len(time, end);
         }
-        Arc::make_mut(&mut self.now)[offset..end].copy_from_slice(data);
+        Arc::make_mut(&mut self.cached)[offset..end].copy_from_slice(data);
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
             self.touch(time, sector);
         }
     }
 
     pub(super) fn set_len(&mut self, time: Time, len: usize) {
-        let before = self.now.len();
+        let before = self.cached.len();
         if before == len {
             return;
         }
-        resize(Arc::make_mut(&mut self.now), len);
+        resize(Arc::make_mut(&mut self.cached), len);
         self.lengths.push((time, len));
         self.is_length_dirty = true;
         if len < before {
-            // What was cut off must not come back as something else than zeros when the file grows again.
+            // Truncated bytes must read as zeros if the file grows again.
             for sector in len / SECTOR..before.div_ceil(SECTOR) {
                 self.touch(time, sector);
             }
         }
     }
 
-    /// Notes what is in the sector now.
+    /// Records the current bytes of `sector` as a new version.
     fn touch(&mut self, time: Time, sector: usize) {
-        let bytes: Arc<[u8]> = sector_of(&self.now, sector).into();
+        let bytes: Arc<[u8]> = sector_of(&self.cached, sector).into();
         self.uncertain.entry(sector).or_default().push(Version { time, bytes });
         self.dirty.insert(sector);
     }
 
-    /// Makes durable what is dirty.
+    /// Makes the dirty sectors durable.
     pub(super) fn sync(&mut self) {
-        let len = if self.is_length_dirty { self.now.len() } else { self.durable.len() };
+        let len = if self.is_length_dirty { self.cached.len() } else { self.durable.len() };
         let durable = Arc::make_mut(&mut self.durable);
-        // A length that an earlier sync failed to make durable is needed by what is written behind it.
-        let needed = self.dirty.last().map_or(0, |last| ((last + 1) * SECTOR).min(self.now.len()));
+        // Dirty sectors may lie beyond a length that a failed fsync did not persist. Extend the file to cover them.
+        let needed = self.dirty.last().map_or(0, |last| ((last + 1) * SECTOR).min(self.cached.len()));
         resize(durable, len.max(needed));
         for sector in std::mem::take(&mut self.dirty) {
-            let range = range_of(sector, durable.len().min(self.now.len()));
-            durable[range.clone()].copy_from_slice(&self.now[range]);
+            let range = range_of(sector, durable.len().min(self.cached.len()));
+            durable[range.clone()].copy_from_slice(&self.cached[range]);
             self.uncertain.remove(&sector);
         }
         if self.is_length_dirty {
@@ -100,13 +100,13 @@ impl Content {
         }
     }
 
-    /// A sync that failed: any of what was dirty may be there, and nobody will write the rest.
+    /// Simulates a failed fsync: the dirty sectors stay uncertain, and no later fsync writes them.
     pub(super) fn forget_dirty(&mut self) {
         self.dirty.clear();
         self.is_length_dirty = false;
     }
 
-    /// What a crash leaves.
+    /// The contents after a crash.
     pub(super) fn crashed(&self, choice: &mut Choice) -> Self {
         let mut bytes = (*self.durable).clone();
         let len = choice.version(None, &self.lengths.iter().map(|(time, _)| *time).collect::<Vec<_>>());
@@ -124,20 +124,20 @@ impl Content {
         Self::of(bytes)
     }
 
-    /// In how many sectors a crash has a choice.
+    /// The number of independent choices that a crash has in this file.
     pub(super) fn choices(&self) -> usize {
         self.uncertain.len() + usize::from(!self.lengths.is_empty())
     }
 }
 
-/// As `Vec::resize` with zeros, but fast without optimization.
+/// Like `Vec::resize` with zeros, but fast in debug builds.
 fn resize(bytes: &mut Vec<u8>, len: usize) {
     let more = len.saturating_sub(bytes.len());
     bytes.truncate(len);
     bytes.extend_from_slice(&vec![0; more]);
 }
 
-/// Where a sector is in a file of `len` bytes; empty behind its end.
+/// The byte range of `sector` in a file of `len` bytes. Empty past the end.
 fn range_of(sector: usize, len: usize) -> std::ops::Range<usize> {
     (sector * SECTOR).min(len)..((sector + 1) * SECTOR).min(len)
 }

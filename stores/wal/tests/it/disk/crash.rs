@@ -1,4 +1,4 @@
-//! What a crash leaves: a disk as it was at one moment, and a choice for everything that was not durable then.
+//! Crash points, and the strategies that choose which unsynced changes survive.
 
 use std::ops::Range;
 
@@ -7,47 +7,45 @@ use fastrand::Rng;
 use super::content::Time;
 use super::files::{SimDisk, State};
 
-/// The disk at one moment of a run.
+/// A snapshot of the disk between two operations.
 #[derive(Clone, Debug)]
 pub(crate) struct CrashPoint {
     pub(super) state: State,
-    /// The number of the operation that had just been carried out.
+    /// The number of the last completed operation.
     pub(crate) operation: Time,
-    /// How many calls the test had seen acknowledged by then, and how many it had made.
+    /// The number of log calls that had been acknowledged. `issued` also counts those in flight.
     pub(crate) acknowledged: usize,
-    pub(crate) made: usize,
-    /// What the operation was.
+    pub(crate) issued: usize,
+    /// A description of the last operation.
     pub(crate) what: String,
 }
 
-/// What of that which was not durable is there after a crash.
+/// Which unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Survival {
-    /// Nothing.
     Nothing,
-    /// Everything.
     Everything,
-    /// The n-th combination of old and new: bit i stands for the i-th choice.
+    /// Bit `i` says whether the `i`-th choice keeps its newest version.
     Combination(u64),
-    /// Everything that was done before some moment: writes reached the disk in order.
+    /// The changes up to some time: writes reached the disk in order.
     Prefix(u64),
-    /// Only what was done after some moment: later writes overtook the earlier ones.
+    /// The changes after some time: later writes overtook earlier ones.
     Suffix(u64),
-    /// Everything but one sector, or one name.
+    /// All but one sector or directory change.
     AllButOne(u64),
-    /// Only one sector, or one name.
+    /// Only one sector or directory change.
     OnlyOne(u64),
-    /// Each sector of 512 bytes in any of its versions, as chance will have it.
+    /// A random version of each 512-byte sector.
     Sectors(u64),
-    /// The same for each page of 4096 bytes, whose sectors stay together.
+    /// A random version of each 4096-byte page.
     Pages(u64),
-    /// The same for pieces of any size: sectors are torn as well.
+    /// Like `Sectors`, but sectors are also torn internally.
     Pieces(u64),
 }
 
 impl Survival {
-    /// Up to so many ways to crash at `point`: all of them where there are few.
-    pub(crate) fn some(point: &CrashPoint, most: usize, random: &mut Rng) -> Vec<Self> {
+    /// About `most` ways to crash at `point`. Exhaustive if there are few enough combinations.
+    pub(crate) fn sample(point: &CrashPoint, most: usize, random: &mut Rng) -> Vec<Self> {
         let choices = point.state.choices();
         if choices == 0 {
             return vec![Self::Nothing];
@@ -72,14 +70,15 @@ impl Survival {
     }
 }
 
-/// Answers for each thing which of its versions is there. Asked in an order that only depends on the disk.
+/// Chooses the surviving version of each sector, length and directory change. The order of the queries depends only on
+/// the disk, so a seed is reproducible.
 pub(super) struct Choice {
     survival: Survival,
     random: Rng,
-    asked: u64,
+    queries: u64,
     choices: u64,
-    earliest: Time,
-    /// For pages: the page that was asked for last, and the time of its version.
+    cutoff: Time,
+    /// For [`Survival::Pages`]: the current page, and the time of its chosen version.
     page: Option<(usize, Option<Time>)>,
 }
 
@@ -96,31 +95,32 @@ impl Choice {
             | Survival::Pieces(seed) => seed,
         };
         let mut random = Rng::with_seed(seed);
-        // The moments that matter are those of the last operations, few of which are not durable yet.
-        let earliest = latest.saturating_sub(random.u64(0..40));
+        // Unsynced changes are recent, so pick the cutoff among the last operations.
+        let cutoff = latest.saturating_sub(random.u64(0..40));
         let choices = state.choices() as u64;
-        Self { survival, random, asked: 0, choices, earliest, page: None }
+        Self { survival, random, queries: 0, choices, cutoff, page: None }
     }
 
-    /// What is asked from here on is about another file.
+    /// Starts the choices for the next file.
     pub(super) fn begin_file(&mut self) {
         self.page = None;
     }
 
-    /// Which of the versions written at `times` is there; `None` for the old one. `sector` is that of a file, if it is one.
+    /// Picks one of the versions written at `times`, or `None` for the durable one. `sector` is `None` for lengths and
+    /// directory changes.
     pub(super) fn version(&mut self, sector: Option<usize>, times: &[Time]) -> Option<usize> {
         let newest = times.len().checked_sub(1)?;
-        let number = self.asked;
-        self.asked += 1;
-        let is_it = |seed: u64| seed % self.choices.max(1) == number;
+        let number = self.queries;
+        self.queries += 1;
+        let is_chosen = |seed: u64| seed % self.choices.max(1) == number;
         match self.survival {
             Survival::Nothing => None,
             Survival::Everything => Some(newest),
             Survival::Combination(bits) => (bits >> number & 1 == 1).then_some(newest),
-            Survival::Prefix(_) => times.iter().rposition(|time| *time <= self.earliest),
-            Survival::Suffix(_) => (self.earliest < times[newest]).then_some(newest),
-            Survival::AllButOne(seed) => (!is_it(seed)).then_some(newest),
-            Survival::OnlyOne(seed) => is_it(seed).then_some(newest),
+            Survival::Prefix(_) => times.iter().rposition(|time| *time <= self.cutoff),
+            Survival::Suffix(_) => (self.cutoff < times[newest]).then_some(newest),
+            Survival::AllButOne(seed) => (!is_chosen(seed)).then_some(newest),
+            Survival::OnlyOne(seed) => is_chosen(seed).then_some(newest),
             Survival::Sectors(_) | Survival::Pieces(_) => self.any(times),
             Survival::Pages(_) => {
                 let Some(page) = sector.map(|sector| sector / 8) else { return self.any(times) };
@@ -137,7 +137,7 @@ impl Choice {
         }
     }
 
-    /// Which bytes of a sector of `len` bytes get their new value, when it does.
+    /// The bytes of a surviving sector version that reached the disk.
     pub(super) fn piece(&mut self, len: usize) -> Range<usize> {
         if let Survival::Pieces(_) = self.survival {
             let (a, b) = (self.random.usize(0..=len), self.random.usize(0..=len));
@@ -146,30 +146,30 @@ impl Choice {
         0..len
     }
 
-    /// The old one as often as any new one together.
+    /// Picks the durable version half of the time.
     fn any(&mut self, times: &[Time]) -> Option<usize> {
         if self.random.bool() {
             return None;
         }
-        // The newest is what matters most.
+        // Favour the newest version.
         let newest = times.len() - 1;
         Some(if self.random.bool() { newest } else { self.random.usize(0..=newest) })
     }
 }
 
 impl CrashPoint {
-    /// The disk that is found when the machine comes up again.
+    /// The disk after a power loss.
     pub(crate) fn survive(&self, survival: Survival) -> SimDisk {
         let mut choice = Choice::new(survival, &self.state, self.operation);
         SimDisk::of(self.state.crashed(&mut choice))
     }
 
-    /// Whether a segment has got or lost its name since the last fsync of the directory.
+    /// Whether a segment was renamed or removed since the last fsync of the directory.
     pub(crate) fn has_unsynced_segment_name(&self) -> bool {
         self.state.has_unsynced_segment_name()
     }
 
-    /// A killed process: the machine goes on, so that everything written is there, and nothing more is durable than was.
+    /// The disk after a process kill: all writes are visible, and unsynced ones are still not durable.
     pub(crate) fn killed(&self) -> SimDisk {
         SimDisk::of(self.state.clone())
     }

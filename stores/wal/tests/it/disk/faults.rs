@@ -1,4 +1,4 @@
-//! What may go wrong with one operation of a disk.
+//! Fault injection for the simulated disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,33 +6,33 @@ use std::io;
 use super::content::Time;
 use super::files::Operation;
 
-/// What goes wrong with one operation.
+/// A fault of one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It fails; of a write nothing is done, of a sync any part.
+    /// The operation fails. A write has no effect; an fsync may have persisted any part.
     Fails,
-    /// A write fails in its middle; anything else just fails.
+    /// A write fails halfway. Other operations simply fail.
     Partial,
-    /// It succeeds, and a sync has made nothing durable.
+    /// An fsync reports success without making anything durable.
     Lies,
 }
 
-/// What will go wrong, and how much room there is.
+/// The planned faults and the capacity limit.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Faults {
-    /// By the number of the operation.
+    /// Keyed by operation number.
     planned: BTreeMap<Time, Fault>,
-    /// Of so many operations of this kind that come next, the last one fails.
+    /// `(kind, n)`: the `n`-th upcoming operation of this kind fails.
     of_kind: Option<(Operation, usize)>,
-    /// From this operation on every one fails.
+    /// All operations from this one on fail.
     broken_from: Option<Time>,
-    /// From this operation on no sync makes anything durable.
+    /// All fsyncs from this operation on lie.
     lies_from: Option<Time>,
-    /// How many bytes all files may have together.
+    /// The capacity of the disk in bytes.
     pub(super) space: Option<u64>,
-    /// Reads return less than was asked for, by this seed.
+    /// If set, randomly shortens reads.
     pub(super) short_reads: Option<fastrand::Rng>,
-    /// How many reads still succeed.
+    /// The number of reads that succeed before all fail.
     pub(super) reads: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ impl Faults {
         self.of_kind = Some((kind, number));
     }
 
-    /// What goes wrong with this operation.
+    /// The fault to inject into this operation, if any.
     pub(super) fn of(&mut self, operation: Time, kind: Operation) -> Option<Fault> {
         if let Some((planned, left)) = &mut self.of_kind
             && *planned == kind
@@ -73,13 +73,13 @@ impl Faults {
         self.planned.get(&operation).copied()
     }
 
-    /// How much of `out` a read fills.
+    /// The number of bytes that a read of `wanted` bytes returns.
     pub(super) fn read_len(&mut self, wanted: usize) -> io::Result<usize> {
         if let Some(reads) = &mut self.reads {
             *reads = reads.checked_sub(1).ok_or_else(broken)?;
         }
         match &mut self.short_reads {
-            // Half of them in full.
+            // Half of the reads are complete.
             Some(random) => Ok(random.usize(1..=2 * wanted.max(1)).min(wanted)),
             None => Ok(wanted),
         }
@@ -87,7 +87,7 @@ impl Faults {
 }
 
 pub(super) fn broken() -> io::Error {
-    io::Error::other("the disk does not answer")
+    io::Error::other("injected I/O error")
 }
 
 pub(super) fn full() -> io::Error {

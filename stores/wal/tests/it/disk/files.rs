@@ -1,4 +1,4 @@
-//! The folder, the files in it, and everything that programs do with them.
+//! `SimDisk`: the directory, its files, and the controls that tests use.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -13,7 +13,7 @@ use super::content::{Content, Time};
 use super::crash::{Choice, CrashPoint};
 use super::faults::{Fault, Faults, broken, full};
 
-/// Something that changes the disk, or makes changes durable. These are counted: each is a moment to crash or to fail.
+/// A mutating operation. Each is numbered, and is a point at which to crash or inject a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Create,
@@ -21,23 +21,23 @@ pub(crate) enum Operation {
     Sync,
     Rename,
     Remove,
-    SyncFolder,
+    SyncDir,
 }
 
-/// The disk. Clones are the same disk.
+/// A simulated disk. Clones share its state.
 #[derive(Clone, Debug)]
 pub(crate) struct SimDisk {
     machine: Arc<Machine>,
 }
 
-/// An open file. It goes on to work when its name is gone.
+/// An open file. It stays usable after it is unlinked.
 #[derive(Clone, Debug)]
 pub(crate) struct SimFile {
     machine: Arc<Machine>,
     file: u64,
 }
 
-/// Held as long as a log is open.
+/// The lock guard of a [`SimDisk`].
 #[derive(Debug)]
 pub(crate) struct SimLock {
     machine: Arc<Machine>,
@@ -53,7 +53,7 @@ impl Drop for SimLock {
 struct Machine {
     inner: Mutex<Inner>,
     changed: Condvar,
-    /// The next write panics.
+    /// Makes the next write panic.
     panics: AtomicBool,
 }
 
@@ -61,35 +61,35 @@ struct Machine {
 struct Inner {
     state: State,
     faults: Faults,
-    /// How many operations there were.
+    /// The number of operations so far.
     operations: Time,
-    /// Which they were, and whether they succeeded.
+    /// Each operation, and whether it succeeded.
     log: Vec<(Operation, bool)>,
-    records: bool,
+    is_recording: bool,
     points: Vec<CrashPoint>,
     acknowledged: usize,
-    made: usize,
-    /// Syncs wait while this is set.
+    issued: usize,
+    /// While set, fsyncs block.
     holds_syncs: bool,
-    /// How many syncs wait.
+    /// The number of blocked fsyncs.
     held_syncs: usize,
     is_locked: bool,
 }
 
-/// Everything that is on the disk, and what is not for sure.
+/// The durable and unsynced state of the disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     files: BTreeMap<u64, Arc<Content>>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    /// Since the folder was synced.
+    /// The directory changes since its last fsync.
     changes: Vec<(Time, Change)>,
     next_file: u64,
-    /// How many unique numbers were given.
+    /// The counter for `unique_number`.
     uniques: u64,
 }
 
-/// A change of the folder.
+/// A directory change.
 #[derive(Clone, Debug)]
 enum Change {
     Create(String, u64),
@@ -119,7 +119,7 @@ impl Change {
 
 impl State {
     fn file(&mut self, file: u64) -> &mut Content {
-        Arc::make_mut(self.files.get_mut(&file).expect("an open file has a content"))
+        Arc::make_mut(self.files.get_mut(&file).expect("an open file exists"))
     }
 
     fn used_bytes(&self) -> u64 {
@@ -131,7 +131,7 @@ impl State {
         self.changes.push((time, change));
     }
 
-    /// How many things there are of which a crash leaves one version or another.
+    /// The number of independent choices that a crash has.
     pub(super) fn choices(&self) -> usize {
         self.changes.len() + self.files.values().map(|content| content.choices()).sum::<usize>()
     }
@@ -177,19 +177,19 @@ impl SimDisk {
         Self { machine: Arc::new(Machine { inner, ..Machine::default() }) }
     }
 
-    /// From now on each operation is followed by a moment at which the machine might crash.
+    /// Starts recording a crash point after each operation.
     pub(crate) fn record(&self) {
         let mut inner = self.lock_state();
-        inner.records = true;
-        inner.note_point("the beginning".into());
+        inner.is_recording = true;
+        inner.record_point("the beginning".into());
     }
 
-    /// Stamps what is recorded from here on.
-    pub(crate) fn mark(&self, acknowledged: usize, made: usize) {
+    /// Sets the counts of acknowledged and issued calls for the following crash points.
+    pub(crate) fn mark(&self, acknowledged: usize, issued: usize) {
         let mut inner = self.lock_state();
-        (inner.acknowledged, inner.made) = (acknowledged, made);
-        if inner.records {
-            inner.note_point("nothing".into());
+        (inner.acknowledged, inner.issued) = (acknowledged, issued);
+        if inner.is_recording {
+            inner.record_point("nothing".into());
         }
     }
 
@@ -197,90 +197,90 @@ impl SimDisk {
         std::mem::take(&mut self.lock_state().points)
     }
 
-    /// What a crash right now would leave behind.
+    /// The crash point at this instant.
     pub(crate) fn point(&self) -> CrashPoint {
         self.lock_state().point("now".into())
     }
 
-    /// How many operations there were.
+    /// The number of operations so far.
     pub(crate) fn operations(&self) -> Time {
         self.lock_state().operations
     }
 
-    /// The operations from the `from`-th on, and whether they succeeded.
+    /// The operations after the first `from`, and whether each succeeded.
     pub(crate) fn log_from(&self, from: Time) -> Vec<(Operation, bool)> {
         self.lock_state().log[from as usize..].to_vec()
     }
 
-    /// The operation that comes after `further` more goes wrong so.
-    pub(crate) fn plan(&self, further: u64, fault: Fault) {
+    /// Injects `fault` into the operation after the next `skipped`.
+    pub(crate) fn plan(&self, skipped: u64, fault: Fault) {
         let mut inner = self.lock_state();
-        let operation = inner.operations + further + 1;
+        let operation = inner.operations + skipped + 1;
         inner.faults.plan(operation, fault);
     }
 
-    /// The `number`-th of the operations of this kind that come next fails.
+    /// Fails the `number`-th upcoming operation of this kind.
     pub(crate) fn plan_kind(&self, kind: Operation, number: usize) {
         self.lock_state().faults.plan_kind(kind, number);
     }
 
-    /// Whoever writes next panics.
+    /// Makes the next write panic.
     pub(crate) fn panic_at_next_write(&self) {
         self.machine.panics.store(true, Ordering::SeqCst);
     }
 
-    /// So many more operations are carried out, and every further one fails.
-    pub(crate) fn break_after(&self, further: u64) {
+    /// Fails every operation after the next `skipped`.
+    pub(crate) fn break_after(&self, skipped: u64) {
         let mut inner = self.lock_state();
-        let operation = inner.operations + further + 1;
+        let operation = inner.operations + skipped + 1;
         inner.faults.break_from(operation);
     }
 
-    /// After so many more operations, syncs report success and make nothing durable.
-    pub(crate) fn lie_after(&self, further: u64) {
+    /// After `skipped` more operations, fsyncs report success without making anything durable.
+    pub(crate) fn lie_after(&self, skipped: u64) {
         let mut inner = self.lock_state();
-        let operation = inner.operations + further + 1;
+        let operation = inner.operations + skipped + 1;
         inner.faults.lie_from(operation);
     }
 
-    /// There is room for so many more bytes.
+    /// Limits the free space to `bytes`.
     pub(crate) fn leave_space(&self, bytes: u64) {
         let mut inner = self.lock_state();
         inner.faults.space = Some(inner.state.used_bytes() + bytes);
     }
 
-    /// There is all the room in the world.
+    /// Lifts the capacity limit.
     pub(crate) fn free_space(&self) {
         self.lock_state().faults.space = None;
     }
 
-    /// Logs that are made from now on have other numbers than those of a disk on which this was said with another seed.
+    /// Seeds the ids of new logs, so that logs on different disks get different ids.
     pub(crate) fn number_logs_from(&self, seed: u64) {
         self.lock_state().state.uniques = seed << 20;
     }
 
-    /// Reads return less than they were asked for, now and then.
+    /// Enables random short reads.
     pub(crate) fn read_short(&self, seed: u64) {
         self.lock_state().faults.short_reads = Some(fastrand::Rng::with_seed(seed));
     }
 
-    /// So many more reads succeed.
+    /// Fails every read after the next `reads`.
     pub(crate) fn break_reads_after(&self, reads: u64) {
         self.lock_state().faults.reads = Some(reads);
     }
 
-    /// Syncs wait from now on, or go on.
+    /// Blocks or unblocks fsyncs.
     pub(crate) fn hold_syncs(&self, holds: bool) {
         self.lock_state().holds_syncs = holds;
         self.machine.changed.notify_all();
     }
 
-    /// Waits until a sync waits, or until `condition` holds. Returns whether a sync waits.
+    /// Waits until an fsync is blocked or `condition` holds. Returns whether an fsync is blocked.
     pub(crate) fn wait_for_held_sync(&self, mut condition: impl FnMut() -> bool) -> bool {
         let deadline = Instant::now() + Duration::from_secs(30);
         let mut inner = self.lock_state();
         while inner.held_syncs == 0 && !condition() {
-            assert!(Instant::now() < deadline, "no sync was asked for");
+            assert!(Instant::now() < deadline, "timed out waiting for an fsync");
             inner = self.machine.changed.wait_timeout(inner, Duration::from_millis(1)).unwrap().0;
         }
         0 < inner.held_syncs
@@ -291,15 +291,15 @@ impl SimDisk {
         self.lock_state().state.names.keys().cloned().collect()
     }
 
-    /// What is in a file.
+    /// The contents of a file.
     pub(crate) fn bytes(&self, name: &str) -> Vec<u8> {
         let inner = self.lock_state();
         inner.state.files[&inner.state.names[name]].bytes().to_vec()
     }
 
-    /// All files.
+    /// The contents of all files.
     pub(crate) fn all_bytes(&self) -> BTreeMap<String, Vec<u8>> {
-        // At one moment: the log may be at work.
+        // Take the lock once for a consistent copy, since the log may be running.
         let inner = self.lock_state();
         let files = &inner.state.files;
         let names = inner.state.names.iter();
@@ -346,7 +346,7 @@ impl Disk for SimDisk {
     fn unique_number(&self) -> u64 {
         let mut inner = self.lock_state();
         inner.state.uniques += 1;
-        // As those of different logs, these have nothing in common.
+        // Spread the bits, as in a random id.
         0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(inner.state.uniques)
     }
 
@@ -411,7 +411,7 @@ impl Disk for SimDisk {
 
     fn sync_folder(&self) -> io::Result<()> {
         let mut inner = self.lock_state();
-        let (_, fault) = inner.begin(Operation::SyncFolder);
+        let (_, fault) = inner.begin(Operation::SyncDir);
         let result = match fault {
             Some(Fault::Fails | Fault::Partial) => Err(broken()),
             Some(Fault::Lies) => Ok(()),
@@ -421,7 +421,7 @@ impl Disk for SimDisk {
                 Ok(())
             }
         };
-        inner.end(Operation::SyncFolder, result, || "syncing the folder".into())
+        inner.end(Operation::SyncDir, result, || "syncing the directory".into())
     }
 }
 
@@ -447,7 +447,7 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        assert!(!self.machine.panics.swap(false, Ordering::SeqCst), "this write was to panic");
+        assert!(!self.machine.panics.swap(false, Ordering::SeqCst), "injected panic");
         let data: Vec<&[u8]> = parts.iter().map(|part| &part[..]).collect();
         let data = data.concat();
         let offset = usize::try_from(offset).unwrap();
@@ -504,12 +504,12 @@ impl DiskFile for SimFile {
 }
 
 impl Inner {
-    /// The number of the operation that begins, and what goes wrong with it.
+    /// Numbers a new operation, and looks up its fault.
     fn begin(&mut self, operation: Operation) -> (Time, Option<Fault>) {
         self.operations += 1;
         let fault = self.faults.of(self.operations, operation);
-        // Only syncs lie.
-        let is_sync = matches!(operation, Operation::Sync | Operation::SyncFolder);
+        // Only fsyncs can lie.
+        let is_sync = matches!(operation, Operation::Sync | Operation::SyncDir);
         (self.operations, fault.filter(|fault| is_sync || *fault != Fault::Lies))
     }
 
@@ -520,15 +520,15 @@ impl Inner {
         what: impl FnOnce() -> String,
     ) -> io::Result<T> {
         self.log.push((operation, result.is_ok()));
-        if self.records {
+        if self.is_recording {
             let what = what();
             let outcome = if result.is_ok() { "" } else { ", which failed" };
-            self.note_point(format!("{what}{outcome}"));
+            self.record_point(format!("{what}{outcome}"));
         }
         result
     }
 
-    fn note_point(&mut self, what: String) {
+    fn record_point(&mut self, what: String) {
         let point = self.point(what);
         self.points.push(point);
     }
@@ -538,7 +538,7 @@ impl Inner {
             state: self.state.clone(),
             operation: self.operations,
             acknowledged: self.acknowledged,
-            made: self.made,
+            issued: self.issued,
             what,
         }
     }

@@ -1,4 +1,4 @@
-//! The simulated disk is as bad as it says, and no worse.
+//! Tests of the simulated disk: it produces every documented crash outcome, and no other.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, IoSlice};
@@ -12,7 +12,7 @@ fn write(file: &SimFile, offset: u64, byte: u8, len: usize) {
     file.write_at(offset, &[IoSlice::new(&vec![byte; len])]).unwrap();
 }
 
-/// A disk with a durable file of 10,000 ones.
+/// A disk with a durable file of 10,000 bytes of value 1.
 fn with_a_file() -> (SimDisk, SimFile) {
     let disk = SimDisk::default();
     let file = disk.create("a").unwrap();
@@ -22,59 +22,59 @@ fn with_a_file() -> (SimDisk, SimFile) {
     (disk, file)
 }
 
-/// What crashes leave of the file, under many seeds.
-fn left(disk: &SimDisk, survival: fn(u64) -> Survival) -> BTreeSet<Vec<u8>> {
+/// The distinct contents of the file after crashes with many seeds.
+fn outcomes(disk: &SimDisk, survival: fn(u64) -> Survival) -> BTreeSet<Vec<u8>> {
     let point = disk.point();
     (0..200).map(|seed| point.survive(survival(seed)).bytes("a")).collect()
 }
 
 #[test]
-fn what_was_synced_is_there_and_the_rest_in_any_combination_of_sectors() {
+fn unsynced_sectors_survive_in_any_combination() {
     let (disk, file) = with_a_file();
     write(&file, 512, 2, 3 * 512);
     let before = vec![1; 10_000];
-    assert_eq!(left(&disk, |_| Survival::Nothing), BTreeSet::from([before]));
-    assert_eq!(left(&disk, |_| Survival::Everything), BTreeSet::from([disk.bytes("a")]));
-    let all = left(&disk, Survival::Combination);
+    assert_eq!(outcomes(&disk, |_| Survival::Nothing), BTreeSet::from([before]));
+    assert_eq!(outcomes(&disk, |_| Survival::Everything), BTreeSet::from([disk.bytes("a")]));
+    let all = outcomes(&disk, Survival::Combination);
     assert_eq!(all.len(), 8, "three sectors");
-    assert_eq!(left(&disk, Survival::Sectors), all);
+    assert_eq!(outcomes(&disk, Survival::Sectors), all);
     for bytes in &all {
         assert_eq!(bytes.len(), 10_000);
         assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
     }
-    assert!(left(&disk, Survival::Pieces).iter().any(|bytes| bytes[512..1024].contains(&1)));
-    assert_eq!(left(&disk, Survival::Pages).len(), 2, "all in one page");
+    assert!(outcomes(&disk, Survival::Pieces).iter().any(|bytes| bytes[512..1024].contains(&1)));
+    assert_eq!(outcomes(&disk, Survival::Pages).len(), 2, "all in one page");
     file.sync_data().unwrap();
-    assert_eq!(left(&disk, Survival::Sectors), BTreeSet::from([disk.bytes("a")]));
+    assert_eq!(outcomes(&disk, Survival::Sectors), BTreeSet::from([disk.bytes("a")]));
 }
 
 #[test]
-fn an_earlier_version_may_be_there_too_and_later_writes_may_overtake() {
+fn crash_may_reorder_writes_or_keep_older_versions() {
     let (disk, file) = with_a_file();
     write(&file, 0, 2, 512);
     write(&file, 512, 3, 512);
     write(&file, 0, 4, 512);
     let found: BTreeSet<_> =
-        left(&disk, Survival::Sectors).iter().map(|bytes| (bytes[0], bytes[512])).collect();
+        outcomes(&disk, Survival::Sectors).iter().map(|bytes| (bytes[0], bytes[512])).collect();
     let all = [(1, 1), (1, 3), (2, 1), (2, 3), (4, 1), (4, 3)];
     assert_eq!(found, all.into());
     let in_order: BTreeSet<_> =
-        left(&disk, Survival::Prefix).iter().map(|bytes| (bytes[0], bytes[512])).collect();
+        outcomes(&disk, Survival::Prefix).iter().map(|bytes| (bytes[0], bytes[512])).collect();
     assert!(in_order.contains(&(2, 1)) && !in_order.contains(&(1, 3)), "{in_order:?}");
 }
 
 #[test]
-fn a_file_that_grew_has_its_old_length_or_zeros_where_nothing_was_kept() {
+fn unsynced_growth_is_lost_or_zero_filled() {
     let (disk, file) = with_a_file();
     write(&file, 10_000, 2, 1000);
-    let all = left(&disk, Survival::Sectors);
+    let all = outcomes(&disk, Survival::Sectors);
     assert!(all.iter().any(|bytes| bytes.len() == 10_000));
     assert!(all.iter().any(|bytes| bytes.len() == 11_000 && bytes[10_500] == 0));
     assert!(all.contains(&disk.bytes("a")));
 }
 
 #[test]
-fn a_name_is_durable_with_its_folder_only() {
+fn names_are_durable_only_after_directory_fsync() {
     let (disk, _) = with_a_file();
     let b = disk.create("b").unwrap();
     write(&b, 0, 7, 10);
@@ -97,34 +97,34 @@ fn a_name_is_durable_with_its_folder_only() {
 }
 
 #[test]
-fn after_a_sync_that_failed_a_later_one_says_nothing() {
+fn retrying_a_failed_fsync_persists_nothing() {
     let (disk, file) = with_a_file();
     write(&file, 0, 2, 512);
     disk.plan(0, Fault::Fails);
     file.sync_data().unwrap_err();
     file.sync_data().unwrap();
-    assert_eq!(disk.bytes("a")[0], 2, "programs see what was written");
-    assert_eq!(left(&disk, |_| Survival::Nothing).first().unwrap()[0], 1);
-    // Written again, it is written.
+    assert_eq!(disk.bytes("a")[0], 2, "reads are served from the page cache");
+    assert_eq!(outcomes(&disk, |_| Survival::Nothing).first().unwrap()[0], 1);
+    // Rewriting the sector makes it dirty again.
     write(&file, 0, 2, 512);
     file.sync_data().unwrap();
-    assert_eq!(left(&disk, |_| Survival::Nothing).first().unwrap()[0], 2);
+    assert_eq!(outcomes(&disk, |_| Survival::Nothing).first().unwrap()[0], 2);
 }
 
 #[test]
-fn a_sync_that_lies_keeps_nothing() {
+fn lying_fsync_persists_nothing() {
     let (disk, file) = with_a_file();
     write(&file, 0, 2, 512);
     disk.create("b").unwrap();
     disk.lie_after(0);
     file.sync_data().unwrap();
     disk.sync_folder().unwrap();
-    let left = disk.point().survive(Survival::Nothing);
-    assert_eq!((left.bytes("a")[0], left.names()), (1, vec!["a".to_string()]));
+    let outcomes = disk.point().survive(Survival::Nothing);
+    assert_eq!((outcomes.bytes("a")[0], outcomes.names()), (1, vec!["a".to_string()]));
 }
 
 #[test]
-fn writes_fail_as_planned_and_a_full_disk_cuts_them() {
+fn injects_partial_writes_and_full_disk_errors() {
     let (disk, file) = with_a_file();
     disk.plan(0, Fault::Partial);
     file.write_at(0, &[IoSlice::new(&[2; 100])]).unwrap_err();
@@ -143,7 +143,7 @@ fn writes_fail_as_planned_and_a_full_disk_cuts_them() {
 }
 
 #[test]
-fn reads_are_short_now_and_then_and_never_wrong() {
+fn short_reads_return_correct_bytes() {
     let (disk, file) = with_a_file();
     disk.read_short(1);
     let mut lengths = BTreeSet::new();
@@ -160,17 +160,17 @@ fn reads_are_short_now_and_then_and_never_wrong() {
 }
 
 #[test]
-fn few_choices_are_tried_in_all_combinations() {
+fn few_choices_are_enumerated_exhaustively() {
     let (disk, file) = with_a_file();
     write(&file, 0, 2, 1024);
-    let all = Survival::some(&disk.point(), 6, &mut Rng::with_seed(1));
+    let all = Survival::sample(&disk.point(), 6, &mut Rng::with_seed(1));
     assert_eq!(all, (0..4).map(Survival::Combination).collect::<Vec<_>>());
     write(&file, 0, 2, 9000);
-    assert_eq!(Survival::some(&disk.point(), 6, &mut Rng::with_seed(1)).len(), 6);
+    assert_eq!(Survival::sample(&disk.point(), 6, &mut Rng::with_seed(1)).len(), 6);
 }
 
 #[test]
-fn a_disk_is_locked_by_one() {
+fn lock_is_exclusive() {
     let disk = SimDisk::default();
     let lock = disk.lock().unwrap();
     assert_eq!(disk.lock().unwrap_err().kind(), ErrorKind::ResourceBusy);
