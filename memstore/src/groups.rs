@@ -1,4 +1,4 @@
-//! The stores of a host with many groups, in memory.
+//! `MemGroups`: in-memory storage for a Multi-Raft host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,7 +19,7 @@ pub struct MemGroups {
 #[derive(Debug, Default)]
 struct Disk {
     groups: BTreeMap<GroupId, Stored>,
-    /// The names of nodes that were here: they are never used again.
+    /// The ids of removed nodes, which must never be reused.
     removed: BTreeSet<(GroupId, u64)>,
 }
 
@@ -32,12 +32,12 @@ struct Stored {
 }
 
 impl MemGroups {
-    /// No groups yet.
+    /// Creates storage without any group.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Reads the state of a group, if it has a node here.
+    /// A reader for the state of `group`, if this host has a node of it.
     pub fn reader(&self, group: GroupId) -> Option<KvReader> {
         self.lock().groups.get(&group).map(|stored| stored.reader.clone())
     }

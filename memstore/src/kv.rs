@@ -21,7 +21,7 @@ pub enum Command {
         /// The key.
         key: String,
     },
-    /// Sets `key` to `value` (or removes it, with `None`) if it now has the value `expected` (`None`: is absent).
+    /// Sets `key` to `value` if its current value is `expected`. In both, `None` means that the key is absent.
     CompareAndSet {
         /// The key.
         key: String,
@@ -32,12 +32,13 @@ pub enum Command {
         #[serde(with = "serde_bytes")]
         value: Option<Vec<u8>>,
     },
-    /// Several changes, one after the other, in one entry: all of them are applied. Not nested.
+    /// Applies several commands in order, atomically in one entry. Nested batches are flattened.
     Batch(Vec<Self>),
 }
 
 /// The longest value that a [`Response`] includes: enough for counters, locks and owner ids. It is small because every
 /// node stores the responses of [sessions](openconsensus::Sessions).
+#[doc(alias = "RESPONSE_VALUE_BYTES_MAX")]
 pub const TOLD_BYTES_MAX: usize = 64;
 
 /// The result of a command.
@@ -47,26 +48,26 @@ pub enum Response {
     Previous(#[serde(with = "serde_bytes")] Option<Vec<u8>>),
     /// The result of a `CompareAndSet`.
     Compared {
-        /// Whether `expected` was met.
+        /// Whether the current value matched `expected`.
         set: bool,
         /// The previous value.
         #[serde(with = "serde_bytes")]
         actual: Option<Vec<u8>>,
     },
-    /// A `Batch`: how many changes were applied.
+    /// The number of commands that a `Batch` applied.
     Batch(u64),
     /// The previous value exceeded [`TOLD_BYTES_MAX`], so only its length is returned. Read the key first if you need
     /// it.
     Long {
         /// Whether the command took effect. Only a `CompareAndSet` can fail.
         set: bool,
-        /// How many bytes the value had.
+        /// The length of the previous value.
         bytes: u64,
     },
 }
 
 impl Response {
-    /// Leaves out a value that is too long to be told.
+    /// Replaces a value that exceeds [`TOLD_BYTES_MAX`] by its length.
     fn limited(self) -> Self {
         let (set, value) = match &self {
             Self::Previous(Some(value)) => (true, value),
@@ -82,7 +83,7 @@ impl Response {
     }
 }
 
-/// A key-value cluster: nodes are numbers, reached at a `host:port`.
+/// The [`TypeConfig`] of a key-value cluster, with `u64` node ids and `host:port` addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Kv;
 
@@ -98,7 +99,7 @@ impl TypeConfig for Kv {
 }
 
 impl Command {
-    /// Its size in memory, as limits count it.
+    /// The approximate size in memory, which counts against byte limits.
     pub fn size_bytes(&self) -> u64 {
         let payload = match self {
             Self::Put { key, value } => key.len() + value.len(),
@@ -119,10 +120,10 @@ pub trait KvMap {
     /// The value of `key`.
     fn get(&self, key: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// Sets `key` to `value` and returns what was there before.
+    /// Sets `key` to `value` and returns the previous value.
     fn put(&mut self, key: &str, value: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// Removes `key` and returns what was there before.
+    /// Removes `key` and returns the previous value.
     fn delete(&mut self, key: &str) -> io::Result<Option<Vec<u8>>>;
 }
 
@@ -176,7 +177,7 @@ impl Checksum {
         self.0.update(value);
     }
 
-    /// The checksum of all that was added.
+    /// The checksum of all added pairs.
     pub fn finish(self) -> u32 {
         self.0.finalize()
     }
@@ -188,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    /// A map whose next change can be made to fail.
+    /// A map whose puts can be made to fail.
     #[derive(Default)]
     struct TestMap {
         pairs: BTreeMap<String, Vec<u8>>,
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_change_the_map_and_return_what_was_there() {
+    fn commands_return_previous_values() {
         let mut map = TestMap::default();
         let compared = |set, actual: Option<&str>| Response::Compared { set, actual: actual.map(Into::into) };
         let steps = [
@@ -258,10 +259,9 @@ mod tests {
         }
     }
 
-    /// A request of ten thousand deletes is short, but its answer had all that was deleted, and so did the memory of each node
-    /// that applied it.
+    /// Otherwise a small request with many deletes could produce a huge response on every node.
     #[test]
-    fn of_a_long_value_only_its_length_is_told() {
+    fn response_omits_long_values() {
         let mut map = TestMap::default();
         let long = "x".repeat(TOLD_BYTES_MAX + 1);
         let bytes = long.len() as u64;
@@ -276,13 +276,13 @@ mod tests {
             (delete.clone(), Response::Long { set: true, bytes }),
             (delete, Response::Previous(None)),
         ];
-        for (place, (command, response)) in steps.into_iter().enumerate() {
-            assert_eq!(apply_command(&mut map, &command).unwrap(), response, "step {place}");
+        for (step, (command, response)) in steps.into_iter().enumerate() {
+            assert_eq!(apply_command(&mut map, &command).unwrap(), response, "step {step}");
         }
     }
 
     #[test]
-    fn a_command_is_encoded_in_one_way_whatever_writes_its_bytes() {
+    fn command_encoding_is_stable() {
         let encoded = |command: &Command| postcard::to_allocvec(command).unwrap();
         let put = Command::Put { key: "k".into(), value: vec![0, 255] };
         assert_eq!(encoded(&put), [0, 1, b'k', 2, 0, 255]);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_the_map_is_handed_on() {
+    fn map_errors_are_propagated() {
         let mut map = TestMap { is_full: true, ..TestMap::default() };
         for command in [put("k", "1"), cas("k", None, Some("1")), Command::Batch(vec![put("k", "1")])] {
             let error = apply_command(&mut map, &command).unwrap_err();
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn checksums_tell_apart_where_a_key_ends() {
+    fn checksum_depends_on_key_boundaries() {
         let of = |pairs: &[(&str, &str)]| {
             let mut sum = Checksum::new();
             pairs.iter().for_each(|(key, value)| sum.add(key, value.as_bytes()));

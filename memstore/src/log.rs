@@ -1,4 +1,4 @@
-//! `MemLog`: a log storage in memory that completes at once.
+//! `MemLog`: an in-memory log storage.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,7 +19,7 @@ use openconsensus::{
 /// gap, a truncation of purged or committed entries, a decreasing term, or a second vote in a term.
 pub struct MemLog<C: TypeConfig> {
     data: Arc<Mutex<LogData<C>>>,
-    /// Which `load` made this handle the writer; `None` before it.
+    /// The fencing token that this handle got from `load`.
     writer: Option<u64>,
 }
 
@@ -29,7 +29,7 @@ impl<C: TypeConfig> MemLog<C> {
         Self { data: Arc::new(Mutex::new(LogData::default())), writer: None }
     }
 
-    /// What [`load`](RaftLogStorage::load) would return now. May be called at any time and changes nothing.
+    /// The state that [`load`](RaftLogStorage::load) would return, without fencing other handles.
     pub fn state(&self) -> LogState<C> {
         lock(&self.data).state()
     }
@@ -39,12 +39,12 @@ impl<C: TypeConfig> MemLog<C> {
         Self { data: Arc::new(Mutex::new(lock(&self.data).clone())), writer: None }
     }
 
-    /// The entries whose indexes are in `range`, as far as they are stored.
+    /// The stored entries in `range`.
     pub fn entries(&self, range: Range<Index>) -> Entries<C> {
         lock(&self.data).read(range, u64::MAX)
     }
 
-    /// The data, if this handle may write.
+    /// Locks the data, unless this handle is unloaded or fenced.
     fn for_writing(&self) -> io::Result<MutexGuard<'_, LogData<C>>> {
         let data = lock(&self.data);
         match self.writer {
@@ -58,7 +58,7 @@ impl<C: TypeConfig> MemLog<C> {
 }
 
 impl<C: TypeConfig> Clone for MemLog<C> {
-    /// Another handle to the same log. It has to be loaded before it can write.
+    /// Returns another handle to the same log, which must be loaded before it can write.
     fn clone(&self) -> Self {
         Self { data: self.data.clone(), writer: None }
     }
@@ -130,20 +130,19 @@ impl<C: TypeConfig> RaftLogReader<C> for MemLogReader<C> {
     }
 }
 
-/// What is stored.
+/// The contents of a log.
 ///
-/// Invariant: no batch is empty; the first one begins at `purged.index + 1`, each of the others where the one before
-/// it ends.
+/// Invariant: the batches are non-empty and contiguous, and the first starts at `purged.index + 1`.
 #[derive(Clone)]
 struct LogData<C: TypeConfig> {
     hard_state: HardState<C>,
-    /// The latest commit index that came with entries.
+    /// The highest commit index passed to an append.
     commit_hint: Index,
     purged: LogId,
     /// The last entry of `batches`, which is slow to reach when thousands of logs compete for the CPU cache.
     last: Option<LogId>,
     batches: VecDeque<Entries<C>>,
-    /// How often the log was loaded.
+    /// The number of loads, and so the only valid fencing token.
     loads: u64,
 }
 
@@ -174,13 +173,13 @@ impl<C: TypeConfig> LogData<C> {
         self.last.unwrap_or(self.purged)
     }
 
-    /// The place of the batch that contains `index`, or would.
-    fn place(&self, index: Index) -> usize {
+    /// The position of the first batch that ends after `index`.
+    fn position(&self, index: Index) -> usize {
         self.batches.partition_point(|batch| batch.range().end <= index)
     }
 
     fn term_at(&self, index: Index) -> Option<Term> {
-        let entry = self.batches.get(self.place(index))?.at(index)?;
+        let entry = self.batches.get(self.position(index))?.at(index)?;
         Some(entry.log_id.term)
     }
 
@@ -190,7 +189,7 @@ impl<C: TypeConfig> LogData<C> {
         }
         let mut parts = Vec::new();
         let mut bytes_left = bytes_max;
-        for batch in self.batches.range(self.place(range.start)..) {
+        for batch in self.batches.range(self.position(range.start)..) {
             let part = batch.slice(range.clone());
             let fitting = part.limit_bytes(bytes_left);
             let is_first = parts.is_empty();
@@ -198,9 +197,9 @@ impl<C: TypeConfig> LogData<C> {
                 break;
             }
             bytes_left = bytes_left.saturating_sub(fitting.size_bytes());
-            let is_whole = fitting.len() == part.len();
+            let is_complete = fitting.len() == part.len();
             parts.push(fitting);
-            if !is_whole {
+            if !is_complete {
                 break;
             }
         }
@@ -211,7 +210,7 @@ impl<C: TypeConfig> LogData<C> {
         let before = self.hard_state;
         if state.term < before.term {
             return Err(invalid(format!(
-                "term {} must not fall behind the stored term {}",
+                "term {} must not be lower than the stored term {}",
                 state.term, before.term
             )));
         }
@@ -219,7 +218,7 @@ impl<C: TypeConfig> LogData<C> {
             && state.term == before.term
             && state.voted_for != before.voted_for
         {
-            let new = state.voted_for.map_or("nobody".into(), |id| id.to_string());
+            let new = state.voted_for.map_or("none".into(), |id| id.to_string());
             return Err(invalid(format!(
                 "the vote of term {} went to {vote} and must not change to {new}",
                 before.term
@@ -264,9 +263,9 @@ impl<C: TypeConfig> LogData<C> {
                 "cannot truncate from {from}: entries up to {commit} are known to be committed"
             )));
         }
-        let place = self.place(from);
-        let kept = self.batches.get(place).map(|batch| batch.slice(0..from));
-        self.batches.truncate(place);
+        let position = self.position(from);
+        let kept = self.batches.get(position).map(|batch| batch.slice(0..from));
+        self.batches.truncate(position);
         self.batches.extend(kept.filter(|batch| !batch.is_empty()));
         self.last = self.batches.back().and_then(Entries::last);
         Ok(())
@@ -289,9 +288,9 @@ impl<C: TypeConfig> LogData<C> {
                 LogId::new(term, upto.index)
             )));
         }
-        let place = self.place(upto.index);
-        let kept = self.batches.get(place).map(|batch| batch.slice(upto.index + 1..Index::MAX));
-        self.batches.drain(..self.batches.len().min(place + 1));
+        let position = self.position(upto.index);
+        let kept = self.batches.get(position).map(|batch| batch.slice(upto.index + 1..Index::MAX));
+        self.batches.drain(..self.batches.len().min(position + 1));
         if let Some(kept) = kept.filter(|batch| !batch.is_empty()) {
             self.batches.push_front(kept);
         }
@@ -305,7 +304,7 @@ fn invalid(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what)
 }
 
-/// A panic elsewhere does not make the data worse: every change is complete before the lock is given back.
+/// Ignores poisoning: every critical section completes its update before it unlocks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

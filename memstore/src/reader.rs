@@ -1,4 +1,4 @@
-//! Reading the key-value state beside the state machine that changes it.
+//! Reads the key-value state concurrently with the state machine.
 
 use std::ops::RangeBounds;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -9,13 +9,13 @@ use rpds::RedBlackTreeMapSync;
 
 use crate::kv::{Checksum, Kv};
 
-/// The state of a key-value store at one moment. Cheap to clone, and never changes.
+/// An immutable point-in-time view of a key-value store. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct KvView {
-    // A map with structural sharing: a view of it costs a reference count, however large it is.
+    // A persistent map, so a clone costs one reference count at any size.
     pub(crate) pairs: RedBlackTreeMapSync<String, Bytes>,
     pub(crate) applied: Arc<AppliedState<Kv>>,
-    /// The rows of its sessions.
+    /// The rows of the session table.
     pub(crate) sessions: RedBlackTreeMapSync<[u8; 24], Bytes>,
 }
 
@@ -25,25 +25,25 @@ impl KvView {
         self.pairs.get(key).map(|value| value.to_vec())
     }
 
-    /// Keys in `range` with their values, in ascending order, `limit` at most.
+    /// Up to `limit` pairs with keys in `range`, in ascending order.
     pub fn scan(&self, range: impl RangeBounds<String>, limit: usize) -> Vec<(String, Vec<u8>)> {
         let found = self.pairs.range(range).take(limit);
         found.map(|(key, value)| (key.clone(), value.to_vec())).collect()
     }
 
-    /// Keys that begin with `prefix` with their values, in ascending order, `limit` at most.
+    /// Up to `limit` pairs whose keys start with `prefix`, in ascending order.
     pub fn scan_prefix(&self, prefix: &str, limit: usize) -> Vec<(String, Vec<u8>)> {
         let from = self.pairs.range(prefix.to_string()..);
         let found = from.take_while(|(key, _)| key.starts_with(prefix)).take(limit);
         found.map(|(key, value)| (key.clone(), value.to_vec())).collect()
     }
 
-    /// How many keys there are.
+    /// The number of keys.
     pub fn len(&self) -> usize {
         self.pairs.size()
     }
 
-    /// Whether there is none.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }
@@ -55,12 +55,12 @@ impl KvView {
         checksum.finish()
     }
 
-    /// The last entry whose effect is in this state.
+    /// The last applied entry.
     pub fn last_applied(&self) -> LogId {
         self.applied.last_applied
     }
 
-    /// The last entry, and the membership at it.
+    /// The last applied entry, and the membership as of that entry.
     pub fn applied_state(&self) -> &AppliedState<Kv> {
         &self.applied
     }
@@ -80,24 +80,24 @@ impl KvReader {
         Self { state: Arc::new(RwLock::new(state)) }
     }
 
-    /// Changes the state in one step: readers see it as it was before, or as it is after.
-    pub(crate) fn change<R>(&self, change: impl FnOnce(&mut KvView) -> R) -> R {
-        change(&mut self.state.write().unwrap_or_else(PoisonError::into_inner))
+    /// Updates the state atomically with respect to readers.
+    pub(crate) fn update<R>(&self, f: impl FnOnce(&mut KvView) -> R) -> R {
+        f(&mut self.state.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Looks at the state as it is now. Changes wait meanwhile, so `look` must be short.
-    fn look<R>(&self, look: impl FnOnce(&KvView) -> R) -> R {
-        look(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+    /// Runs `f` under the read lock. It blocks `apply`, so `f` must be short.
+    fn with_state<R>(&self, f: impl FnOnce(&KvView) -> R) -> R {
+        f(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The whole state as it is now.
+    /// A view of the current state.
     pub fn view(&self) -> KvView {
-        self.look(KvView::clone)
+        self.with_state(KvView::clone)
     }
 
     /// See [`KvView::get`].
     pub fn get(&self, key: &str) -> Option<Vec<u8>> {
-        self.look(|state| state.get(key))
+        self.with_state(|state| state.get(key))
     }
 
     /// See [`KvView::scan`].
@@ -112,12 +112,12 @@ impl KvReader {
 
     /// See [`KvView::len`].
     pub fn len(&self) -> usize {
-        self.look(|state| state.len())
+        self.with_state(|state| state.len())
     }
 
     /// See [`KvView::is_empty`].
     pub fn is_empty(&self) -> bool {
-        self.look(|state| state.is_empty())
+        self.with_state(|state| state.is_empty())
     }
 
     /// See [`KvView::checksum`].
@@ -127,6 +127,6 @@ impl KvReader {
 
     /// See [`KvView::last_applied`].
     pub fn last_applied(&self) -> LogId {
-        self.look(|state| state.last_applied())
+        self.with_state(|state| state.last_applied())
     }
 }

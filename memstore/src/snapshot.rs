@@ -1,8 +1,8 @@
-//! The bytes of a snapshot: checksummed frames, whatever chunks the network cuts them into.
+//! The snapshot format: checksummed frames, independent of how the network chunks them.
 //!
-//! A snapshot is a sequence of frames: first one that says what it covers, then the rows of sessions, then the pairs in
-//! ascending order of their keys, then one that says how many of each there were and what the checksum of the pairs is. A frame is the length of its body and the
-//! CRC-32 of its body, each as a little-endian `u32`, and the body, which is a [`Frame`] in the postcard encoding.
+//! The frames are, in order: one `Start` with the applied state, the session rows, the pairs in ascending key order,
+//! and one `End` with the counts and the checksum of the pairs. Each frame is the length and the CRC-32 of its body, as
+//! little-endian `u32`s, and then the body: a [`Frame`] in postcard.
 
 use std::io;
 
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::kv::{Checksum, Kv};
 use crate::reader::KvView;
 
-/// The version of the format. A reader refuses any other.
+/// The format version. The decoder rejects any other.
 const FORMAT: u32 = 3;
 
-/// A frame of pairs is closed when it has so many bytes: small enough to be one message of any network.
+/// The target frame size, small enough for one message on any network.
 const FRAME_BYTES: usize = 64 << 10;
 
 /// Length and checksum.
@@ -30,12 +30,12 @@ enum Frame {
     End { rows: u64, pairs: u64, checksum: u32 },
 }
 
-/// What a snapshot of `state` covers. Its size is not known before it is encoded.
+/// The metadata of a snapshot of `state`. The size is unknown until it is encoded.
 pub(crate) fn meta_of(state: &KvView) -> SnapshotMeta<Kv> {
     SnapshotMeta::of(&state.applied, None)
 }
 
-/// Encodes `state`, one frame for each item. The work is done as the iterator is driven.
+/// Lazily encodes `state`, yielding one frame per item.
 pub(crate) fn encode(state: &KvView) -> impl Iterator<Item = io::Result<Bytes>> {
     let start = Frame::Start { format: FORMAT, applied: (*state.applied).clone() };
     let mut rows = state.sessions.iter().map(|(key, row)| (*key, row.clone()));
@@ -46,7 +46,7 @@ pub(crate) fn encode(state: &KvView) -> impl Iterator<Item = io::Result<Bytes>> 
     let mut pairs = state.pairs.iter().map(|(key, value)| (key.clone(), value.clone()));
     let mut checksum = Some((0, Checksum::new()));
     let rows = state.sessions.size() as u64;
-    let rest = std::iter::from_fn(move || {
+    let pairs_and_end = std::iter::from_fn(move || {
         let frame = take_frame(&mut pairs, |(key, value)| key.len() + value.len());
         if frame.is_empty() {
             let (pairs, checksum) = checksum.take()?;
@@ -57,10 +57,10 @@ pub(crate) fn encode(state: &KvView) -> impl Iterator<Item = io::Result<Bytes>> 
         frame.iter().for_each(|(key, value)| checksum.add(key, value));
         Some(Frame::Pairs(frame))
     });
-    std::iter::once(start).chain(sessions).chain(rest).map(|frame| encode_frame(&frame))
+    std::iter::once(start).chain(sessions).chain(pairs_and_end).map(|frame| encode_frame(&frame))
 }
 
-/// As many items as one frame may have.
+/// Takes items until they fill a frame.
 fn take_frame<T>(items: &mut impl Iterator<Item = T>, bytes_of: impl Fn(&T) -> usize) -> Vec<T> {
     let mut frame = Vec::new();
     let mut bytes = 0;
@@ -88,11 +88,11 @@ fn encode_frame(frame: &Frame) -> io::Result<Bytes> {
     Ok(bytes.freeze())
 }
 
-/// Takes the bytes of a snapshot in chunks of any size, and becomes the state that it contains.
+/// Rebuilds a state from snapshot chunks of any size.
 #[derive(Debug)]
 pub(crate) struct Decoder {
     meta: SnapshotMeta<Kv>,
-    /// Bytes that do not make a whole frame yet.
+    /// The bytes of an incomplete frame.
     buffer: BytesMut,
     state: KvView,
     last_key: Option<String>,
@@ -108,7 +108,7 @@ enum Progress {
 }
 
 impl Decoder {
-    /// A decoder for the snapshot that was announced with `meta`.
+    /// A decoder that checks the snapshot against `meta`.
     pub(crate) fn new(meta: SnapshotMeta<Kv>) -> Self {
         let applied = meta.applied_state();
         let state = KvView { applied: applied.into(), ..KvView::default() };
@@ -122,7 +122,7 @@ impl Decoder {
         }
     }
 
-    /// Takes the next bytes.
+    /// Decodes the next chunk.
     pub(crate) fn add(&mut self, chunk: &Bytes) -> io::Result<()> {
         self.buffer.extend_from_slice(chunk);
         while let Some(frame) = self.next_frame()? {
@@ -131,10 +131,10 @@ impl Decoder {
         Ok(())
     }
 
-    /// The state, when the bytes were whole.
+    /// Returns the state, or an error if the snapshot is truncated.
     pub(crate) fn finish(self) -> io::Result<KvView> {
         if self.progress != Progress::Ended {
-            return Err(damaged(format!("it ends too early, after {} pairs", self.state.len())));
+            return Err(corrupt(format!("it is truncated after {} pairs", self.state.len())));
         }
         Ok(self.state)
     }
@@ -152,13 +152,13 @@ impl Decoder {
         let body = self.buffer.split_to(length);
         let actual = crc32fast::hash(&body);
         if actual != checksum {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "a frame of {length} bytes has the checksum {actual:08x}, not {checksum:08x}"
             )));
         }
         postcard::from_bytes(&body)
             .map(Some)
-            .map_err(|error| damaged(format!("a frame cannot be decoded: {error}")))
+            .map_err(|error| unsupported(format!("a frame cannot be decoded: {error}")))
     }
 
     fn on_frame(&mut self, frame: Frame) -> io::Result<()> {
@@ -179,17 +179,17 @@ impl Decoder {
                     Frame::Pairs(_) => "pairs",
                     Frame::End { .. } => "end",
                 };
-                Err(damaged(format!("a frame of kind {kind} is out of place")))
+                Err(corrupt(format!("a frame of kind {kind} is out of place")))
             }
         }
     }
 
     fn on_start(&mut self, format: u32, applied: &AppliedState<Kv>) -> io::Result<()> {
         if format != FORMAT {
-            return Err(damaged(format!("its format is {format}, not {FORMAT}")));
+            return Err(unsupported(format!("its format is {format}, not {FORMAT}")));
         }
         if *applied != self.meta.applied_state() {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "it covers entries up to {}, but was announced to cover those up to {}",
                 applied.last_applied, self.meta.last
             )));
@@ -202,7 +202,7 @@ impl Decoder {
         if let Some(last_key) = &self.last_key
             && key <= *last_key
         {
-            return Err(damaged(format!("the key {key:?} follows {last_key:?}")));
+            return Err(corrupt(format!("the key {key:?} follows {last_key:?}")));
         }
         self.checksum.add(&key, &value);
         self.last_key = Some(key.clone());
@@ -212,14 +212,14 @@ impl Decoder {
 
     fn on_end(&mut self, rows: u64, pairs: u64, checksum: u32) -> io::Result<()> {
         if rows != self.state.sessions.size() as u64 {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "it has {} rows of sessions, not {rows}",
                 self.state.sessions.size()
             )));
         }
         let actual = std::mem::take(&mut self.checksum).finish();
         if pairs != self.state.len() as u64 || checksum != actual {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "it has {} pairs with the checksum {actual:08x}, not {pairs} with {checksum:08x}",
                 self.state.len()
             )));
@@ -229,8 +229,13 @@ impl Decoder {
     }
 }
 
-fn damaged(what: String) -> io::Error {
+fn corrupt(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is corrupt: {what}"))
+}
+
+/// The error for a frame that has a valid checksum, but that this version cannot decode.
+fn unsupported(what: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is intact but unsupported: {what}"))
 }
 
 #[cfg(test)]
@@ -261,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_read_back_whatever_the_chunks_are() {
+    fn round_trips_with_any_chunk_size() {
         for pairs in [0, 1, 500] {
             let state = state(pairs);
             let bytes = bytes_of(&state);
@@ -274,27 +279,27 @@ mod tests {
     }
 
     #[test]
-    fn large_states_are_cut_into_frames_of_limited_size() {
+    fn frame_size_is_bounded() {
         let frames: Vec<usize> = encode(&state(1500)).map(|frame| frame.unwrap().len()).collect();
         assert!(5 < frames.len(), "{frames:?}");
         assert!(frames.iter().all(|bytes| *bytes < FRAME_BYTES + 10_000), "{frames:?}");
     }
 
     #[test]
-    fn every_damaged_byte_and_every_missing_end_is_noticed() {
+    fn detects_corruption_and_truncation_at_every_byte() {
         let state = state(12);
         let bytes = bytes_of(&state);
-        for place in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[place] ^= 0x10;
-            let error = decode(&state, &damaged, 50).expect_err("a damaged byte must be noticed");
-            assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {place}");
-            assert!(decode(&state, &bytes[..place], 50).is_err(), "cut at byte {place}");
+        for offset in 0..bytes.len() {
+            let mut corrupt = bytes.clone();
+            corrupt[offset] ^= 0x10;
+            let error = decode(&state, &corrupt, 50).expect_err("a corrupt byte must be detected");
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {offset}");
+            assert!(decode(&state, &bytes[..offset], 50).is_err(), "truncated at byte {offset}");
         }
     }
 
     #[test]
-    fn a_snapshot_that_covers_something_else_than_announced_is_refused() {
+    fn rejects_snapshot_that_differs_from_its_meta() {
         let error = decode(&state(3), &bytes_of(&state(4)), 50).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_out_of_place_are_refused() {
+    fn rejects_frames_out_of_order() {
         let state = state(40);
         let frames: Vec<Bytes> = encode(&state).map(Result::unwrap).collect();
         let [start, pairs, end] = frames.as_slice() else { panic!("three frames expected") };

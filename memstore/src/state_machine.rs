@@ -28,12 +28,12 @@ const PAIRS_PER_POLL: u64 = 256;
 pub struct MemStateMachine {
     reader: KvReader,
     disk: KvDisk,
-    /// How many entries the state on the disk may be behind; `None` when it is volatile.
+    /// The number of entries by which the stored state may lag, or `None` if it is volatile.
     disk_lag_entries_max: Option<u64>,
 }
 
-/// What survives a restart of a [`MemStateMachine`]: its latest snapshot, the only one that is kept, and, when it is
-/// persistent, its state. A clone is another handle to the same disk.
+/// The simulated disk of a [`MemStateMachine`]. It keeps the latest snapshot, and the state of a persistent state
+/// machine, across restarts. Clones share the data.
 #[derive(Clone, Debug, Default)]
 pub struct KvDisk {
     data: Arc<Mutex<DiskData>>,
@@ -52,7 +52,7 @@ struct StoredSnapshot {
     chunks: Arc<[StoredChunk]>,
 }
 
-/// Bytes with their checksum, as a disk would keep them.
+/// A snapshot chunk with its checksum.
 #[derive(Clone, Debug)]
 struct StoredChunk {
     bytes: Bytes,
@@ -65,14 +65,14 @@ impl StoredChunk {
         Self { bytes, checksum }
     }
 
-    /// The bytes, unless they are damaged.
-    fn read(&self, place: usize) -> io::Result<Bytes> {
+    /// Verifies the checksum and returns the bytes. `number` is for the error message.
+    fn read(&self, number: usize) -> io::Result<Bytes> {
         let actual = crc32fast::hash(&self.bytes);
         if actual != self.checksum {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "chunk {place} of the snapshot in memory is corrupt: its checksum is {actual:08x}, not \
+                    "chunk {number} of the snapshot in memory is corrupt: its checksum is {actual:08x}, not \
                      {:08x}",
                     self.checksum
                 ),
@@ -93,12 +93,13 @@ impl KvDisk {
         Self { data: Arc::new(Mutex::new(self.lock().clone())) }
     }
 
-    /// What the current snapshot covers.
+    /// The metadata of the current snapshot.
     pub fn snapshot(&self) -> Option<SnapshotMeta<Kv>> {
         self.lock().snapshot.as_ref().map(|snapshot| snapshot.meta.clone())
     }
 
     /// Flips a bit of the current snapshot, if there is one, to test corruption handling.
+    #[doc(alias = "corrupt_snapshot")]
     pub fn damage_snapshot(&self) {
         if let Some(snapshot) = &mut self.lock().snapshot {
             let mut chunks = snapshot.chunks.to_vec();
@@ -112,19 +113,19 @@ impl KvDisk {
         }
     }
 
-    /// A panic elsewhere does not make the data worse: every change of it is one assignment.
+    /// Ignores poisoning: every update is a single assignment.
     fn lock(&self) -> MutexGuard<'_, DiskData> {
         self.data.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl MemStateMachine {
-    /// A state machine that begins empty, whatever `disk` holds, and keeps only its snapshot there.
+    /// A state machine that starts empty, and stores only its snapshot on `disk`.
     pub fn volatile(disk: &KvDisk) -> Self {
         Self { reader: KvReader::default(), disk: disk.clone(), disk_lag_entries_max: None }
     }
 
-    /// A state machine that begins with the state on `disk`, and writes every change to it.
+    /// A state machine that starts from the state on `disk`, and stores every change there.
     pub fn persistent(disk: &KvDisk) -> Self {
         Self::persistent_with_lag(disk, 0)
     }
@@ -141,7 +142,7 @@ impl MemStateMachine {
         self.reader.clone()
     }
 
-    /// Brings the state on the disk up to date, unless it may be behind.
+    /// Stores `state` if the stored one lags by more than the limit.
     fn save(&self, state: &KvView) {
         let Some(lag_max) = self.disk_lag_entries_max else { return };
         let mut disk = self.disk.lock();
@@ -152,7 +153,7 @@ impl MemStateMachine {
 }
 
 impl Default for MemStateMachine {
-    /// A volatile one with a disk of its own.
+    /// A volatile state machine with a new disk.
     fn default() -> Self {
         Self::volatile(&KvDisk::new())
     }
@@ -180,7 +181,7 @@ impl RaftStateMachine<Kv> for MemStateMachine {
         {
             return Err(invalid(format!("entry {first} cannot be applied: the next one is at {next}")));
         }
-        let responses = self.reader.change(|state| {
+        let responses = self.reader.update(|state| {
             let mut map = PairsMut(&mut state.pairs);
             let responses = batch
                 .commands()
@@ -211,7 +212,7 @@ impl RaftStateMachine<Kv> for MemStateMachine {
             let snapshot = StoredSnapshot::new(snapshot::meta_of(&state), chunks);
             let meta = snapshot.meta.clone();
             let mut disk = disk.lock();
-            // A later one may have been installed while this one was written.
+            // A newer snapshot may have been installed during the build.
             if disk.snapshot.as_ref().is_none_or(|current| current.meta.last <= meta.last) {
                 disk.snapshot = Some(snapshot);
             }
@@ -236,7 +237,7 @@ impl RaftStateMachine<Kv> for MemStateMachine {
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
         let snapshot = self.disk.lock().snapshot.clone();
         Ok(snapshot.map(|StoredSnapshot { meta, chunks }| {
-            let chunks = (0..chunks.len()).map(move |place| chunks[place].read(place));
+            let chunks = (0..chunks.len()).map(move |number| chunks[number].read(number));
             Snapshot { meta, data: snapshot_stream(stream::iter(chunks)) }
         }))
     }
@@ -263,7 +264,7 @@ impl RaftStateMachine<Kv> for MemStateMachine {
         if self.disk_lag_entries_max.is_some() {
             disk.state = state.clone();
         }
-        let before = self.reader.change(|current| std::mem::replace(current, state));
+        let before = self.reader.update(|current| std::mem::replace(current, state));
         drop(before);
         Ok(())
     }
@@ -277,7 +278,7 @@ impl StoredSnapshot {
     }
 }
 
-/// The pairs of a state that is being changed.
+/// Adapts the pairs of a state to [`KvMap`].
 struct PairsMut<'a>(&'a mut RedBlackTreeMapSync<String, Bytes>);
 
 impl KvMap for PairsMut<'_> {
@@ -298,7 +299,7 @@ impl KvMap for PairsMut<'_> {
     }
 }
 
-/// Lets other futures of the same task run: writing a snapshot must not hold up the entries that are applied beside it.
+/// Yields to the other futures of the task, so that building a snapshot does not stall `apply`.
 async fn yield_now() {
     let mut has_yielded = false;
     let yielding = future::poll_fn(|context| {

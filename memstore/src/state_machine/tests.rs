@@ -1,4 +1,4 @@
-//! A state machine in memory: its views, its snapshots, and what survives a restart.
+//! Tests of the views, snapshots and restarts of `MemStateMachine`.
 
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ fn snapshot_at(index: Index) -> (Snapshot<Kv>, u32) {
 }
 
 #[test]
-fn a_reader_sees_what_was_applied_and_a_view_stays_as_it_was() {
+fn reader_sees_new_writes_and_view_does_not() {
     let mut machine = MemStateMachine::default();
     let reader = machine.reader();
     assert!(reader.is_empty());
@@ -55,7 +55,7 @@ fn a_reader_sees_what_was_applied_and_a_view_stays_as_it_was() {
 }
 
 #[test]
-fn a_batch_that_does_not_follow_is_refused() {
+fn rejects_batch_after_a_gap() {
     let mut machine = MemStateMachine::default();
     let before = AppliedState { last_applied: LogId::new(1, 4), ..AppliedState::default() };
     let error = block_on(machine.apply(puts(&before, 5..6))).unwrap_err();
@@ -64,7 +64,7 @@ fn a_batch_that_does_not_follow_is_refused() {
 }
 
 #[test]
-fn a_broken_stream_or_an_older_snapshot_leaves_everything_as_it_was() {
+fn failed_install_changes_nothing() {
     let mut machine = MemStateMachine::default();
     apply(&mut machine, 1..4);
     block_on(machine.build_snapshot()).unwrap();
@@ -88,7 +88,7 @@ fn a_broken_stream_or_an_older_snapshot_leaves_everything_as_it_was() {
 }
 
 #[test]
-fn volatile_state_is_gone_after_a_restart_and_its_snapshot_is_not() {
+fn volatile_machine_keeps_only_its_snapshot() {
     let disk = KvDisk::new();
     let mut machine = MemStateMachine::volatile(&disk);
     apply(&mut machine, 1..4);
@@ -102,7 +102,7 @@ fn volatile_state_is_gone_after_a_restart_and_its_snapshot_is_not() {
 }
 
 #[test]
-fn a_copy_of_a_disk_goes_its_own_way() {
+fn disk_copy_is_independent() {
     let disk = KvDisk::new();
     let mut machine = MemStateMachine::persistent(&disk);
     apply(&mut machine, 1..4);
@@ -129,7 +129,7 @@ fn persistent_state_survives_a_restart_up_to_its_lag() {
 }
 
 #[test]
-fn an_installed_snapshot_is_on_the_disk_of_a_persistent_state_machine() {
+fn installed_snapshot_is_persisted_despite_lag() {
     let disk = KvDisk::new();
     let (snapshot, checksum) = snapshot_at(9);
     block_on(MemStateMachine::persistent_with_lag(&disk, 100).install_snapshot(snapshot)).unwrap();
@@ -138,7 +138,7 @@ fn an_installed_snapshot_is_on_the_disk_of_a_persistent_state_machine() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_never_sent_as_good_and_the_same_state_takes_its_place() {
+fn corrupt_snapshot_fails_to_stream_and_can_be_rebuilt() {
     let disk = KvDisk::new();
     let mut machine = MemStateMachine::volatile(&disk);
     apply(&mut machine, 1..4);
@@ -150,7 +150,7 @@ fn a_damaged_snapshot_is_never_sent_as_good_and_the_same_state_takes_its_place()
     let error = chunks.last().unwrap().as_ref().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     assert!(error.to_string().contains("is corrupt: its checksum is"), "{error}");
-    // Nor is it restored from.
+    // Installing it fails too.
     let error =
         block_on(MemStateMachine::volatile(&disk).install_snapshot(current(&mut machine))).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);

@@ -41,7 +41,7 @@ pub enum OpenError {
         /// The caller's identity.
         expected: Identity,
     },
-    /// The file is intact, but something else wrote it. Give the right path.
+    /// The file is intact, but is not this kind of store. Check the path.
     #[error("{} is not what was expected here: {what}; give the path of the right file", file.display())]
     Foreign {
         /// The file.
@@ -58,7 +58,7 @@ pub enum OpenError {
     UnsupportedFormat {
         /// The file.
         file: PathBuf,
-        /// What the file has.
+        /// The format or data that was found.
         found: String,
         /// What this program supports.
         supported: String,
@@ -104,12 +104,13 @@ impl From<OpenError> for io::Error {
     }
 }
 
-/// Makes [`OpenError`]s about one file.
+/// Builds [`OpenError`]s for one file.
 #[derive(Clone, Copy)]
 pub struct About<'a>(pub &'a Path);
 
 impl About<'_> {
-    /// The file is corrupt; `what` says how.
+    /// The file is corrupt; `what` says how. For intact data that cannot be decoded, use [`OpenError::UnsupportedFormat`].
+    #[doc(alias = "corrupt")]
     pub fn damaged(self, what: impl Into<String>) -> OpenError {
         OpenError::Damaged { file: self.0.into(), what: what.into() }
     }
@@ -127,7 +128,7 @@ impl About<'_> {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 OpenError::Damaged { file, what: error.to_string() }
             }
-            // Without a payload it comes from the operating system, and says nothing about the data.
+            // An `Unsupported` error without a payload comes from the operating system, not from a decoder.
             io::ErrorKind::Unsupported if error.get_ref().is_some() => OpenError::UnsupportedFormat {
                 file,
                 found: format!("intact data of a newer or different program ({})", cause(&error)),

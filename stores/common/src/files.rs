@@ -9,10 +9,10 @@ use std::path::Path;
 
 use crate::error::{About, OpenError};
 
-/// The length of the file, or `None` when there is none. Only a file that is certainly absent counts as absent.
+/// The length of the file, or `None` if it definitely does not exist. Any other failure is an error.
 pub fn len(path: &Path) -> Result<Option<u64>, OpenError> {
     match fs::symlink_metadata(path) {
-        // A link to nowhere is an error of its target, not an absent file.
+        // A dangling symlink is an error, not an absent file.
         Ok(_) => Ok(Some(fs::metadata(path).map_err(|error| About(path).io(error))?.len())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(About(path).io(error)),
@@ -47,11 +47,11 @@ pub fn create_subdir(dir: &Path) -> Result<(), OpenError> {
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    let made = match builder.create(dir) {
+    let created = match builder.create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
-        made => made,
+        created => created,
     };
-    made.and_then(|()| sync_dir(parent(dir))).map_err(|error| About(dir).io(error))
+    created.and_then(|()| sync_dir(parent(dir))).map_err(|error| About(dir).io(error))
 }
 
 /// Creates the parent directory of `path`, as [`create_dir`] does.
@@ -119,7 +119,7 @@ pub fn sync_tree(path: &Path) -> io::Result<()> {
     skip_foreign(path, sync())
 }
 
-/// Ignores the errors that say that `path` is not this process's to fsync, and adds the path to the others.
+/// Ignores the errors that mean that this process cannot fsync `path` at all, and adds the path to other errors.
 fn skip_foreign(path: &Path, synced: io::Result<()>) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     synced.or_else(|error| match error.kind() {
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_below_an_unreadable_one_can_be_used() {
+    fn creates_directory_below_an_unreadable_one() {
         let root = tempfile::tempdir().unwrap();
         let (home, dir) = (root.path().join("home"), root.path().join("home/user/data"));
         create_dir(&home.join("user")).unwrap();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn syncing_a_tree_follows_no_link_and_reports_a_missing_root() {
+    fn sync_tree_skips_links_and_reports_a_missing_root() {
         let root = tempfile::tempdir().unwrap();
         symlink(root.path(), root.path().join("loop")).unwrap();
         symlink("nowhere", root.path().join("dangling")).unwrap();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_fsync_is_an_error_that_names_the_directory() {
+    fn fsync_error_names_the_directory() {
         let failed = Err(rustix::io::Errno::IO.into());
         assert!(skip_foreign(Path::new("/data"), failed).unwrap_err().to_string().contains("/data"));
     }

@@ -1,4 +1,4 @@
-//! Whose data a file holds.
+//! `Identity`: the cluster and node that own a store.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Identity {
     /// The name of the cluster, the same on all its nodes.
     pub cluster: String,
-    /// The id of the node, as it is displayed.
+    /// The node id, in its `Display` form.
     pub node: String,
 }
 

@@ -13,17 +13,18 @@ use std::time::Duration;
 use crate::files;
 use crate::room::{disk_bytes, free_bytes};
 
-/// The name of the file that holds the room.
+/// The name of the ballast file.
 const NAME: &str = "reserve";
 
-/// How often the thread looks how much room there is.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// After so many looks at which hardly anything was taken, others have stopped filling the disk.
-const CALM_LOOKS: u32 = 10;
+/// After this many consecutive polls with stable free space, other programs are assumed to have stopped filling the
+/// disk.
+const STABLE_POLLS: u32 = 10;
 
 /// How full the disk of a [`Reserve`] is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "DiskPressure")]
 pub enum Room {
     /// There is free space, and the reserve is untouched.
     Enough,
@@ -44,33 +45,33 @@ pub enum Room {
 /// A thread polls the free space ten times a second. Dropping the reserve stops the thread and keeps the file.
 #[doc(alias = "ballast")]
 pub struct Reserve {
-    looking: Arc<Looking>,
+    monitor: Arc<Monitor>,
     thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
-/// Says how much room there is in a folder.
+/// Returns the free space of a directory's file system.
 type FreeBytes = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
 
-/// What is known of the disk, and what it is known from.
-struct Looking {
+/// The state that a [`Reserve`] shares with its polling thread.
+struct Monitor {
     dir: PathBuf,
     bytes: u64,
     free_bytes: Box<FreeBytes>,
-    found: Mutex<Found>,
-    /// Set when the file could not be made: it is not tried again.
-    cannot_fill: AtomicBool,
-    /// Whether the file may be created or removed. Locked for each check, so that checks never overlap.
+    status: Mutex<Status>,
+    /// Set once allocating the file has failed. It is not retried.
+    allocation_failed: AtomicBool,
+    /// Whether the file may be created or removed. Held during each poll, so that polls never overlap.
     is_active: Mutex<bool>,
 }
 
 #[derive(Clone, Copy)]
-struct Found {
+struct Status {
     room: Room,
     free_bytes: u64,
-    /// What the file takes.
+    /// The size of the ballast file.
     held_bytes: u64,
-    /// At how many looks in a row hardly anything was taken.
-    calm_looks: u32,
+    /// The number of consecutive polls in which the free space barely fell.
+    stable_polls: u32,
 }
 
 impl Reserve {
@@ -95,7 +96,7 @@ impl Reserve {
     pub fn open_deferred(dir: &Path, bytes: u64) -> io::Result<Self> {
         let mut reserve = Self::inactive(dir, bytes.min(disk_bytes(dir)? / 4), free_bytes)?;
         if 0 < bytes {
-            reserve.thread = Some(spawn(reserve.looking.clone())?);
+            reserve.thread = Some(spawn(reserve.monitor.clone())?);
         }
         Ok(reserve)
     }
@@ -121,8 +122,9 @@ impl Reserve {
     ///
     /// The directory cannot be read or written.
     pub fn activate(&self) -> io::Result<()> {
-        *self.looking.is_active.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        // On a nearly full disk there is nothing to create, and a second check would release the rest of the reserve early.
+        *self.monitor.is_active.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        // On a nearly full disk there is nothing to create, and a second poll would release the second half of the
+        // reserve early.
         if self.room() == Room::Enough { self.look() } else { Ok(()) }
     }
 
@@ -131,17 +133,17 @@ impl Reserve {
         bytes: u64,
         free_bytes: impl Fn(&Path) -> io::Result<u64> + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        // What has filled the disk before is over.
-        let found = Found { room: Room::Enough, free_bytes: 0, held_bytes: 0, calm_looks: CALM_LOOKS };
-        let looking = Looking {
+        // Start as stable: at startup, whatever filled the disk is assumed to have stopped.
+        let status = Status { room: Room::Enough, free_bytes: 0, held_bytes: 0, stable_polls: STABLE_POLLS };
+        let monitor = Monitor {
             dir: dir.into(),
             bytes,
             free_bytes: Box::new(free_bytes),
-            found: Mutex::new(found),
-            cannot_fill: false.into(),
+            status: Mutex::new(status),
+            allocation_failed: false.into(),
             is_active: false.into(),
         };
-        let reserve = Self { looking: Arc::new(looking), thread: None };
+        let reserve = Self { monitor: Arc::new(monitor), thread: None };
         reserve.look()?;
         Ok(reserve)
     }
@@ -151,33 +153,35 @@ impl Reserve {
     /// # Errors
     ///
     /// The directory cannot be read or written.
+    #[doc(alias = "poll")]
     pub fn look(&self) -> io::Result<()> {
-        self.looking.look()
+        self.monitor.poll()
     }
 
-    /// How full the disk was a moment ago.
+    /// How full the disk was at the last poll.
+    #[doc(alias = "disk_pressure")]
     pub fn room(&self) -> Room {
-        self.looking.found().room
+        self.monitor.status().room
     }
 
     /// The free space below which the disk counts as nearly full. Deferrable work should leave this much. `None` without a reserve.
     pub fn free_bytes_min(&self) -> Option<u64> {
-        (0 < self.looking.bytes).then(|| self.looking.low_bytes())
+        (0 < self.monitor.bytes).then(|| self.monitor.low_bytes())
     }
 }
 
-/// Says how full the disk is, and what may be done about it.
+/// Describes the free space, and the remedy if it is low.
 impl fmt::Display for Reserve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Looking { dir, .. } = &*self.looking;
-        let Found { room, free_bytes, held_bytes, .. } = *self.looking.found();
+        let Monitor { dir, .. } = &*self.monitor;
+        let Status { room, free_bytes, held_bytes, .. } = *self.monitor.status();
         let free = free_bytes >> 20;
         let what = match room {
             Room::Enough => return write!(f, "the disk of {} has {free} MiB free", dir.display()),
             Room::Low => "writes that add data are rejected",
             Room::Out => "nothing is written",
         };
-        let wanted = (2 * self.looking.bytes).saturating_sub(held_bytes) >> 20;
+        let wanted = (2 * self.monitor.bytes).saturating_sub(held_bytes) >> 20;
         write!(
             f,
             "the disk of {} is nearly full, with {free} MiB free: {what} until {wanted} MiB are free; remove other files \
@@ -190,7 +194,7 @@ impl fmt::Display for Reserve {
 impl fmt::Debug for Reserve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reserve")
-            .field("dir", &self.looking.dir)
+            .field("dir", &self.monitor.dir)
             .field("room", &self.room())
             .finish_non_exhaustive()
     }
@@ -200,34 +204,34 @@ impl Drop for Reserve {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.thread.take() {
             drop(stop);
-            // It has reported its panic, if it had one.
+            // The panic hook has already reported any panic.
             let _ = thread.join();
         }
     }
 }
 
-fn spawn(looking: Arc<Looking>) -> io::Result<(mpsc::Sender<()>, JoinHandle<()>)> {
+fn spawn(monitor: Arc<Monitor>) -> io::Result<(mpsc::Sender<()>, JoinHandle<()>)> {
     let (stop, stopped) = mpsc::channel();
     let watch = move || {
-        while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(LOOK_INTERVAL) {
-            if let Err(error) = looking.look() {
-                tracing::warn!(%error, dir = %looking.dir.display(), "cannot maintain the disk reserve");
+        while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(POLL_INTERVAL) {
+            if let Err(error) = monitor.poll() {
+                tracing::warn!(%error, dir = %monitor.dir.display(), "cannot maintain the disk reserve");
             }
         }
     };
     Ok((stop, std::thread::Builder::new().name("disk reserve".into()).spawn(watch)?))
 }
 
-impl Looking {
-    fn found(&self) -> MutexGuard<'_, Found> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+impl Monitor {
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn low_bytes(&self) -> u64 {
         self.bytes / 4
     }
 
-    fn look(&self) -> io::Result<()> {
+    fn poll(&self) -> io::Result<()> {
         let path = self.dir.join(NAME);
         let is_active = self.is_active.lock().unwrap_or_else(PoisonError::into_inner);
         if self.bytes == 0 {
@@ -240,24 +244,25 @@ impl Looking {
             };
         }
         let held = || path.metadata().map_or(0, |file| file.len());
-        let (held_before, low, before) = (held(), self.low_bytes(), *self.found());
+        let (held_before, low, before) = (held(), self.low_bytes(), *self.status());
         let free = (self.free_bytes)(&self.dir)?;
-        let is_whole = self.bytes <= held_before;
-        // Whoever takes more than this at once soon finds the disk full, and would only take the rest of the reserve before.
-        let calm_looks = match before.free_bytes <= free + low / 64 {
-            true => before.calm_looks.saturating_add(1),
+        let is_untouched = self.bytes <= held_before;
+        // A program that writes faster than this would consume the second half of the reserve too. Wait until it has
+        // stopped.
+        let stable_polls = match before.free_bytes <= free + low / 64 {
+            true => before.stable_polls.saturating_add(1),
             false => 0,
         };
-        let room = if is_whole && low <= free {
+        let room = if is_untouched && low <= free {
             Room::Enough
         } else if 2 * self.bytes <= free + held_before {
-            if *is_active && !self.cannot_fill.load(Ordering::Relaxed) {
-                self.fill(&path);
+            if *is_active && !self.allocation_failed.load(Ordering::Relaxed) {
+                self.allocate(&path);
             }
             Room::Enough
         } else if free < low && 0 < held_before {
-            if is_whole || CALM_LOOKS <= calm_looks {
-                let kept = if is_whole { self.bytes / 2 } else { 0 };
+            if is_untouched || STABLE_POLLS <= stable_polls {
+                let kept = if is_untouched { self.bytes / 2 } else { 0 };
                 File::options().write(true).open(&path)?.set_len(kept)?;
             }
             Room::Low
@@ -267,7 +272,7 @@ impl Looking {
             Room::Out
         };
         let free = (self.free_bytes)(&self.dir)?;
-        *self.found() = Found { room, free_bytes: free, held_bytes: held(), calm_looks };
+        *self.status() = Status { room, free_bytes: free, held_bytes: held(), stable_polls };
         if room != before.room {
             let (dir, free_mib) = (self.dir.display(), free >> 20);
             match room {
@@ -280,21 +285,21 @@ impl Looking {
     }
 }
 
-impl Looking {
-    /// Makes the file. If that fails, for example because files may not be so large, there is none. Then the same number
-    /// of bytes must simply stay free.
-    fn fill(&self, path: &Path) {
-        if let Err(error) = fill(path, self.bytes) {
+impl Monitor {
+    /// Allocates the file. If that fails, for example at a file size limit, the reserve works without a file: the same
+    /// number of bytes must then stay free.
+    fn allocate(&self, path: &Path) {
+        if let Err(error) = allocate(path, self.bytes) {
             tracing::warn!(%error, file = %path.display(), "cannot reserve disk space");
-            self.cannot_fill.store(true, Ordering::Relaxed);
-            // What is left of it takes room, and does nothing else.
+            self.allocation_failed.store(true, Ordering::Relaxed);
+            // A partial file would only waste space.
             let _ = std::fs::remove_file(path);
         }
     }
 }
 
-/// Makes a file that really has its room on the disk.
-fn fill(path: &Path, bytes: u64) -> io::Result<()> {
+/// Creates a file whose blocks are really allocated, not sparse.
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = files::private().create(true).truncate(true).open(path)?;
     #[cfg(target_os = "linux")]
     match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
@@ -319,29 +324,29 @@ mod tests {
 
     const BYTES: u64 = 4 << 20;
 
-    /// A disk on which there is nothing but the reserve, and what `taken` says.
+    /// A fake disk that holds only the reserve and `used` other bytes.
     struct Disk {
         dir: tempfile::TempDir,
-        taken: Arc<AtomicU64>,
+        used: Arc<AtomicU64>,
     }
 
     impl Disk {
-        fn new(taken: u64) -> Self {
-            Self { dir: tempfile::tempdir().unwrap(), taken: Arc::new(taken.into()) }
+        fn new(used: u64) -> Self {
+            Self { dir: tempfile::tempdir().unwrap(), used: Arc::new(used.into()) }
         }
 
         fn open(&self) -> Reserve {
-            let taken = self.taken.clone();
+            let used = self.used.clone();
             let free = move |dir: &Path| {
                 let held = dir.join(NAME).metadata().map_or(0, |file| file.len());
-                Ok((10 * BYTES).saturating_sub(taken.load(Ordering::SeqCst) + held))
+                Ok((10 * BYTES).saturating_sub(used.load(Ordering::SeqCst) + held))
             };
             Reserve::open_with(self.dir.path(), BYTES, free).unwrap()
         }
 
-        /// Takes so much, and returns what the reserve says of it.
-        fn take(&self, taken: u64, reserve: &Reserve) -> (Room, u64) {
-            self.taken.store(taken, Ordering::SeqCst);
+        /// Sets the used bytes, polls, and returns the state and the file size.
+        fn set_used(&self, used: u64, reserve: &Reserve) -> (Room, u64) {
+            self.used.store(used, Ordering::SeqCst);
             reserve.look().unwrap();
             (reserve.room(), self.held())
         }
@@ -351,52 +356,52 @@ mod tests {
         }
     }
 
-    /// A cluster whose disks were full could not even delete: that takes room, and there was none.
+    /// Even deletes need free space, so a cluster cannot recover from full disks without the reserve.
     #[test]
-    fn the_reserve_is_given_back_when_the_disk_is_nearly_full_and_made_anew_when_there_is_plenty() {
+    fn shrinks_when_nearly_full_and_is_restored_later() {
         let disk = Disk::new(0);
         let reserve = disk.open();
         assert_eq!(reserve.free_bytes_min(), Some(BYTES / 4));
         assert_eq!((reserve.room(), disk.held()), (Room::Enough, BYTES));
-        assert_eq!(disk.take(8 * BYTES, &reserve), (Room::Enough, BYTES));
-        assert_eq!(disk.take(9 * BYTES - BYTES / 4 + 1, &reserve), (Room::Low, BYTES / 2));
+        assert_eq!(disk.set_used(8 * BYTES, &reserve), (Room::Enough, BYTES));
+        assert_eq!(disk.set_used(9 * BYTES - BYTES / 4 + 1, &reserve), (Room::Low, BYTES / 2));
         let text = reserve.to_string();
         assert!(text.contains("with 2 MiB free") && text.contains("until 6 MiB are free"), "{text}");
-        // A little more room, or a little less, changes nothing.
-        assert_eq!(disk.take(8 * BYTES + 1, &reserve), (Room::Low, BYTES / 2));
-        assert_eq!(disk.take(9 * BYTES + BYTES / 4, &reserve), (Room::Low, BYTES / 2));
-        assert_eq!(disk.take(8 * BYTES, &reserve), (Room::Enough, BYTES));
+        // Hysteresis: small changes of the free space have no effect.
+        assert_eq!(disk.set_used(8 * BYTES + 1, &reserve), (Room::Low, BYTES / 2));
+        assert_eq!(disk.set_used(9 * BYTES + BYTES / 4, &reserve), (Room::Low, BYTES / 2));
+        assert_eq!(disk.set_used(8 * BYTES, &reserve), (Room::Enough, BYTES));
     }
 
-    /// Others filled the disk to the last byte, and the reserve, which had been given back as a whole, went with it.
+    /// Releasing everything at once would give the whole reserve to the program that fills the disk.
     #[test]
-    fn half_of_the_reserve_is_kept_until_others_have_filled_the_disk() {
+    fn keeps_half_until_usage_is_stable() {
         let disk = Disk::new(8 * BYTES);
         let reserve = disk.open();
-        assert_eq!(disk.take(9 * BYTES, &reserve), (Room::Low, BYTES / 2));
-        // They are still at it.
-        assert_eq!(disk.take(9 * BYTES + BYTES / 2 - BYTES / 8, &reserve), (Room::Low, BYTES / 2));
+        assert_eq!(disk.set_used(9 * BYTES, &reserve), (Room::Low, BYTES / 2));
+        // The disk is still filling.
+        assert_eq!(disk.set_used(9 * BYTES + BYTES / 2 - BYTES / 8, &reserve), (Room::Low, BYTES / 2));
         let full = 9 * BYTES + BYTES / 2;
-        for _ in 0..CALM_LOOKS {
-            assert_eq!(disk.take(full, &reserve), (Room::Low, BYTES / 2));
+        for _ in 0..STABLE_POLLS {
+            assert_eq!(disk.set_used(full, &reserve), (Room::Low, BYTES / 2));
         }
-        assert_eq!(disk.take(full, &reserve), (Room::Low, 0));
-        assert_eq!(disk.take(10 * BYTES, &reserve), (Room::Out, 0));
+        assert_eq!(disk.set_used(full, &reserve), (Room::Low, 0));
+        assert_eq!(disk.set_used(10 * BYTES, &reserve), (Room::Out, 0));
     }
 
     #[test]
-    fn a_program_that_is_started_on_a_full_disk_finds_the_room_of_its_reserve() {
+    fn start_on_a_full_disk_releases_space() {
         let disk = Disk::new(0);
         drop(disk.open());
-        for (taken, held) in [(9 * BYTES, BYTES / 2), (9 * BYTES + BYTES / 2, 0)] {
-            disk.taken.store(taken, Ordering::SeqCst);
+        for (used, held) in [(9 * BYTES, BYTES / 2), (9 * BYTES + BYTES / 2, 0)] {
+            disk.used.store(used, Ordering::SeqCst);
             let reserve = disk.open();
             assert_eq!((reserve.room(), disk.held()), (Room::Low, held));
         }
     }
 
     #[test]
-    fn a_deferred_reserve_creates_or_removes_its_file_only_when_activated() {
+    fn deferred_reserve_changes_its_file_only_when_activated() {
         let dir = tempfile::tempdir().unwrap();
         for (bytes, is_wanted) in [(1 << 20, true), (0, false)] {
             let reserve = Reserve::open_deferred(dir.path(), bytes).unwrap();
@@ -408,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_takes_its_room_on_a_real_disk_and_none_is_kept_without_one() {
+    fn allocates_real_blocks_and_zero_removes_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let before = free_bytes(dir.path()).unwrap();
         assert!(before <= disk_bytes(dir.path()).unwrap());

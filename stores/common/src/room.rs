@@ -11,8 +11,8 @@ use std::path::Path;
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(unix)]
     {
-        let found = rustix::fs::statvfs(path)?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        let stats = rustix::fs::statvfs(path)?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
     #[cfg(not(unix))]
     path.metadata().map(|_| u64::MAX)
@@ -26,8 +26,8 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 pub fn disk_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(unix)]
     {
-        let found = rustix::fs::statvfs(path)?;
-        Ok(found.f_blocks.saturating_mul(found.f_frsize))
+        let stats = rustix::fs::statvfs(path)?;
+        Ok(stats.f_blocks.saturating_mul(stats.f_frsize))
     }
     #[cfg(not(unix))]
     path.metadata().map(|_| u64::MAX)
@@ -41,10 +41,10 @@ pub fn disk_bytes(path: &Path) -> io::Result<u64> {
 pub fn hole_bytes(path: &Path) -> io::Result<u64> {
     let file = path.metadata()?;
     #[cfg(unix)]
-    let held = std::os::unix::fs::MetadataExt::blocks(&file).saturating_mul(512);
+    let allocated = std::os::unix::fs::MetadataExt::blocks(&file).saturating_mul(512);
     #[cfg(not(unix))]
-    let held = 0;
-    Ok(file.len().saturating_sub(held))
+    let allocated = 0;
+    Ok(file.len().saturating_sub(allocated))
 }
 
 /// Checks that writing `bytes` leaves at least `bytes_min` free on the file system of `dir`.
@@ -52,6 +52,7 @@ pub fn hole_bytes(path: &Path) -> io::Result<u64> {
 /// # Errors
 ///
 /// [`StorageFull`](io::ErrorKind::StorageFull), or the error of [`free_bytes`].
+#[doc(alias = "check_free_space")]
 pub fn check_room(dir: &Path, bytes: u64, bytes_min: u64) -> io::Result<()> {
     let free = free_bytes(dir)?;
     if bytes.saturating_add(bytes_min) <= free {

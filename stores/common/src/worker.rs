@@ -13,7 +13,7 @@ use futures::channel::oneshot;
 
 /// The value that a [`Worker`] owns, and its background work.
 pub trait Work: Send + 'static {
-    /// How long after the last call [`idle`](Self::idle) is to run; `None` when there is nothing to do.
+    /// The delay between the last call and [`idle`](Self::idle), or `None` if there is no background work.
     fn idle_after(&self) -> Option<Duration> {
         None
     }
@@ -54,19 +54,19 @@ enum Message<W> {
 struct Slot<W> {
     work: W,
     failure: Option<Failure>,
-    /// Those who want to know when there is a failure.
+    /// The waiters of [`Handle::failed`].
     watchers: Vec<oneshot::Sender<io::Error>>,
 }
 
-/// The first error of a thread, which every later call returns: nobody knows what reached the disk.
+/// The first error, which every later call returns. After a failed write, the contents of the disk are unknown.
 #[derive(Clone)]
 struct Failure {
     kind: io::ErrorKind,
-    text: Arc<str>,
+    message: Arc<str>,
 }
 
 impl<W: Work> Worker<W> {
-    /// Starts a thread called `thread` that owns `work`; `name` says in errors what it works on.
+    /// Starts a thread named `thread` that owns `work`. `name`, such as a path, prefixes its errors.
     ///
     /// # Errors
     ///
@@ -88,10 +88,10 @@ impl<W: Work> Worker<W> {
 
 impl<W> Drop for Worker<W> {
     fn drop(&mut self) {
-        // It fails only when the thread is gone already.
+        // Sending fails only if the thread has already exited.
         let _ = self.handle.sender.send(Message::Stop);
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread has been reported to whoever waited for its answer.
+            // If the thread panicked, the waiting callers have already received an error.
             let _ = thread.join();
         }
     }
@@ -156,12 +156,12 @@ impl<W: Work> Handle<W> {
         let (watcher, error) = oneshot::channel();
         let watch = Box::new(move |slot: &mut Slot<W>| {
             slot.watchers.push(watcher);
-            slot.tell_watchers();
+            slot.notify_watchers();
         });
-        // As in `queue`.
+        // If the thread has exited, `watcher` is dropped, and the future resolves.
         let _ = self.sender.send(Message::Call(watch));
         let name = self.name.clone();
-        async move { error.await.map_or_else(|oneshot::Canceled| closed(&name), |error| named(&name, &error)) }
+        async move { error.await.map_or_else(|oneshot::Canceled| closed(&name), |error| with_name(&name, &error)) }
     }
 
     fn queue<R, F>(&self, f: F) -> Call<R>
@@ -169,7 +169,7 @@ impl<W: Work> Handle<W> {
         R: Send + 'static,
         F: FnOnce(&mut Slot<W>, bool) -> Option<io::Result<R>> + Send + 'static,
     {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let name = self.name.clone();
         let call = Box::new(move |slot: &mut Slot<W>| {
             let result = match &slot.failure {
@@ -177,41 +177,41 @@ impl<W: Work> Handle<W> {
                 None => f(slot, !reply.is_canceled()),
             };
             if let Some(result) = result {
-                // Whoever asked may have gone; the call was carried out all the same.
-                let _ = reply.send(result.map_err(|error| named(&name, &error)));
+                // The caller may have dropped its future.
+                let _ = reply.send(result.map_err(|error| with_name(&name, &error)));
             }
         });
-        // When the thread is gone the message is dropped here, the reply with it, and the future sees that.
+        // If the thread has exited, the message and `reply` are dropped here, and the future returns an error.
         let _ = self.sender.send(Message::Call(call));
-        Call { answer, name: self.name.clone() }
+        Call { response, name: self.name.clone() }
     }
 }
 
 impl<W> Slot<W> {
     fn fail(&mut self, error: &io::Error) {
         if self.failure.is_none() {
-            self.failure = Some(Failure { kind: error.kind(), text: error.to_string().into() });
-            self.tell_watchers();
+            self.failure = Some(Failure { kind: error.kind(), message: error.to_string().into() });
+            self.notify_watchers();
         }
     }
 
-    fn tell_watchers(&mut self) {
-        let Some(Failure { kind, text }) = &self.failure else { return };
+    fn notify_watchers(&mut self) {
+        let Some(Failure { kind, message }) = &self.failure else { return };
         for watcher in self.watchers.drain(..) {
-            // Who does not listen any more does not want to know.
-            let _ = watcher.send(io::Error::new(*kind, text.to_string()));
+            // The watcher may have been dropped.
+            let _ = watcher.send(io::Error::new(*kind, message.to_string()));
         }
     }
 }
 
 impl Failure {
     fn error(&self) -> io::Error {
-        io::Error::new(self.kind, format!("an earlier operation failed: {}", self.text))
+        io::Error::new(self.kind, format!("an earlier operation failed: {}", self.message))
     }
 }
 
-/// The error with the name of what it happened to.
-fn named(name: &str, error: &io::Error) -> io::Error {
+/// Prefixes `error` with `name`.
+fn with_name(name: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{name}: {error}"))
 }
 
@@ -247,7 +247,7 @@ fn run<W: Work>(mut slot: Slot<W>, receiver: &mpsc::Receiver<Message<W>>) {
 /// The result of a call.
 #[must_use = "the result may be an error"]
 pub struct Call<R> {
-    answer: oneshot::Receiver<io::Result<R>>,
+    response: oneshot::Receiver<io::Result<R>>,
     name: Arc<str>,
 }
 
@@ -255,30 +255,31 @@ impl<R> Future for Call<R> {
     type Output = io::Result<R>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<R>> {
-        Poll::Ready(match ready!(Pin::new(&mut self.answer).poll(context)) {
+        Poll::Ready(match ready!(Pin::new(&mut self.response).poll(context)) {
             Ok(result) => result,
             Err(oneshot::Canceled) => Err(closed(&self.name)),
         })
     }
 }
 
-/// Runs `f` on a thread of its own, called `thread`. It can ask whether its result is still wanted. `name` says in errors
-/// what it works on.
+/// Runs `f` on a new thread named `thread`. The argument of `f` returns `false` once the future has been dropped.
+/// `name`, such as a path, prefixes its errors.
 ///
 /// # Errors
 ///
 /// The thread cannot be spawned.
+#[doc(alias = "spawn_blocking")]
 pub fn run_aside<R, F>(thread: &str, name: impl Into<Arc<str>>, f: F) -> io::Result<Call<R>>
 where
     R: Send + 'static,
     F: FnOnce(&dyn Fn() -> bool) -> io::Result<R> + Send + 'static,
 {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     let name: Arc<str> = name.into();
     let on_thread = name.clone();
     std::thread::Builder::new().name(thread.into()).spawn(move || {
         let result = f(&|| !reply.is_canceled());
-        let _ = reply.send(result.map_err(|error| named(&on_thread, &error)));
+        let _ = reply.send(result.map_err(|error| with_name(&on_thread, &error)));
     })?;
-    Ok(Call { answer, name })
+    Ok(Call { response, name })
 }

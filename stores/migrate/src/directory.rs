@@ -63,7 +63,8 @@ pub fn migrate<C: StoredConfig>(dir: impl AsRef<Path>, options: &Options) -> Res
         return Ok(report(dir, node, was_resumed));
     }
     let old = OldNode::<C>::open(database, dir)?;
-    // A failed conversion may have filled the disk. Its error matters more than one of the cleanup.
+    // Clean up, since a failed conversion may have filled the disk. Report the conversion's error rather than the
+    // cleanup's.
     let (node, skipped_snapshots) = old.stage(dir, options).inspect_err(|_| drop(swap::clean(dir)))?;
     Swap::forward(dir).finish()?;
     Ok(Report { skipped_snapshots, ..report(dir, node, true) })
@@ -216,7 +217,7 @@ impl<C: StoredConfig> OldNode<C> {
         Ok((verify(&staging)?, skipped))
     }
 
-    /// Whether the applied membership and all later ones name `node` and no other.
+    /// Whether the applied membership and all later ones contain only `node`.
     fn is_only_member(&self, node: &str) -> Result<bool, OpenError> {
         let applied = &self.state.applied;
         let mut members = applied.membership().nodes.clone();

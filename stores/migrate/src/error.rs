@@ -49,7 +49,7 @@ fn full_id(id: ClusterId) -> String {
     if id.is_none() { String::new() } else { format!(", {:032x}", id.bits()) }
 }
 
-/// Names the file in an error.
+/// Attaches a path to an I/O error.
 pub(crate) trait At<T> {
     fn at(self, path: &Path) -> Result<T, OpenError>;
 }

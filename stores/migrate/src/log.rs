@@ -18,7 +18,7 @@ use crate::v1::database::Database;
 use crate::v1::wal::Wal;
 use crate::v1::{BLANK, COMMAND, MEMBERSHIP, MembershipV1, Visit, redb_log};
 
-/// Entries are appended, and synced, in batches of about this size.
+/// Entries are appended and fsynced in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// A locked log of format 1.

@@ -45,7 +45,7 @@ impl<C: StoredConfig> OldState<C> {
     }
 
     /// Writes `state.redb` and `snapshots/` into the directory `to`. Returns the names of corrupt snapshots, which are
-    /// skipped: the state has all that they cover.
+    /// skipped because the state contains all their data.
     pub(crate) fn convert(
         &self,
         snapshots: &Path,
@@ -76,7 +76,7 @@ impl<C: StoredConfig> OldState<C> {
         for (key, record) in records {
             transaction.open_table(META).map_err(from_redb)?.insert(key, &*record).map_err(from_redb)?;
         }
-        // The commit syncs the whole copy.
+        // The commit fsyncs the whole copy.
         transaction.commit().map_err(from_redb)
     }
 }

@@ -1,7 +1,8 @@
 //! Exchanges the stores of a data directory for those in a subdirectory, in steps that can be resumed.
 //!
-//! The state leaves first and arrives last. No release opens a log without its state, and while the log moves, a
-//! directory named `state.redb` keeps every release from taking the node for a new one.
+//! The old state moves out first, and the new state moves in last. In between, no release can start: none opens a log
+//! without its state, and a placeholder directory named `state.redb` prevents treating the node as new while its log is
+//! moving.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -35,7 +36,7 @@ impl Swap {
         Self { dir: dir.into(), incoming: dir.join(BACKUP), outgoing: dir.join(UNDONE) }
     }
 
-    /// Whether the old state has left and the new one has not arrived.
+    /// Whether the old state has moved out and the new one has not moved in.
     pub(crate) fn is_interrupted(&self) -> bool {
         let has_state = |dir: &Path| dir.join(STATE).is_file();
         !has_state(&self.dir) && has_state(&self.incoming) && has_state(&self.outgoing)
@@ -46,7 +47,8 @@ impl Swap {
         clean(&self.dir)
     }
 
-    /// Makes the next durable change, which depends only on the files. Returns false if there is none left.
+    /// Performs the next step durably. The step is derived from the files alone, so a crash needs no journal. Returns
+    /// `false` when done.
     pub(crate) fn step(&self) -> io::Result<bool> {
         let Self { dir, incoming, outgoing } = self;
         let has = |dir: &Path, name| dir.join(name).try_exists();

@@ -27,7 +27,7 @@ fn open_state(dir: &Path) -> RedbStateMachine<Kv, KvApplication> {
 }
 
 #[test]
-fn random_logs_with_truncations_purges_and_recycled_segments_are_preserved() {
+fn random_histories_are_preserved() {
     for seed in 0..12 {
         let (old, new) = (golden(&format!("histories/{seed}")), TempDir::new().unwrap());
         let (before, to) = (files(old.path()), new.path().join("log"));
@@ -87,7 +87,7 @@ fn both_log_stores_yield_the_same_log() {
 }
 
 #[test]
-fn members_convert_memberships_identically_and_a_joint_one_stays_joint() {
+fn members_convert_memberships_identically() {
     let (leader, learner) = (golden("joint/node1"), golden("joint/node2"));
     migrate(&leader).unwrap();
     let upgrade = |bytes: bytes::Bytes| PostcardCodec::decode::<MembershipV1<Kv>>(&bytes)?.upgrade(CLUSTER);
@@ -103,7 +103,7 @@ fn members_convert_memberships_identically_and_a_joint_one_stays_joint() {
 }
 
 #[test]
-fn a_converted_snapshot_can_be_installed() {
+fn converted_snapshot_can_be_installed() {
     let (old, follower) = (golden("wal"), TempDir::new().unwrap());
     let [state, snapshots, to] = ["state.redb", "snapshots", "new"].map(|name| old.path().join(name));
     assert!(migrate_state::<Kv>(state, snapshots, &to, CLUSTER).unwrap().is_empty());
@@ -115,7 +115,7 @@ fn a_converted_snapshot_can_be_installed() {
 }
 
 #[test]
-fn a_corrupt_snapshot_is_skipped_and_gets_no_valid_checksum() {
+fn corrupt_snapshot_is_skipped() {
     for offset in [0, 13, 20, 5000] {
         let (dir, name) = (golden("wal"), Path::new("00000001-at-17.snapshot"));
         flip(&dir.path().join("snapshots").join(name), offset);

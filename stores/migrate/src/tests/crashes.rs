@@ -16,7 +16,8 @@ fn stage(dir: &Path) {
         .unwrap();
 }
 
-/// Makes `steps` steps, and tries to start a node. Returns whether the swap had fewer steps.
+/// Performs `steps` steps, and checks that no node starts on an interrupted swap. Returns whether the swap finished
+/// earlier.
 fn crash_after(swap: &Swap, steps: usize, dir: &Path, identity: &Identity) -> bool {
     let is_finished = !(0..steps).all(|_| swap.step().unwrap());
     assert_eq!(is_interrupted(dir), !dir.join(STATE).is_file());
@@ -34,7 +35,7 @@ fn crash_after(swap: &Swap, steps: usize, dir: &Path, identity: &Identity) -> bo
 }
 
 #[test]
-fn no_node_starts_on_half_moved_files_and_a_second_call_completes_the_move() {
+fn interrupted_swap_blocks_startup_and_resumes() {
     // Without a snapshot, nothing else keeps a directory from looking new.
     for name in ["wal-killed", "redb-killed", "joint/node1"] {
         let dir = golden(name);
@@ -64,7 +65,7 @@ fn files_staged_before_a_crash_are_not_reused() {
 }
 
 #[test]
-fn a_second_migration_changes_nothing_and_rejects_another_id() {
+fn second_migration_is_a_no_op_and_checks_the_cluster_id() {
     for name in ["redb", "empty"] {
         let dir = golden(name);
         assert!(migrate(&dir).unwrap().was_migrated);

@@ -1,4 +1,4 @@
-//! What cannot be migrated or undone safely is rejected, and no file changes.
+//! An unsafe migration or undo is rejected, and no file changes.
 
 use futures::executor::block_on;
 use openconsensus::{HardState, PostcardCodec, RaftLogStorage};
@@ -26,7 +26,7 @@ fn segments(name: &str, dir: &TempDir) -> Vec<(PathBuf, usize)> {
 }
 
 #[test]
-fn a_node_that_may_have_peers_needs_a_cluster_id() {
+fn node_that_may_have_peers_needs_a_cluster_id() {
     for name in ["cluster/node1", "cluster/node2", "cluster/node4", "joint/node1", "joint/node3", "empty"] {
         let dir = golden(name);
         rejected!(dir, crate::migrate::<Kv>(&dir, &Options::default()), MigrateError::ClusterIdRequired);
@@ -34,7 +34,7 @@ fn a_node_that_may_have_peers_needs_a_cluster_id() {
 }
 
 #[test]
-fn a_store_in_use_is_rejected() {
+fn store_in_use_is_rejected() {
     for file in ["state.redb", "log.redb"] {
         let dir = golden("redb");
         let _open = redb::Database::open(dir.path().join(file)).unwrap();
@@ -49,7 +49,7 @@ fn a_store_in_use_is_rejected() {
 }
 
 #[test]
-fn a_corrupt_or_missing_segment_is_rejected() {
+fn corrupt_or_missing_segment_is_rejected() {
     let dir = golden("wal");
     for (path, end) in segments("wal", &dir) {
         for offset in [8, 100, 4096, 4100, 4136, 6000, end - 70] {
@@ -74,7 +74,7 @@ fn a_corrupt_or_missing_segment_is_rejected() {
 }
 
 #[test]
-fn a_torn_last_write_is_dropped() {
+fn torn_last_write_is_dropped() {
     let dir = golden("cluster/node1");
     let (path, end) = segments("cluster/node1", &dir).pop().unwrap();
     flip(&path, end - 10);
@@ -85,7 +85,7 @@ fn a_torn_last_write_is_dropped() {
 }
 
 #[test]
-fn a_corrupt_database_is_rejected() {
+fn corrupt_database_is_rejected() {
     for file in ["state.redb", "log.redb"] {
         let dir = golden("redb");
         let path = dir.path().join(file);
@@ -112,7 +112,7 @@ fn data_of_another_application_or_node_is_rejected() {
 
 #[cfg(unix)]
 #[test]
-fn an_earlier_backup_and_a_linked_log_are_not_replaced() {
+fn existing_backup_and_linked_log_are_not_replaced() {
     let dir = golden("wal");
     fs::create_dir_all(dir.path().join("format-1/log")).unwrap();
     rejected!(dir, migrate(&dir), MigrateError::Exists(_));
@@ -122,7 +122,7 @@ fn an_earlier_backup_and_a_linked_log_are_not_replaced() {
 }
 
 #[test]
-fn an_undo_never_forgets_a_vote() {
+fn undo_never_forgets_a_vote() {
     let dir = golden("joint/node2");
     let identity = migrate(&dir).unwrap().identity;
     let mut log =
@@ -133,7 +133,7 @@ fn an_undo_never_forgets_a_vote() {
 }
 
 #[test]
-fn the_old_files_of_a_migrated_node_are_not_migrated_again() {
+fn backup_of_a_migrated_node_is_not_migrated_again() {
     let dir = golden("wal");
     migrate(&dir).unwrap();
     let copy = dir.path().join("format-1");

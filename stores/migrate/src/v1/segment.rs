@@ -63,7 +63,7 @@ impl Segment {
         self.unverified(offset).filter(|frame| self.is_intact(offset, frame))
     }
 
-    /// Whether a frame from `offset` on was written after frame `sequence` had been synced.
+    /// Whether a frame at or after `offset` proves that frame `sequence` was fsynced.
     pub(super) fn proves_synced(&self, offset: usize, sequence: u64) -> bool {
         (offset..self.bytes.len()).step_by(ALIGN).any(|offset| {
             self.unverified(offset)

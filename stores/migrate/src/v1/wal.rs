@@ -80,7 +80,7 @@ impl Wal {
             ensure(is_ours, "it belongs to another log than the previous segment").at(&path)?;
             segment_bytes = segment.configured_bytes;
             let offset = replay.segment(number, &segment).at(&path)?;
-            // A crash tears only the last write. A later write shows that this one was synced, and is now corrupt.
+            // A crash tears only the last write. A later write proves that this one was fsynced, so it is corrupt.
             if segment.proves_synced(offset, replay.next) {
                 let (number, offset) = replay.end;
                 let what = format!("the frame after offset {offset} was synced and cannot be read");
@@ -157,7 +157,7 @@ impl Replay {
     fn frame(&mut self, frame: &Frame<'_>, segment: u64, offset: usize) -> io::Result<()> {
         let mut body = Fields(frame.body);
         match frame.kind {
-            // Later segments only repeat what the replay knows.
+            // The `Begin` frames of later segments only repeat the replayed state.
             BEGIN if self.next == 0 => {
                 let (_previous_end, groups) = (body.u64()?, body.u64()?);
                 if groups != 0 {
