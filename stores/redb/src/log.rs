@@ -24,7 +24,7 @@ pub use reader::RedbLogReader;
 
 pub(crate) use file::CheckedLog;
 use file::LogFile;
-use reader::LogReading;
+use reader::ReadWorker;
 
 /// A durable Raft log in one redb file.
 ///
@@ -33,7 +33,7 @@ use reader::LogReading;
 /// Dropping it completes the queued calls and closes the file. Remaining readers then return errors.
 pub struct RedbLog<C: SendConfig> {
     writer: Worker<LogFile<C>>,
-    reading: Worker<LogReading>,
+    read_worker: Worker<ReadWorker>,
     state: LogState<C>,
     codec: &'static Codec<C>,
     identity: Identity,
@@ -100,14 +100,14 @@ impl<C: SendConfig> RedbLog<C> {
         let file = checked.accept()?;
         let (codec, integrity) = (file.codec, file.integrity.clone());
         let state = file.state();
-        let reading = LogReading::new(file.database());
+        let read_worker = ReadWorker::new(file.database());
         let name = path.display().to_string();
-        let reading =
-            Worker::spawn("redb log reader", name.as_str(), reading).map_err(|error| about.io(error))?;
+        let read_worker =
+            Worker::spawn("redb log reader", name.as_str(), read_worker).map_err(|error| about.io(error))?;
         let writer = Worker::spawn("redb log", name.as_str(), file).map_err(|error| about.io(error))?;
         let handle = writer.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { writer, reading, state, codec, identity })
+        Ok(Self { writer, read_worker, state, codec, identity })
     }
 
     /// The state of the log when it was opened.
@@ -120,7 +120,7 @@ impl<C: SendConfig> RaftLogStorage<C> for RedbLog<C> {
     type Reader = RedbLogReader<C>;
 
     fn reader(&self) -> RedbLogReader<C> {
-        RedbLogReader::new(self.reading.handle().clone(), self.codec)
+        RedbLogReader::new(self.read_worker.handle().clone(), self.codec)
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
@@ -131,7 +131,7 @@ impl<C: SendConfig> RaftLogStorage<C> for RedbLog<C> {
         Some((self.codec.guard)())
     }
 
-    // Each method queues its call at once and returns the answer to it: nothing depends on the first poll.
+    // Each method queues its call before it returns, so a write does not depend on its future being polled.
 
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend {
         self.writer.handle().call(|file| Ok(file.state()))

@@ -1,4 +1,4 @@
-//! The transactions of the log, one for each write, on the thread that owns the file.
+//! The write side of the log: one redb transaction per call, on the thread that owns the file.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -25,19 +25,19 @@ pub(super) const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new
 const HARD_STATE: &str = "hard_state";
 const CURSORS: &str = "cursors";
 
-/// How many purged entries are removed in one transaction, so that none grows large.
+/// The maximum number of purged entries that one transaction deletes.
 const SWEEP_ENTRIES_MAX: u64 = 4096;
 
-/// How long after the last write the log is sealed.
+/// The idle time after which the last write is [sealed](LogFile::seal).
 const SEAL_AFTER: Duration = Duration::from_secs(1);
 
-/// Where the log begins and ends. Written in every transaction that changes one of them, so that entries that are
-/// missing at either end are noticed.
+/// The bounds of the log. They are stored in the same transaction as the entries, so that recovery detects entries that
+/// are missing at either end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursors {
-    /// The latest hint.
+    /// The highest commit index passed to an append.
     commit: Index,
-    /// Entries up to here are purged, also those that are still to be removed.
+    /// The last purged entry. Rows up to it may still await deletion.
     pub(super) purged: LogId,
     /// The last entry, or `purged`.
     pub(super) last: LogId,
@@ -55,7 +55,7 @@ impl Cursors {
     }
 }
 
-/// A log that this program can use. Dropping it leaves an existing file unchanged.
+/// A log that has passed all checks. Dropping it leaves an existing file unchanged.
 pub(crate) struct CheckedLog<C: SendConfig> {
     pub(super) path: PathBuf,
     pub(super) identity: Identity,
@@ -107,7 +107,7 @@ impl<C: SendConfig> CheckedLog<C> {
         self.cursors.state(self.hard_state)
     }
 
-    /// The cluster that the last membership in the log names.
+    /// The cluster id of the last membership entry.
     pub(crate) fn last_cluster(&self) -> io::Result<Option<ClusterId>> {
         let transaction = self.verified.database().begin_read().map_err(io_error)?;
         let table = transaction.open_table(ENTRIES).map_err(io_error)?;
@@ -141,7 +141,7 @@ impl<C: SendConfig> CheckedLog<C> {
 
 /// The log file. Owned by one thread.
 ///
-/// Invariant: `cursors` and `hard_state` are those of the last transaction.
+/// Invariant: `cursors` and `hard_state` equal those of the last committed transaction.
 pub(crate) struct LogFile<C: SendConfig> {
     database: Arc<Database>,
     pub(super) integrity: Integrity,
@@ -150,9 +150,9 @@ pub(crate) struct LogFile<C: SendConfig> {
     hard_state: HardState<C>,
     /// The first purged entry that may still be stored.
     unswept: Option<Index>,
-    /// Whether redb can tell damage of the last transaction from one that was never finished.
+    /// Whether the last commit was two-phase, so that redb will not mistake its corruption for a torn write.
     is_sealed: bool,
-    /// Where entries are encoded, kept for its memory.
+    /// A reusable buffer for encoding entries.
     buffer: Vec<u8>,
 }
 
@@ -175,11 +175,11 @@ impl<C: SendConfig> LogFile<C> {
     }
 
     pub(super) fn append(&mut self, entries: &Entries<C>, commit: Index) -> io::Result<()> {
-        // A hint alone is not worth a sync: it may be dropped.
+        // The commit index is only a hint, and not worth an fsync of its own.
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
         let before = self.cursors.last;
         if first.index != before.index + 1 || first.term < before.term {
-            return Err(misuse(format!("entry {first} cannot be appended after entry {before}")));
+            return Err(invalid_input(format!("entry {first} cannot be appended after entry {before}")));
         }
         let cursors = Cursors { commit: commit.max(self.cursors.commit), last, ..self.cursors };
         let transaction = self.database.begin_write().map_err(io_error)?;
@@ -189,7 +189,7 @@ impl<C: SendConfig> LogFile<C> {
                 self.codec.encode_entry(&mut self.buffer, entry)?;
                 table.insert(entry.log_id.index, &*self.buffer).map_err(io_error)?;
             }
-            // The sync is paid for anyway, so it takes some purged entries with it.
+            // Delete some purged entries under the same fsync.
             sweep(&mut table, self.unswept, cursors.purged)?
         };
         self.commit(transaction, cursors, unswept)
@@ -198,7 +198,7 @@ impl<C: SendConfig> LogFile<C> {
     pub(super) fn truncate(&mut self, from: Index) -> io::Result<()> {
         let Cursors { purged, last, .. } = self.cursors;
         if from <= purged.index {
-            return Err(misuse(format!(
+            return Err(invalid_input(format!(
                 "the log cannot be truncated from {from}: it is purged up to {purged}"
             )));
         }
@@ -217,8 +217,8 @@ impl<C: SendConfig> LogFile<C> {
         self.commit(transaction, Cursors { last, ..self.cursors }, self.unswept)
     }
 
-    /// Records the new start of the log, and removes what is not large. Readers, and `open` after a crash, ignore
-    /// what is left below the start; later writes and idle time remove it.
+    /// Records the new start of the log, and deletes a bounded number of rows. Readers and recovery ignore the
+    /// remaining purged rows, which later appends and idle steps delete.
     pub(super) fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let Cursors { purged, last, .. } = self.cursors;
         if upto.index <= purged.index {
@@ -234,9 +234,11 @@ impl<C: SendConfig> LogFile<C> {
         self.commit(transaction, Cursors { purged: upto, last, ..self.cursors }, unswept)
     }
 
-    /// After a crash, redb undoes a last transaction with a page that is not whole: it may have been under way. One that is
-    /// committed in two phases was not, and so all before it were not: what is damaged then is an error. That takes a sync
-    /// more, so it is done when there is nothing else to do.
+    /// Adds a two-phase commit, so that corruption of the last write is detected.
+    ///
+    /// After a crash, redb rolls back a last one-phase commit that fails its checksums, because it may be torn. A
+    /// two-phase commit cannot be torn, so redb reports a bad page in it, or in any earlier commit, as corruption. It
+    /// costs an extra fsync, so the log seals only when idle.
     fn seal(&mut self) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(io_error)?;
         transaction.set_two_phase_commit(true);
@@ -284,8 +286,8 @@ impl<C: SendConfig> Work for LogFile<C> {
     }
 }
 
-/// A call that the contract of the trait forbids.
-fn misuse(what: String) -> io::Error {
+/// The error for a violation of the `RaftLogStorage` contract.
+fn invalid_input(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what)
 }
 
@@ -307,7 +309,7 @@ fn remove(table: &mut Table<'_, u64, &[u8]>, range: RangeInclusive<Index>) -> io
     table.retain_in(range, |_, _| false).map_err(io_error)
 }
 
-/// Removes some of the purged entries from `unswept` on, and returns where to go on.
+/// Deletes a batch of purged entries from `unswept` on, and returns the first that remains.
 fn sweep(
     table: &mut Table<'_, u64, &[u8]>,
     unswept: Option<Index>,
@@ -319,7 +321,7 @@ fn sweep(
     Ok((upto < purged.index).then_some(upto + 1))
 }
 
-/// Checks that the entries are those between the cursors, each whole, with terms that do not fall. Returns the first
+/// Checks that the entries are contiguous, match the cursors, decode, and have non-decreasing terms. Returns the first
 /// purged entry that is still stored.
 fn check<C: SendConfig>(
     transaction: &ReadTransaction,
@@ -343,7 +345,7 @@ fn check<C: SendConfig>(
                 index - 1
             )));
         }
-        // It is decoded now, so that a damaged entry is found before the node promises anything.
+        // Decode now, to find a corrupt or unsupported entry before the node acknowledges anything.
         let entry = codec.decode_entry(index, record.value()).map_err(|error| about.io(error))?;
         if entry.log_id.term < previous.term {
             return Err(

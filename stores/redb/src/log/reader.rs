@@ -1,4 +1,4 @@
-//! Reads entries beside the writer, on a thread of their own.
+//! Reads entries on a dedicated thread, concurrently with the writer.
 
 use std::future::Future;
 use std::io;
@@ -16,12 +16,12 @@ use super::file::{Cursors, ENTRIES};
 
 /// Reads entries of one [`RedbLog`](crate::RedbLog) concurrently with its writer. Cheap to clone; all clones share one thread.
 pub struct RedbLogReader<C: SendConfig> {
-    handle: Handle<LogReading>,
+    handle: Handle<ReadWorker>,
     codec: &'static Codec<C>,
 }
 
 impl<C: SendConfig> RedbLogReader<C> {
-    pub(super) fn new(handle: Handle<LogReading>, codec: &'static Codec<C>) -> Self {
+    pub(super) fn new(handle: Handle<ReadWorker>, codec: &'static Codec<C>) -> Self {
         Self { handle, codec }
     }
 }
@@ -33,7 +33,7 @@ impl<C: SendConfig> RaftLogReader<C> for RedbLogReader<C> {
         bytes_max: u64,
     ) -> impl Future<Output = io::Result<Entries<C>>> + MaybeSend {
         let codec = self.codec;
-        self.handle.read(move |reading| reading.read(codec, range, bytes_max))
+        self.handle.read(move |worker| worker.read(codec, range, bytes_max))
     }
 }
 
@@ -49,12 +49,12 @@ impl<C: SendConfig> std::fmt::Debug for RedbLogReader<C> {
     }
 }
 
-/// What the reading thread owns.
-pub(super) struct LogReading {
+/// The state of the read thread.
+pub(super) struct ReadWorker {
     database: Arc<Database>,
 }
 
-impl LogReading {
+impl ReadWorker {
     pub(super) fn new(database: Arc<Database>) -> Self {
         Self { database }
     }
@@ -65,7 +65,7 @@ impl LogReading {
         range: Range<Index>,
         bytes_max: u64,
     ) -> io::Result<Entries<C>> {
-        // One transaction sees one moment: a purge or truncation beside it changes nothing here.
+        // The read transaction is a snapshot, so a concurrent purge or truncation does not affect it.
         let transaction = self.database.begin_read().map_err(io_error)?;
         let Cursors { purged, last, .. } = Cursors::read(&transaction)?;
         if range.is_empty() || range.start <= purged.index || last.index < range.start {
@@ -94,4 +94,4 @@ impl LogReading {
     }
 }
 
-impl Work for LogReading {}
+impl Work for ReadWorker {}

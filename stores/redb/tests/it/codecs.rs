@@ -1,4 +1,5 @@
-//! Types that postcard cannot read go through the chosen codec everywhere: log, state, sessions, snapshots and tools.
+//! The chosen codec is used everywhere: log, state, sessions, snapshots and tools. The test types are ones that
+//! postcard cannot decode.
 
 use std::io;
 use std::path::Path;
@@ -123,7 +124,7 @@ fn untagged_types_survive_with_the_write_ahead_log() {
 }
 
 #[test]
-fn another_codec_is_rejected_by_name() {
+fn codec_mismatch_error_names_both_codecs() {
     let root = tempfile::tempdir().unwrap();
     let [msgpack, postcard] = ["a", "b"].map(|name| root.path().join(name));
     let open_postcard = |dir| open_in_redb(dir, &identity(), Echo, &Options::default());

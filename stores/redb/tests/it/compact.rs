@@ -10,7 +10,7 @@ use openconsensus_redb::{OpenError, compact};
 use crate::helpers::{append, apply, entries, files_of, open_log, open_state, pairs, put, read_all};
 
 #[test]
-fn compaction_returns_the_space_of_deleted_values_and_keeps_the_rest() {
+fn compaction_frees_space_and_keeps_data() {
     let dir = tempfile::tempdir().unwrap();
     apply(&mut open_state(dir.path()), (0..200).map(|n| put(format!("{n:03}"), vec![n; 50_000])));
     let mut state = open_state(dir.path());
@@ -27,7 +27,7 @@ fn compaction_returns_the_space_of_deleted_values_and_keeps_the_rest() {
 }
 
 #[test]
-fn a_compacted_log_keeps_its_entries_and_accepts_more() {
+fn compacted_log_keeps_its_entries_and_accepts_more() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     append(&mut log, entries(1, 1..1000));
@@ -40,7 +40,7 @@ fn a_compacted_log_keeps_its_entries_and_accepts_more() {
 }
 
 #[test]
-fn a_missing_open_or_corrupt_database_is_not_compacted() {
+fn rejects_missing_open_or_corrupt_database() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("state.redb");
     assert!(matches!(compact(&file), Err(OpenError::Io { .. })) && !file.exists());

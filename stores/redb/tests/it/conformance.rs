@@ -1,4 +1,4 @@
-//! The stores keep their contracts: the suites of conformance, on disks that lose what was not synced.
+//! Runs the conformance suites on a simulated disk that loses unsynced writes.
 
 use std::cell::RefCell;
 use std::io;
@@ -20,7 +20,7 @@ use crate::disk::{CrashPoint, Disk};
 use crate::groups::{options, write};
 use crate::helpers::{KvState, identity, put};
 
-/// Makes stores. Chance decides what of that which was not synced a crash leaves, and what is damaged.
+/// A store factory with seeded crashes and corruption.
 struct Stores {
     random: RefCell<Rng>,
 }
@@ -30,7 +30,7 @@ impl Stores {
         Self { random: RefCell::new(Rng::with_seed(1)) }
     }
 
-    /// What a crash at `point` may leave: nothing that was not synced, and some of it.
+    /// Two outcomes of a crash at `point`: with none of the unsynced writes, and with a random subset.
     fn disks_of(&self, point: &CrashPoint) -> [Disk; 2] {
         [point.strict(), point.torn(&mut self.random.borrow_mut())]
     }
@@ -80,22 +80,22 @@ impl LogStorageFactory<Kv> for Stores {
     fn damaged(&self, disk: &Disk, number: u64) -> Option<Disk> {
         let mut random = self.random.borrow_mut();
         Some(disk.changed(|bytes| {
-            let place = random.usize(0..bytes.len());
+            let offset = random.usize(0..bytes.len());
             match number % 3 {
-                0 => bytes[place] ^= 1 << random.u8(0..8),
-                1 => bytes.iter_mut().skip(place).take(512).for_each(|byte| *byte = 0),
-                _ => bytes.iter_mut().skip(place).take(64).for_each(|byte| *byte = random.u8(..)),
+                0 => bytes[offset] ^= 1 << random.u8(0..8),
+                1 => bytes.iter_mut().skip(offset).take(512).for_each(|byte| *byte = 0),
+                _ => bytes.iter_mut().skip(offset).take(64).for_each(|byte| *byte = random.u8(..)),
             }
         }))
     }
 }
 
 #[test]
-fn the_log_conforms() {
+fn log_conforms() {
     block_on(check_log_storage(&Stores::new())).assert_passed_except(&[]);
 }
 
-/// The state machine is synced when so many entries were applied.
+/// A factory of state machines that fsync every `sync_entries` entries.
 struct StateMachines<M> {
     stores: Stores,
     sync_entries: u64,
@@ -103,18 +103,18 @@ struct StateMachines<M> {
 }
 
 trait Machine: RaftStateMachine<Kv> + Sized {
-    async fn open(disk: &Disk, folder: &Path, options: Options) -> io::Result<Self>;
-    fn snapshots(folder: &Path) -> PathBuf;
+    async fn open(disk: &Disk, dir: &Path, options: Options) -> io::Result<Self>;
+    fn snapshots(dir: &Path) -> PathBuf;
     fn reader(&self) -> KvReader;
 }
 
 impl Machine for KvState {
-    async fn open(disk: &Disk, folder: &Path, options: Options) -> io::Result<Self> {
-        Ok(Self::open_on("disk", disk.clone(), folder, &identity(), KvApplication, &options)?)
+    async fn open(disk: &Disk, dir: &Path, options: Options) -> io::Result<Self> {
+        Ok(Self::open_on("disk", disk.clone(), dir, &identity(), KvApplication, &options)?)
     }
 
-    fn snapshots(folder: &Path) -> PathBuf {
-        folder.into()
+    fn snapshots(dir: &Path) -> PathBuf {
+        dir.into()
     }
 
     fn reader(&self) -> KvReader {
@@ -122,12 +122,12 @@ impl Machine for KvState {
     }
 }
 
-/// Group 1, beside a group 11 that must never change.
+/// Tests group 1, and checks that group 11 in the same database never changes.
 impl Machine for GroupStateMachine<Kv> {
-    async fn open(disk: &Disk, folder: &Path, state: Options) -> io::Result<Self> {
+    async fn open(disk: &Disk, dir: &Path, state: Options) -> io::Result<Self> {
         let options = options().state(state).snapshot_threads(2);
         let groups =
-            RedbGroups::open_on(folder, disk.clone(), &identity(), KvApplication, PostcardCodec, &options)?;
+            RedbGroups::open_on(dir, disk.clone(), &identity(), KvApplication, PostcardCodec, &options)?;
         let is_new = groups.load().await?.is_empty();
         if is_new {
             write(&mut groups.open(11, 1).await?, [put("neighbour", "intact")]).await?;
@@ -144,8 +144,8 @@ impl Machine for GroupStateMachine<Kv> {
         Ok(machine)
     }
 
-    fn snapshots(folder: &Path) -> PathBuf {
-        folder.join("snapshots/1")
+    fn snapshots(dir: &Path) -> PathBuf {
+        dir.join("snapshots/1")
     }
 
     fn reader(&self) -> KvReader {
@@ -167,37 +167,37 @@ impl<M> Samples<Kv> for StateMachines<M> {
     }
 }
 
-/// A disk for the database, and a folder for the snapshots.
-type Place = (Disk, TempDir);
+/// The disk of the database, and the snapshot directory.
+type Storage = (Disk, TempDir);
 
-fn place_of(point: &CrashPoint, disk: Disk) -> Place {
-    let folder = TempDir::new().expect("there is a place for temporary files");
-    point.write_files(folder.path());
-    (disk, folder)
+fn storage_at(point: &CrashPoint, disk: Disk) -> Storage {
+    let dir = TempDir::new().expect("a temporary directory can be created");
+    point.write_files(dir.path());
+    (disk, dir)
 }
 
 impl<M: Machine> StateMachineFactory<Kv> for StateMachines<M> {
-    type Disk = Place;
+    type Disk = Storage;
     type Machine = M;
 
-    fn disk(&self) -> Place {
-        let (disk, folder) = (Disk::default(), TempDir::new().expect("there is a place for temporary files"));
-        disk.watch(folder.path());
-        (disk, folder)
+    fn disk(&self) -> Storage {
+        let (disk, dir) = (Disk::default(), TempDir::new().expect("a temporary directory can be created"));
+        disk.watch(dir.path());
+        (disk, dir)
     }
 
-    async fn open(&self, (disk, folder): &Place) -> io::Result<M> {
-        // Syncs come at places that do not depend on time.
+    async fn open(&self, (disk, dir): &Storage) -> io::Result<M> {
+        // Disable the idle timer, so that fsyncs are deterministic.
         let options = Options {
             state_sync_entries_max: self.sync_entries,
             state_sync_idle_ms: 1 << 40,
             ..Options::default()
         };
-        let machine = M::open(disk, folder.path(), options).await?;
-        // Whatever a crash or a failure has left over is gone when it is open.
-        let files = std::fs::read_dir(M::snapshots(folder.path())).map_or(0, Iterator::count);
+        let machine = M::open(disk, dir.path(), options).await?;
+        // Opening must remove the leftovers of a crash or failure.
+        let files = std::fs::read_dir(M::snapshots(dir.path())).map_or(0, Iterator::count);
         if 1 < files {
-            return Err(io::Error::other(format!("{files} files are in the folder of snapshots")));
+            return Err(io::Error::other(format!("{files} files are in the snapshot directory")));
         }
         Ok(machine)
     }
@@ -211,9 +211,9 @@ impl<M: Machine> StateMachineFactory<Kv> for StateMachines<M> {
         Ok(contents)
     }
 
-    fn damage_snapshot(&self, (_, folder): &Place) -> bool {
-        let files = std::fs::read_dir(M::snapshots(folder.path())).expect("the folder is there");
-        for file in files.map(|file| file.expect("the folder can be read").path()) {
+    fn damage_snapshot(&self, (_, dir): &Storage) -> bool {
+        let files = std::fs::read_dir(M::snapshots(dir.path())).expect("the directory exists");
+        for file in files.map(|file| file.expect("the directory can be read").path()) {
             let mut bytes = std::fs::read(&file).expect("the snapshot can be read");
             let middle = bytes.len() / 2;
             bytes[middle] ^= 1;
@@ -222,20 +222,20 @@ impl<M: Machine> StateMachineFactory<Kv> for StateMachines<M> {
         true
     }
 
-    fn crashed(&self, (disk, _): &Place) -> Option<Place> {
+    fn crashed(&self, (disk, _): &Storage) -> Option<Storage> {
         let point = disk.crash_point();
-        Some(place_of(&point, point.strict()))
+        Some(storage_at(&point, point.strict()))
     }
 
-    fn crashes(&self, (disk, _): &Place) -> Vec<Place> {
+    fn crashes(&self, (disk, _): &Storage) -> Vec<Storage> {
         disk.record();
         let points = disk.take_crash_points();
-        let places =
-            points.iter().flat_map(|point| self.stores.disks_of(point).map(|disk| place_of(point, disk)));
-        places.collect()
+        let crashed =
+            points.iter().flat_map(|point| self.stores.disks_of(point).map(|disk| storage_at(point, disk)));
+        crashed.collect()
     }
 
-    fn fail_after(&self, (disk, _): &Place, operations: u64) -> bool {
+    fn fail_after(&self, (disk, _): &Storage, operations: u64) -> bool {
         disk.fail_after(operations);
         true
     }
@@ -248,17 +248,17 @@ fn assert_conforms<M: Machine>(sync_entries: u64) {
 
 #[test]
 #[ignore = "needs a long run"]
-fn the_state_machine_conforms_when_it_is_synced_with_every_batch() {
+fn state_machine_conforms_with_an_fsync_per_batch() {
     assert_conforms::<KvState>(1);
 }
 
 #[test]
-fn the_state_machine_conforms_when_it_is_synced_now_and_then() {
+fn state_machine_conforms_with_periodic_fsyncs() {
     assert_conforms::<KvState>(20);
 }
 
 #[test]
 #[ignore = "needs a long run"]
-fn the_state_machine_of_a_group_conforms() {
+fn group_state_machine_conforms() {
     assert_conforms::<GroupStateMachine<Kv>>(20);
 }

@@ -88,17 +88,17 @@ fn assert_detected_by(action: impl Fn(&mut KvState) -> io::Result<()>) {
 }
 
 #[test]
-fn a_read_never_returns_a_corrupt_value() {
+fn read_never_returns_a_corrupt_value() {
     assert_detected_by(|state| KvReader::new(state).get(KEY).map(drop));
 }
 
 #[test]
-fn a_snapshot_never_contains_a_corrupt_value() {
+fn snapshot_never_contains_a_corrupt_value() {
     assert_detected_by(|state| block_on(state.build_snapshot()).map(drop));
 }
 
 #[test]
-fn a_write_to_the_same_page_does_not_give_a_corrupt_value_a_valid_checksum() {
+fn write_to_the_same_page_does_not_hide_corruption() {
     assert_detected_by(|state| {
         let neighbours = [put("key 000099", "new"), put("key 000101", "new")];
         let batch = batch_after(&block_on(state.applied_state())?, neighbours);
@@ -107,7 +107,7 @@ fn a_write_to_the_same_page_does_not_give_a_corrupt_value_a_valid_checksum() {
 }
 
 #[test]
-fn a_corrupt_page_is_not_blamed_on_a_received_snapshot() {
+fn corrupt_page_is_not_blamed_on_a_received_snapshot() {
     let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (mut state, mut sender) = (filled(dir.path()), filled(other.path()));
     block_on(sender.build_snapshot()).unwrap();
@@ -135,7 +135,7 @@ impl Application<Kv> for IgnoresErrors {
 }
 
 #[test]
-fn an_application_cannot_respond_after_it_ignored_a_corrupt_page() {
+fn apply_fails_even_if_the_application_ignores_corruption() {
     let dir = tempfile::tempdir().unwrap();
     drop(filled(dir.path()));
     let mut state = open(dir.path(), IgnoresErrors).unwrap();
@@ -145,7 +145,7 @@ fn an_application_cannot_respond_after_it_ignored_a_corrupt_page() {
 }
 
 #[test]
-fn a_flip_in_any_page_of_a_running_store_is_detected_or_harmless() {
+fn bit_flip_in_any_page_is_detected_or_harmless() {
     let dir = tempfile::tempdir().unwrap();
     let expected = pairs(&filled(dir.path()));
     let bytes = fs::read(dir.path().join("state.redb")).unwrap();
@@ -168,7 +168,7 @@ fn a_flip_in_any_page_of_a_running_store_is_detected_or_harmless() {
 }
 
 #[test]
-fn a_file_that_is_truncated_under_a_running_store_stops_it() {
+fn truncation_stops_a_running_store() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = filled(dir.path());
     File::options().write(true).open(dir.path().join("state.redb")).unwrap().set_len(4096).unwrap();
@@ -177,13 +177,13 @@ fn a_file_that_is_truncated_under_a_running_store_stops_it() {
 }
 
 #[test]
-fn a_flip_in_a_stopped_or_killed_store_is_rejected_as_corruption() {
+fn open_detects_a_bit_flip_after_stop_or_kill() {
     let stopped = tempfile::tempdir().unwrap();
     let state = filled(stopped.path());
     let killed = copy_of(stopped.path());
     drop(state);
     for dir in [stopped, killed] {
-        // A flip in the name of the format must not pass for another program's data.
+        // A flip in the format name must not be mistaken for another program's data.
         for text in [VALUE, b"state\x03\0\0\0"] {
             let copy = copy_of(dir.path());
             let path = copy.path().join("state.redb");
@@ -198,7 +198,7 @@ fn a_flip_in_a_stopped_or_killed_store_is_rejected_as_corruption() {
 }
 
 #[test]
-fn a_log_whose_reader_found_a_corrupt_page_accepts_no_more_entries() {
+fn log_rejects_appends_after_a_corrupt_read() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log.redb");
     let mut log = RedbLog::open_with(&path, &identity(), &uncached()).unwrap();

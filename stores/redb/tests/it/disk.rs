@@ -1,4 +1,4 @@
-//! A disk in memory that forgets what was not synced, and that can become full.
+//! An in-memory redb backend that simulates crashes, I/O errors and a full disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use openconsensus_redb::redb::StorageBackend;
 
-/// The disk. Clones are the same disk.
+/// A simulated disk. Clones share its state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     content: Arc<Mutex<Content>>,
@@ -15,21 +15,21 @@ pub(crate) struct Disk {
 
 #[derive(Debug, Default)]
 struct Content {
-    now: Vec<u8>,
-    /// What is there after a crash.
+    cached: Vec<u8>,
+    /// The bytes as of the last fsync.
     synced: Vec<u8>,
-    /// What was done since the last sync; after a crash any of it may be there.
+    /// The changes since the last fsync. A crash may keep any of them.
     unsynced: Vec<Change>,
-    /// How many bytes may still be written.
+    /// The number of bytes that can still be written.
     space: Option<u64>,
-    /// How many writes and syncs may still be carried out.
+    /// The number of writes and fsyncs that succeed before all fail.
     operations: Option<u64>,
-    /// One before each sync and one after it.
+    /// Recorded before and after each fsync.
     crash_points: Vec<CrashPoint>,
-    records: bool,
-    /// A folder that crashes together with the disk.
-    folder: Option<PathBuf>,
-    /// Set by the test.
+    is_recording: bool,
+    /// A real directory that crash points also capture.
+    dir: Option<PathBuf>,
+    /// See [`Disk::mark`].
     mark: usize,
 }
 
@@ -39,37 +39,37 @@ enum Change {
     SetLen(u64),
 }
 
-/// What a crash at this moment would leave behind.
+/// The durable and unsynced state of the disk at one instant.
 #[derive(Clone, Debug)]
 pub(crate) struct CrashPoint {
     synced: Vec<u8>,
     unsynced: Vec<Change>,
     files: BTreeMap<PathBuf, Vec<u8>>,
-    /// The mark that the test had set by then.
+    /// The test's mark at that instant.
     pub(crate) mark: usize,
 }
 
 impl CrashPoint {
-    /// Makes the folder as it was.
-    pub(crate) fn write_files(&self, folder: &Path) {
+    /// Restores the watched directory into `dir`.
+    pub(crate) fn write_files(&self, dir: &Path) {
         for (name, content) in &self.files {
-            let path = folder.join(name);
+            let path = dir.join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, content).unwrap();
         }
     }
 
-    /// The disk when nothing that was not synced is there.
+    /// The disk after a crash that loses all unsynced changes.
     pub(crate) fn strict(&self) -> Disk {
         Disk::of(self.synced.clone())
     }
 
-    /// The disk when some of what was not synced is there, in any combination.
+    /// The disk after a crash that keeps a random subset of the unsynced sectors.
     pub(crate) fn torn(&self, random: &mut fastrand::Rng) -> Disk {
         let mut bytes = self.synced.clone();
         for change in &self.unsynced {
             match change {
-                // A length that is lost would lose the writes behind it as well.
+                // Keep length changes, since losing one would also lose the writes beyond the old end.
                 Change::SetLen(_) => change.apply(&mut bytes),
                 Change::Write(offset, data) => {
                     for (number, sector) in data.chunks(512).enumerate() {
@@ -100,40 +100,40 @@ impl Change {
 
 impl Disk {
     fn of(bytes: Vec<u8>) -> Self {
-        let content = Content { now: bytes.clone(), synced: bytes, ..Content::default() };
+        let content = Content { cached: bytes.clone(), synced: bytes, ..Content::default() };
         Self { content: Arc::new(Mutex::new(content)) }
     }
 
-    /// A disk with this content, all of it synced, and with room for `space` more bytes.
+    /// A fully synced copy of this disk, on which `space` more bytes can be written.
     pub(crate) fn with_space(&self, space: Option<u64>) -> Self {
-        let disk = Self::of(self.lock().now.clone());
+        let disk = Self::of(self.lock().cached.clone());
         disk.lock().space = space;
         disk
     }
 
-    /// From now on so many writes and syncs are carried out, and every further one fails.
+    /// Fails every write and fsync after the next `operations`.
     pub(crate) fn fail_after(&self, operations: u64) {
         self.lock().operations = Some(operations);
     }
 
-    /// A disk with what is there now, all of it synced, after `change`.
+    /// A fully synced copy of this disk, edited by `change`.
     pub(crate) fn changed(&self, change: impl FnOnce(&mut Vec<u8>)) -> Self {
-        let mut bytes = self.lock().now.clone();
+        let mut bytes = self.lock().cached.clone();
         change(&mut bytes);
         Self::of(bytes)
     }
 
-    /// From now on every sync is a point at which the machine might crash.
+    /// Starts recording crash points around each fsync.
     pub(crate) fn record(&self) {
-        self.lock().records = true;
+        self.lock().is_recording = true;
     }
 
-    /// From now on crash points have the files of `folder` too, as they are then.
-    pub(crate) fn watch(&self, folder: &Path) {
-        self.lock().folder = Some(folder.into());
+    /// Includes the files of `dir` in later crash points.
+    pub(crate) fn watch(&self, dir: &Path) {
+        self.lock().dir = Some(dir.into());
     }
 
-    /// Stamps the crash points that follow.
+    /// Labels the following crash points with the test's progress.
     pub(crate) fn mark(&self, mark: usize) {
         self.lock().mark = mark;
     }
@@ -142,12 +142,12 @@ impl Disk {
         std::mem::take(&mut self.lock().crash_points)
     }
 
-    /// How many crash points there are.
+    /// The number of recorded crash points.
     pub(crate) fn crash_points(&self) -> usize {
         self.lock().crash_points.len()
     }
 
-    /// What a crash right now would leave behind.
+    /// The crash point at this instant.
     pub(crate) fn crash_point(&self) -> CrashPoint {
         self.lock().crash_point()
     }
@@ -159,7 +159,7 @@ impl Disk {
 
 impl Content {
     fn crash_point(&self) -> CrashPoint {
-        let files = self.folder.iter().flat_map(|folder| files_below(folder, Path::new("")));
+        let files = self.dir.iter().flat_map(|dir| files_below(dir, Path::new("")));
         CrashPoint {
             synced: self.synced.clone(),
             unsynced: self.unsynced.clone(),
@@ -168,47 +168,47 @@ impl Content {
         }
     }
 
-    /// Fails when no operation is left.
+    /// Fails once the limit of [`Disk::fail_after`] is reached.
     fn count_operation(&mut self) -> io::Result<()> {
         if let Some(operations) = self.operations {
             let left = operations.checked_sub(1);
-            self.operations = Some(left.ok_or_else(|| io::Error::other("the disk does not answer"))?);
+            self.operations = Some(left.ok_or_else(|| io::Error::other("injected I/O error"))?);
         }
         Ok(())
     }
 
     fn change(&mut self, change: Change) {
-        change.apply(&mut self.now);
+        change.apply(&mut self.cached);
         self.unsynced.push(change);
     }
 }
 
-/// The files in and below `folder/below`, by their path from `folder`. Any of them may be removed at this very moment.
-fn files_below(folder: &Path, below: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let files = std::fs::read_dir(folder.join(below)).into_iter().flatten().flatten();
+/// The files under `dir/below`, by their path relative to `dir`. Tolerates concurrent removals.
+fn files_below(dir: &Path, below: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let files = std::fs::read_dir(dir.join(below)).into_iter().flatten().flatten();
     let read = |file: std::fs::DirEntry| {
         let name = below.join(file.file_name());
         std::fs::read(file.path())
-            .map_or_else(|_| files_below(folder, &name), |bytes| vec![(name.clone(), bytes)])
+            .map_or_else(|_| files_below(dir, &name), |bytes| vec![(name.clone(), bytes)])
     };
     files.flat_map(read).collect()
 }
 
 impl StorageBackend for Disk {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.lock().now.len() as u64)
+        Ok(self.lock().cached.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let content = self.lock();
         let start = offset as usize;
-        let bytes = content.now.get(start..start + out.len());
+        let bytes = content.cached.get(start..start + out.len());
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        // As on most file systems, space is taken only when it is written to.
+        // As with a sparse file, only writes use space.
         self.lock().change(Change::SetLen(len));
         Ok(())
     }
@@ -216,13 +216,13 @@ impl StorageBackend for Disk {
     fn sync_data(&self) -> io::Result<()> {
         let mut content = self.lock();
         content.count_operation()?;
-        if content.records {
+        if content.is_recording {
             let point = content.crash_point();
             content.crash_points.push(point);
         }
-        content.synced = content.now.clone();
+        content.synced = content.cached.clone();
         content.unsynced.clear();
-        if content.records {
+        if content.is_recording {
             let point = content.crash_point();
             content.crash_points.push(point);
         }

@@ -1,4 +1,4 @@
-//! `RedbGroups`, and what its tests share. `conformance` and `rollback` test it too.
+//! Tests of `RedbGroups`, and their helpers. `conformance` and `rollback` test it too.
 
 mod failures;
 mod full_disk;
@@ -23,7 +23,7 @@ use crate::helpers::{batch_after, identity, put, small_wal};
 
 type Stores = (WalLog<Kv, PostcardCodec>, GroupStateMachine<Kv>);
 
-/// No fsync depends on time.
+/// Options without timer-driven fsyncs.
 pub(crate) fn options() -> GroupsOptions {
     GroupsOptions::default()
         .wal(small_wal())
@@ -40,7 +40,7 @@ fn open_on(disk: &Disk, dir: &TempDir, options: &GroupsOptions) -> RedbGroups<Kv
     RedbGroups::open_on(dir, disk.clone(), &identity(), KvApplication, PostcardCodec, options).unwrap()
 }
 
-/// Opens what a crash may leave: none of the unsynced writes, and some of them.
+/// Reopens each crash point twice: with none of the unsynced writes, and with a random subset.
 fn after_crashes(points: Vec<CrashPoint>, mut check: impl FnMut(&RedbGroups<Kv>, &Path, &Disk)) {
     let mut random = fastrand::Rng::with_seed(1);
     for point in points {
@@ -62,7 +62,7 @@ pub(crate) async fn write(
     machine.apply(batch).await
 }
 
-/// Creates a group with a snapshot, whose key `name` is `group N`.
+/// Creates a group in which the key `name` has the value `group N`, and builds a snapshot.
 fn named(groups: &RedbGroups<Kv>, group: u64) -> Stores {
     let mut stores = block_on(groups.open(group, 1)).unwrap();
     block_on(write(&mut stores, [put("name", format!("group {group}"))])).unwrap();
@@ -71,7 +71,7 @@ fn named(groups: &RedbGroups<Kv>, group: u64) -> Stores {
 }
 
 fn reader(groups: &RedbGroups<Kv>, group: u64) -> KvReader {
-    groups.reader(group).expect("the group is here").into()
+    groups.reader(group).expect("the group exists").into()
 }
 
 fn name(groups: &RedbGroups<Kv>, group: u64) -> Option<String> {

@@ -1,4 +1,4 @@
-//! What several tests need.
+//! Shared test helpers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,7 +35,7 @@ pub(crate) fn put(key: impl Into<String>, value: impl Into<Vec<u8>>) -> Command 
     Command::Put { key: key.into(), value: value.into() }
 }
 
-/// Entries of `term` at `range`, each with a command that tells it from all others.
+/// Entries of `term` at the indexes in `range`, each with a unique command.
 pub(crate) fn entries(term: Term, range: std::ops::Range<Index>) -> Entries<Kv> {
     range
         .map(|index| {
@@ -67,7 +67,7 @@ pub(crate) fn read_all(log: &RedbLog<Kv>) -> Entries<Kv> {
     read(&mut log.reader(), start..Index::MAX)
 }
 
-/// Applies `commands` behind what was applied, in term 1.
+/// Applies `commands` as the next entries, in term 1.
 pub(crate) fn apply(state: &mut KvState, commands: impl IntoIterator<Item = Command>) -> Vec<Response> {
     let batch = batch_after(&block_on(state.applied_state()).unwrap(), commands);
     block_on(state.apply(batch)).unwrap()
@@ -90,12 +90,12 @@ pub(crate) fn pairs(state: &KvState) -> Vec<(String, Vec<u8>)> {
     KvReader::new(state).scan(.., usize::MAX).unwrap()
 }
 
-/// Commands that put keys of these numbers.
+/// One put for each number in `range`.
 pub(crate) fn numbered(range: std::ops::Range<u64>) -> impl Iterator<Item = Command> {
     range.map(|i| put(format!("key {i:06}"), format!("value {i}").repeat(10)))
 }
 
-/// Opens log and state in redb, with the usual limits.
+/// Opens a redb log and state machine with the default options.
 pub(crate) fn open<C: StoredConfig, A: Application<C>>(
     dir: impl AsRef<Path>,
     identity: &Identity,

@@ -1,4 +1,4 @@
-//! A data file of another node or cluster, and one that is in use.
+//! Opening files that belong to another node, are in use, or cannot be created.
 
 use openconsensus::{Entries, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
@@ -14,7 +14,7 @@ fn assert_names_both(error: &OpenError, found: &str, expected: &str) {
 }
 
 #[test]
-fn a_log_of_another_node_or_cluster_is_refused_with_both_names() {
+fn log_of_another_owner_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     append(&mut open_log(dir.path()), entries(1, 1..4));
     for (other, name) in [
@@ -28,7 +28,7 @@ fn a_log_of_another_node_or_cluster_is_refused_with_both_names() {
 }
 
 #[test]
-fn a_state_of_another_node_or_cluster_is_refused_with_both_names() {
+fn state_of_another_owner_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     drop(open_state(dir.path()));
     let (state, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
@@ -42,7 +42,7 @@ fn a_state_of_another_node_or_cluster_is_refused_with_both_names() {
 }
 
 #[test]
-fn a_file_that_is_open_is_refused_until_it_is_closed() {
+fn open_file_is_locked() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(dir.path());
     let state = open_state(dir.path());
@@ -56,7 +56,7 @@ fn a_file_that_is_open_is_refused_until_it_is_closed() {
 }
 
 #[test]
-fn a_state_and_a_log_are_not_taken_for_each_other() {
+fn state_and_log_files_are_not_interchangeable() {
     let dir = tempfile::tempdir().unwrap();
     drop((open_log(dir.path()), open_state(dir.path())));
     let error = RedbLog::<Kv>::open(dir.path().join("state.redb"), &identity()).unwrap_err();
@@ -68,7 +68,7 @@ fn a_state_and_a_log_are_not_taken_for_each_other() {
 }
 
 #[test]
-fn what_a_crash_left_of_making_a_file_is_made_anew() {
+fn interrupted_creation_is_redone() {
     let dir = tempfile::tempdir().unwrap();
     for content in [&b""[..], b"half", &[0; 100_000]] {
         std::fs::write(dir.path().join("log.redb.new"), content).unwrap();
@@ -85,13 +85,13 @@ fn what_a_crash_left_of_making_a_file_is_made_anew() {
 }
 
 #[test]
-fn a_file_that_cannot_be_made_is_an_error_of_the_operating_system() {
+fn failed_creation_is_an_io_error() {
     let dir = tempfile::tempdir().unwrap();
     let blocked = dir.path().join("blocked");
-    std::fs::write(&blocked, "a file where a folder is needed").unwrap();
+    std::fs::write(&blocked, "a file where a directory is needed").unwrap();
     let error = RedbLog::<Kv>::open(blocked.join("log.redb"), &identity()).unwrap_err();
     assert!(matches!(error, OpenError::Io { .. }), "{error}");
-    // A link to nowhere is not an absent file.
+    // A dangling symlink is an error, not an absent file.
     #[cfg(unix)]
     {
         std::os::unix::fs::symlink(dir.path().join("nowhere"), dir.path().join("log.redb")).unwrap();
@@ -101,7 +101,7 @@ fn a_file_that_cannot_be_made_is_an_error_of_the_operating_system() {
 }
 
 #[test]
-fn a_folder_and_its_parents_are_made() {
+fn creates_missing_directories() {
     let dir = tempfile::tempdir().unwrap();
     let deep = dir.path().join("a/b/c");
     let (mut log, _state) = open::<Kv, _>(&deep, &identity(), KvApplication).unwrap();

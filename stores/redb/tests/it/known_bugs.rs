@@ -1,4 +1,4 @@
-//! Bugs that other stores have had, mostly in crashes: what went wrong there, and what keeps it out of here.
+//! Regression tests for bugs of other Raft stores. Each describes the bug, and what prevents it here.
 
 use std::path::Path;
 
@@ -7,22 +7,23 @@ use futures::executor::block_on;
 use openconsensus::{Entries, Entry, HardState, LogId, Payload, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::{KvApplication, KvReader};
-use openconsensus_redb::{OpenError, Options, RedbLog, RedbStateMachine};
+use openconsensus_redb::{Identity, OpenError, Options, RedbLog, RedbStateMachine};
 
 use crate::disk::Disk;
 use crate::helpers::{
-    append, apply, batch_after, entries, identity, numbered, open_log, open_state, pairs, put, read, read_all,
+    append, apply, batch_after, entries, identity, numbered, open as open_stores, open_log, open_state,
+    pairs, put, read, read_all,
 };
 
 fn open(disk: &Disk) -> RedbLog<Kv> {
     RedbLog::open_on("disk", disk.clone(), &identity(), &Options::default()).unwrap()
 }
 
-/// What each crash leaves behind: the disk with nothing but what was synced, and some with parts of the rest.
+/// For each crash point: the disk without its unsynced writes, and two disks with random subsets of them.
 fn crashes(disk: &Disk) -> Vec<(usize, Disk)> {
     let mut random = Rng::with_seed(1);
     let points = disk.take_crash_points();
-    assert!(2 < points.len(), "nothing is synced");
+    assert!(2 < points.len(), "too few fsyncs were recorded");
     let each = |point: crate::disk::CrashPoint| {
         let torn: Vec<Disk> = (0..2).map(|_| point.torn(&mut random)).collect();
         std::iter::once(point.strict()).chain(torn).map(move |disk| (point.mark, disk)).collect::<Vec<_>>()
@@ -46,15 +47,15 @@ fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     found
 }
 
-// ---- the end of the log ----
+// ---- the log ----
 
 /// etcd-io/etcd#5230, #4903, #11488, #14093 and #4012, rabbitmq/ra#589, ROCm/spur#635.
 ///
-/// A crash in the middle of writing left half a record, or zeros behind a length, or a later page without an earlier one.
-/// The node did not start any more, although nothing was lost that it had acknowledged. Here an append is one transaction:
-/// after any crash it is there or not, and the log opens.
+/// A crash during a write left half a record, zeros after a length, or a later page without an earlier one. The node
+/// then failed to start, although no acknowledged data was lost. Here an append is one atomic transaction, so the log
+/// always opens.
 #[test]
-fn a_log_opens_whatever_part_of_its_last_record_a_crash_has_left() {
+fn log_opens_after_a_torn_append() {
     let large = |index| {
         Entry::new(
             LogId::new(1, index),
@@ -81,11 +82,11 @@ fn a_log_opens_whatever_part_of_its_last_record_a_crash_has_left() {
 /// baidu/braft#119, sofastack/sofa-jraft#1188, rabbitmq/ra#557 and #558, nats-io/nats-server#3870 and #3911,
 /// canonical/raft#450.
 ///
-/// The end of a log was cut from the front, and a crash left a hole with old entries behind it; or the cut was only made in
-/// memory, and the old entries stood behind the new ones again. Here a cut is one transaction, and every log that opens is
-/// without a hole and with terms that do not fall.
+/// A suffix was truncated front to back, so a crash left a gap followed by stale entries. Or the truncation was only in
+/// memory, and the stale entries reappeared after the new ones. Here a truncation is one transaction, and opening
+/// checks that the log has no gap and no decreasing term.
 #[test]
-fn entries_that_were_cut_off_do_not_come_back_behind_a_hole() {
+fn truncated_entries_do_not_reappear() {
     let disk = Disk::default();
     let mut log = open(&disk);
     append(&mut log, entries(1, 1..10));
@@ -104,22 +105,22 @@ fn entries_that_were_cut_off_do_not_come_back_behind_a_hole() {
     for (mark, crashed) in crashes(&disk) {
         let log = open(&crashed);
         let found = terms(&log);
-        let may_be = &allowed[mark.saturating_sub(1)..=mark.min(allowed.len() - 1)];
-        assert!(may_be.contains(&found), "after step {mark}: {found:?} is none of {may_be:?}");
+        let candidates = &allowed[mark.saturating_sub(1)..=mark.min(allowed.len() - 1)];
+        assert!(candidates.contains(&found), "after step {mark}: {found:?} is none of {candidates:?}");
         assert_eq!(log.opened_state().last.index, found.len() as u64);
     }
 }
 
 /// canonical/raft#373, #450 and #478.
 ///
-/// A snapshot that ends at 100 was installed and the log removed behind it; a crash left a segment that did not say where it
-/// begins, and its entries 60 to 70 were taken for 101 to 111. Here each record carries its index and term and is sealed
-/// with them, and what lies below the start of the log is never looked at.
+/// After a snapshot at index 100 was installed and the log purged, a crash left a segment that did not record its first
+/// index. Its entries 60 to 70 were read as 101 to 111. Here each record's checksum covers its index and term, and
+/// purged rows are never read.
 #[test]
-fn entries_that_a_purge_has_left_behind_are_not_taken_for_later_ones() {
+fn purged_entries_are_not_mistaken_for_later_ones() {
     let disk = Disk::default();
     let mut log = open(&disk);
-    // So many that they are removed in several transactions.
+    // Enough entries that the sweep takes several transactions.
     append(&mut log, entries(1, 1..10_000));
     disk.record();
     let snapshot = LogId::new(2, 20_000);
@@ -133,7 +134,7 @@ fn entries_that_a_purge_has_left_behind_are_not_taken_for_later_ones() {
             purged => {
                 assert_eq!(purged, snapshot);
                 assert!(terms(&log).iter().all(|term| *term == 3), "{:?}", terms(&log));
-                assert_eq!(read(&mut log.reader(), 60..71).len(), 0, "they are gone for everybody");
+                assert_eq!(read(&mut log.reader(), 60..71).len(), 0, "purged entries must not be readable");
                 append(&mut log, entries(4, state.last.index + 1..state.last.index + 3));
             }
         }
@@ -142,11 +143,11 @@ fn entries_that_a_purge_has_left_behind_are_not_taken_for_later_ones() {
 
 /// sofastack/sofa-jraft#1156 and #1128, databendlabs/openraft (fixes cc8af8cd and b390356f).
 ///
-/// All segments were deleted behind a snapshot, and with them the term of its last entry: the next append asked for "50002
-/// of term 0". Or "purged to the first entry" was stored as "not purged". Here the place before the first entry is stored,
-/// index and term, in the transaction of the purge.
+/// A purge deleted all segments, and with them the term of the snapshot's last entry, so the next append referred to
+/// "50002 of term 0". Or a purge of only the first entry was stored as "not purged". Here the purge transaction stores
+/// the index and term of the last purged entry.
 #[test]
-fn the_term_of_the_last_purged_entry_is_stored() {
+fn term_of_the_last_purged_entry_is_stored() {
     for (upto, last) in
         [(LogId::ZERO, 3), (LogId::new(7, 1), 3), (LogId::new(7, 3), 3), (LogId::new(8, 50_002), 0)]
     {
@@ -167,11 +168,11 @@ fn the_term_of_the_last_purged_entry_is_stored() {
 
 /// ClickHouse/ClickHouse#111454, seaweedfs/raft#9, baidu/braft#254, ROCm/spur#635.
 ///
-/// The file with term and vote was emptied before it was written anew, or renamed without the folder being synced: after a
-/// crash the node had no vote or an old one, and voted once more. Here after any crash either the old or the new vote is
-/// there, and the new one as soon as the call has returned.
+/// The file with term and vote was truncated before it was rewritten, or renamed without a directory fsync. After a
+/// crash the node had no vote or an old one, and voted twice. Here a crash leaves the old or the new vote, and always
+/// the new one once the call has returned.
 #[test]
-fn a_crash_leaves_the_old_vote_or_the_new_one() {
+fn crash_leaves_the_old_or_the_new_vote() {
     let vote =
         |term: u64| HardState { term, voted_for: Some(term % 3 + 1), commit: 0, ..HardState::default() };
     let disk = Disk::default();
@@ -192,13 +193,13 @@ fn a_crash_leaves_the_old_vote_or_the_new_one() {
 
 /// ClickHouse/ClickHouse#111454, ROCm/spur#635.
 ///
-/// The file was there and empty, or gone, and was taken for that of a new node: in term 0, with no vote, beside a log or a
-/// state full of entries. Here that is damage, and the node does not start.
+/// An empty or missing file was treated as a new node, with term 0 and no vote, although the log or state had entries.
+/// Here that is corruption, and the node does not start.
 #[test]
-fn a_store_that_has_become_empty_is_not_taken_for_a_new_one() {
+fn emptied_store_is_not_treated_as_new() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log.redb");
-    let both = || crate::helpers::open::<Kv, _>(dir.path(), &identity(), KvApplication);
+    let both = || open_stores::<Kv, _>(dir.path(), &identity(), KvApplication);
     let (mut log, mut state) = both().unwrap();
     block_on(log.save_hard_state(HardState {
         term: 4,
@@ -210,18 +211,18 @@ fn a_store_that_has_become_empty_is_not_taken_for_a_new_one() {
     append(&mut log, entries(1, 1..4));
     apply(&mut state, numbered(0..3));
     drop((log, state));
-    let whole = std::fs::read(&path).unwrap();
-    // Emptied; cut; overwritten with zeros; gone.
-    for left in [vec![], whole[..whole.len() / 2].to_vec(), vec![0; whole.len()]] {
+    let original = std::fs::read(&path).unwrap();
+    // Empty, truncated, zeroed, and finally missing.
+    for left in [vec![], original[..original.len() / 2].to_vec(), vec![0; original.len()]] {
         std::fs::write(&path, &left).unwrap();
         let alone = RedbLog::<Kv>::open(&path, &identity()).unwrap_err();
         assert!(matches!(alone, OpenError::Damaged { .. } | OpenError::Foreign { .. }), "{alone}");
-        assert_eq!(std::fs::read(&path).unwrap(), left, "and it is left as it is, for whoever repairs it");
+        assert_eq!(std::fs::read(&path).unwrap(), left, "the file must be left unchanged for repair");
     }
     std::fs::remove_file(&path).unwrap();
     assert!(matches!(both().unwrap_err(), OpenError::Damaged { .. }));
     assert!(!path.exists());
-    std::fs::write(&path, &whole).unwrap();
+    std::fs::write(&path, &original).unwrap();
     drop(both().unwrap());
 }
 
@@ -229,10 +230,10 @@ fn a_store_that_has_become_empty_is_not_taken_for_a_new_one() {
 
 /// etcd-io/etcd#10508, #13766 and its report #13967; shaj13/raft#27.
 ///
-/// The effect of entry 9 was durable and the index 8: after a crash 9 was applied twice. Or the other way round, and it was
-/// left out. Here the applied index is part of the transaction with the effects, in every crash.
+/// The effect of entry 9 was durable while the applied index was 8, so a restart applied it twice. In the opposite case
+/// it was skipped. Here the applied index and the effects are in one transaction.
 #[test]
-fn the_applied_index_is_that_of_the_effects_after_any_crash() {
+fn applied_index_matches_the_effects_after_any_crash() {
     let options = Options { state_sync_entries_max: 3, state_sync_idle_ms: 1 << 40, ..Options::default() };
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let open = |disk: &Disk| {
@@ -242,7 +243,7 @@ fn the_applied_index_is_that_of_the_effects_after_any_crash() {
     let mut state = open(&disk);
     disk.record();
     for number in 0..40 {
-        // One entry, one more key.
+        // Each entry adds one key.
         apply(&mut state, numbered(number..number + 1));
     }
     drop(state);
@@ -250,7 +251,7 @@ fn the_applied_index_is_that_of_the_effects_after_any_crash() {
         let mut state = open(&crashed);
         let applied = block_on(state.applied_state()).unwrap();
         assert_eq!(pairs(&state).len() as u64, applied.last_applied.index);
-        // What is lost is applied again, and nothing twice.
+        // Lost entries are applied again, and none twice.
         let batch = batch_after(&applied, numbered(applied.last_applied.index..40));
         block_on(state.apply(batch)).unwrap();
         assert_eq!(KvReader::new(&state).last_applied().unwrap(), LogId::new(1, 40));
@@ -260,19 +261,19 @@ fn the_applied_index_is_that_of_the_effects_after_any_crash() {
 
 /// camunda/zeebe#3573, #6907, #4399 and #6894, nats-io/nats-server#7556 and #4410.
 ///
-/// The latest snapshot was damaged. An earlier one was taken in its place, which the log did not continue; or the damage was
-/// taken for "no data", all the rest was deleted, and the node joined its group as an empty voter. Here a damaged snapshot
-/// is named and never used, nor is an older one. The state, which has all that it covers, is what counts, and it is as before.
+/// The latest snapshot was corrupt. The node fell back to an older one that the log did not continue. Or it treated the
+/// corruption as "no data", deleted everything, and rejoined as an empty voter. Here a corrupt snapshot is reported,
+/// and neither it nor an older one is used. The state is authoritative and stays unchanged.
 #[test]
-fn a_damaged_snapshot_is_neither_replaced_by_an_older_one_nor_taken_for_an_empty_state() {
+fn corrupt_snapshot_causes_no_fallback_or_reset() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
-    let folder = dir.path().join("snapshots");
+    let snapshot_dir = dir.path().join("snapshots");
     let mut older = Vec::new();
     for round in 0..3 {
         apply(&mut state, numbered(10 * round..10 * round + 10));
         block_on(state.build_snapshot()).unwrap();
-        let current = files(&folder);
+        let current = files(&snapshot_dir);
         assert_eq!(current.len(), 1, "only one is kept");
         older.extend(current);
     }
@@ -280,22 +281,26 @@ fn a_damaged_snapshot_is_neither_replaced_by_an_older_one_nor_taken_for_an_empty
     let (name, content) = older.pop().unwrap();
     let reopen = || {
         let (path, name) = (dir.path().join("state.redb"), identity());
-        RedbStateMachine::<Kv, _>::open(path, &folder, &name, KvApplication).unwrap()
+        RedbStateMachine::<Kv, _>::open(path, &snapshot_dir, &name, KvApplication).unwrap()
     };
-    // Somebody has kept the earlier ones.
+    // Put the older snapshots back, as an operator might.
     for (old_name, old) in &older {
-        std::fs::write(folder.join(old_name), old).unwrap();
+        std::fs::write(snapshot_dir.join(old_name), old).unwrap();
     }
-    for damaged in [vec![], content[..content.len() - 1].to_vec(), vec![0; content.len()]] {
-        std::fs::write(folder.join(&name), &damaged).unwrap();
+    for corrupted in [vec![], content[..content.len() - 1].to_vec(), vec![0; content.len()]] {
+        std::fs::write(snapshot_dir.join(&name), &corrupted).unwrap();
         let mut state = reopen();
         let error = block_on(state.current_snapshot()).unwrap_err();
         assert!(error.to_string().contains(&name), "{error}");
-        assert_eq!(files(&folder), [(name.clone(), damaged)], "it stays until there is another");
+        assert_eq!(
+            files(&snapshot_dir),
+            [(name.clone(), corrupted)],
+            "the corrupt file is kept until it is replaced"
+        );
         assert_eq!(block_on(state.applied_state()).unwrap().last_applied.index, 30);
         assert_eq!(pairs(&state).len(), 30);
     }
-    std::fs::remove_file(folder.join(&name)).unwrap();
+    std::fs::remove_file(snapshot_dir.join(&name)).unwrap();
     let mut state = reopen();
     assert_eq!(block_on(state.current_snapshot()).unwrap_err().kind(), std::io::ErrorKind::NotFound);
     assert_eq!(block_on(state.build_snapshot()).unwrap().last.index, 30);
@@ -303,14 +308,14 @@ fn a_damaged_snapshot_is_neither_replaced_by_an_older_one_nor_taken_for_an_empty
     assert!(block_on(reopen().current_snapshot()).unwrap().is_some());
 }
 
-// ---- disks that fail ----
+// ---- failing disks ----
 
 /// lavinmq/lavinmq#2151, tarantool/tarantool#12292.
 ///
-/// Writes to a device that was gone seemed to work, because only the sync would have told, and that was not looked at: 17,000
-/// entries were there until the restart. Here nothing counts before its sync, and after one failure nothing is tried again.
+/// Writes to a removed device appeared to succeed, because the result of the fsync was ignored. 17,000 entries vanished
+/// at the next restart. Here nothing is acknowledged before its fsync, and the log stops after the first failure.
 #[test]
-fn nothing_is_acknowledged_that_has_not_been_synced() {
+fn nothing_is_acknowledged_before_its_fsync() {
     let empty = Disk::default();
     drop(open(&empty));
     let disk = empty.with_space(Some(60_000));
@@ -320,7 +325,7 @@ fn nothing_is_acknowledged_that_has_not_been_synced() {
     for round in 0..200 {
         match block_on(log.append(entries(1, acknowledged + 1..acknowledged + 11), 0)) {
             Ok(()) => {
-                assert_eq!(failures, 0, "round {round}: it works again after a failure");
+                assert_eq!(failures, 0, "round {round}: a write succeeded after a failure");
                 acknowledged += 10;
                 let crashed = open(&disk.crash_point().strict().with_space(None));
                 assert_eq!(crashed.opened_state().last.index, acknowledged);
@@ -329,4 +334,98 @@ fn nothing_is_acknowledged_that_has_not_been_synced() {
         }
     }
     assert!(0 < acknowledged && 100 < failures, "{acknowledged}, {failures}");
+}
+
+// ---- votes, appends and identity ----
+
+/// A vote was granted before it was durable, or stored in a file that the next write replaced. After a power loss the
+/// voter had lost its vote or term, and voted again. Here term and vote are one record that is fsynced before the call
+/// returns. A crash leaves the last acknowledged record, or the one in flight.
+///
+/// `bakwc/PySyncObj#98`, `NodeDB-Lab/nodedb#165`; Raft thesis 3.8.
+#[test]
+fn vote_is_durable_when_the_call_returns() {
+    let mut random = Rng::with_seed(7);
+    let disk = Disk::default();
+    let mut log = open(&disk);
+    disk.record();
+    let states: Vec<HardState<Kv>> = (1..40)
+        .map(|number| HardState {
+            term: number / 2 + 1,
+            voted_for: (number % 2 == 1).then_some(number),
+            commit: 0,
+            ..HardState::default()
+        })
+        .collect();
+    for (number, state) in states.iter().enumerate() {
+        block_on(log.save_hard_state(*state)).unwrap();
+        disk.mark(number + 1);
+        assert_eq!(open(&disk.crash_point().strict()).opened_state().hard_state, *state);
+    }
+    drop(log);
+    let mut points = 0;
+    for point in disk.take_crash_points() {
+        for crashed in [point.strict(), point.torn(&mut random)] {
+            let found = open(&crashed).opened_state().hard_state;
+            let mut allowed =
+                vec![point.mark.checked_sub(1).map_or(HardState::default(), |last| states[last])];
+            allowed.extend(states.get(point.mark));
+            assert!(allowed.contains(&found), "{found:?}, not one of {allowed:?}");
+            points += 1;
+        }
+    }
+    assert!(states.len() < points, "{points} crashes");
+}
+
+/// A node that had lost its log restarted as new under its old id. It voted for a candidate that lacked entries it had
+/// acknowledged, and those entries were lost. Here a directory with a state but no log, or the reverse, is corrupt and
+/// is not reinitialized.
+///
+/// `lni/dragonboat#256`, `nats-io/nats-server#7567`
+#[test]
+fn node_that_lost_its_log_is_not_treated_as_new() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, mut state) = open_stores::<Kv, _>(dir.path(), &identity(), KvApplication).unwrap();
+    append(&mut log, entries(1, 1..21));
+    apply(&mut state, (0..20).map(|i| put(format!("key {i}"), "value")));
+    drop((log, state));
+    std::fs::remove_file(dir.path().join("log.redb")).unwrap();
+    for _ in 0..2 {
+        let error = open_stores::<Kv, _>(dir.path(), &identity(), KvApplication).map(|_| ()).unwrap_err();
+        assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+        assert!(!dir.path().join("log.redb").exists(), "no new log may be created");
+    }
+}
+
+/// A non-contiguous append was accepted, which left a gap or duplicate entries. Here the store rejects it and all later
+/// writes, because its caller has lost track of the log.
+///
+/// `willemt/raft#118`, `bakwc/PySyncObj#202`
+#[test]
+fn non_contiguous_append_changes_nothing() {
+    for range in [1..3, 5..8, 3..4, 8..9] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open_log(dir.path());
+        append(&mut log, entries(1, 1..6));
+        let result = block_on(log.append(entries(2, range.clone()), 0));
+        assert!(result.is_err(), "{range:?}");
+        drop(log);
+        let log = open_log(dir.path());
+        assert_eq!((log.opened_state().last, read_all(&log)), (LogId::new(1, 5), entries(1, 1..6)));
+    }
+}
+
+/// Two clusters were bootstrapped by accident, and a node of one was started on data of the other. It adopted that term
+/// and log. Here a directory records its cluster and node, and opens for no other.
+///
+/// `eBay/NuRaft#233`, `databendlabs/openraft#1557`
+#[test]
+fn data_of_another_cluster_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open_stores::<Kv, _>(dir.path(), &Identity::new("first", 2), KvApplication).unwrap());
+    for other in [Identity::new("second", 2), Identity::new("first", 3)] {
+        let error = open_stores::<Kv, _>(dir.path(), &other, KvApplication).map(|_| ()).unwrap_err();
+        assert!(matches!(error, OpenError::WrongIdentity { .. }), "{error}");
+    }
+    open_stores::<Kv, _>(dir.path(), &Identity::new("first", 2), KvApplication).unwrap();
 }

@@ -1,4 +1,4 @@
-//! The durable key-value store does what the one in memory does.
+//! The durable key-value store behaves like the in-memory one.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use openconsensus_redb::kv::KvReader;
 use crate::helpers::{apply, open_state, put};
 
 #[test]
-fn commands_do_what_they_say_and_return_what_was_there() {
+fn commands_return_previous_values() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     let cas = |expected: Option<&str>, value: Option<&str>| Command::CompareAndSet {
@@ -72,7 +72,7 @@ fn scans_and_checksums_equal_those_of_a_map() {
         let (start, end) = (format!("{:03}", random.u8(..)), format!("{:03}", random.u8(..)));
         let limit = random.usize(..60);
         let bounds = (Bound::Excluded(start.clone()), Bound::Included(end.clone()));
-        // Where a map would panic, nothing is found.
+        // An inverted range finds nothing, whereas `BTreeMap` would panic.
         let expected = if start < end {
             model.range(bounds.clone()).take(limit).map(pair).collect()
         } else {

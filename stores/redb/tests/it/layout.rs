@@ -1,5 +1,5 @@
-//! The files are laid out byte by byte as `FORMAT.md` says: written out here by hand, so that a
-//! change of a derive, a codec or a table cannot change the format unnoticed.
+//! The files match `FORMAT.md` byte for byte. The expected bytes are spelled out, so that a change to a derive, a codec
+//! or a table cannot alter the format unnoticed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,7 @@ use openconsensus_redb::{Options, open_in_redb_with_codec};
 
 use crate::helpers::{append, entries, identity, membership_entry, open_log, open_state, put};
 
-/// Checksum and body, as a record with this key has them.
+/// The stored form of a record: the checksum of `key` and `body`, then `body`.
 fn sealed(key: &[u8], body: &[u8]) -> Vec<u8> {
     let sum = crc32fast::hash(&[key, body].concat());
     [&sum.to_le_bytes()[..], body].concat()
@@ -25,8 +25,8 @@ fn text(text: &str) -> Vec<u8> {
     [&[text.len() as u8][..], text.as_bytes()].concat()
 }
 
-/// The membership of `membership_entry`: two voters; nobody outgoing or retiring; nodes 1 at "a:1" and 2 at "b:2"; no voters to
-/// be, no cluster, no stores.
+/// The encoded membership of `membership_entry`: voters 1 and 2, no outgoing or retiring members, node 1 at "a:1" and
+/// node 2 at "b:2", no goal, no cluster id and no store ids.
 const MEMBERSHIP: &[u8] = b"\x02\x01\x02\0\0\x02\x01\x03a:1\x02\x03b:2\0\0\0";
 
 /// The records of a file, and the names of its tables.
@@ -43,7 +43,7 @@ fn meta(path: &Path) -> (BTreeMap<String, Vec<u8>>, Vec<String>) {
 }
 
 #[test]
-fn the_log_is_as_documented() {
+fn log_matches_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     block_on(log.save_hard_state(HardState {
@@ -83,7 +83,7 @@ fn the_log_is_as_documented() {
 }
 
 #[test]
-fn the_state_and_its_snapshot_are_as_documented() {
+fn state_and_snapshot_match_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     let batch = ApplyBatch::new(&Default::default(), vec![membership_entry(LogId::new(3, 1))].into());
@@ -101,7 +101,7 @@ fn the_state_and_its_snapshot_are_as_documented() {
     let name = "00000001-at-2.snapshot";
     assert!(std::fs::read(dir.path().join("snapshots").join(name)).unwrap() == file);
     let applied = [&[4, 2, 0, 3, 1], MEMBERSHIP].concat();
-    assert!((128..1 << 14).contains(&file.len()), "as a varint it would not have two bytes");
+    assert!((128..1 << 14).contains(&file.len()), "the size must be a two-byte varint");
     let size = [file.len() as u8 | 0x80, (file.len() >> 7) as u8];
     let current = [&[1][..], &text(name), &applied, &size].concat();
     let (records, tables) = meta(&dir.path().join("state.redb"));
@@ -132,7 +132,7 @@ fn the_state_and_its_snapshot_are_as_documented() {
 }
 
 #[test]
-fn stores_with_a_named_codec_are_as_documented() {
+fn stores_with_a_named_codec_match_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut state) =
         open_in_redb_with_codec(&dir, &identity(), KvApplication, MessagePackCodec, &Options::default())

@@ -1,5 +1,4 @@
-//! What the log promises beyond the contract of `RaftLogStorage`, which `conformance.rs` checks: refusals, closing, calls
-//! that nobody waits for.
+//! Behaviour of the log that `conformance.rs` does not check: invalid calls, closing, and dropped futures.
 
 use futures::executor::block_on;
 use futures::future::join;
@@ -13,7 +12,7 @@ fn load(dir: &std::path::Path) -> LogState<Kv> {
 }
 
 #[test]
-fn an_append_that_does_not_follow_is_refused_and_stops_the_log() {
+fn non_contiguous_append_stops_the_log() {
     for wrong in [entries(2, 5..6), entries(2, 3..5), entries(1, 4..5)] {
         let dir = tempfile::tempdir().unwrap();
         let mut log = open_log(dir.path());
@@ -28,13 +27,13 @@ fn an_append_that_does_not_follow_is_refused_and_stops_the_log() {
 }
 
 #[test]
-fn truncating_reaches_down_to_the_purged_entry_and_not_below() {
+fn truncation_cannot_remove_purged_entries() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     append(&mut log, entries(3, 1..10));
     block_on(log.purge(LogId::new(3, 4))).unwrap();
     block_on(log.truncate(20)).unwrap();
-    assert_eq!(block_on(log.load()).unwrap().last, LogId::new(3, 9), "nothing is there to remove");
+    assert_eq!(block_on(log.load()).unwrap().last, LogId::new(3, 9), "truncating past the end is a no-op");
     block_on(log.truncate(5)).unwrap();
     assert_eq!(block_on(log.load()).unwrap().last, LogId::new(3, 4));
     let error = block_on(log.truncate(4)).unwrap_err();
@@ -45,7 +44,7 @@ fn truncating_reaches_down_to_the_purged_entry_and_not_below() {
 }
 
 #[test]
-fn an_older_purge_changes_nothing() {
+fn older_purge_is_a_no_op() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     append(&mut log, entries(1, 1..10));
@@ -57,7 +56,7 @@ fn an_older_purge_changes_nothing() {
 }
 
 #[test]
-fn a_purge_at_the_last_index_in_another_term_empties_the_log() {
+fn purge_at_the_last_index_in_another_term_empties_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     append(&mut log, entries(1, 1..10));
@@ -68,7 +67,7 @@ fn a_purge_at_the_last_index_in_another_term_empties_the_log() {
 }
 
 #[test]
-fn a_reader_of_a_closed_log_says_so_and_does_not_keep_it_open() {
+fn reader_fails_after_close_and_holds_no_lock() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     append(&mut log, entries(1, 1..2));
@@ -80,7 +79,7 @@ fn a_reader_of_a_closed_log_says_so_and_does_not_keep_it_open() {
 }
 
 #[test]
-fn calls_are_carried_out_even_if_nobody_waits_for_them() {
+fn writes_complete_if_their_futures_are_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     drop(log.append(entries(1, 1..5), 0));
@@ -92,7 +91,7 @@ fn calls_are_carried_out_even_if_nobody_waits_for_them() {
 }
 
 #[test]
-fn reads_and_writes_do_not_wait_for_each_other_on_one_thread() {
+fn one_task_can_read_and_write_concurrently() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open_log(dir.path());
     append(&mut log, entries(1, 1..100));

@@ -1,4 +1,4 @@
-//! A crash while a purge that was acknowledged is being swept.
+//! Crashes while the rows of an acknowledged purge are being deleted.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,13 @@ fn open(disk: &Disk) -> RedbLog<Kv> {
 }
 
 #[test]
-fn a_crash_between_the_pieces_of_a_purge_leaves_the_same_log() {
+fn crash_during_the_sweep_leaves_the_same_log() {
     let disk = Disk::default();
     let mut log = open(&disk);
     block_on(log.append(entries(1, 1..15_000), 0)).unwrap();
     disk.record();
     block_on(log.purge(LogId::new(1, 14_990))).unwrap();
-    // One point for each piece at least.
+    // Wait for the crash points of all four sweep transactions.
     let deadline = Instant::now() + Duration::from_secs(60);
     while disk.crash_points() < 8 {
         assert!(Instant::now() < deadline, "the log is not swept when it is idle");
@@ -40,7 +40,7 @@ fn a_crash_between_the_pieces_of_a_purge_leaves_the_same_log() {
         purged += 1;
         assert_eq!((state.purged, state.last), (LogId::new(1, 14_990), LogId::new(1, 14_999)));
         assert_eq!(read_all(&log), entries(1, 14_991..15_000));
-        // It goes on sweeping, and takes new entries.
+        // The recovered log accepts appends while it resumes the sweep.
         block_on(log.append(entries(1, 15_000..15_001), 0)).unwrap();
     }
     assert!(purged > 3, "{purged}");

@@ -1,4 +1,4 @@
-//! A disk that becomes full.
+//! The log on a disk that fills up.
 
 use std::io::ErrorKind;
 
@@ -14,7 +14,7 @@ fn open(disk: &Disk) -> RedbLog<openconsensus_memstore::kv::Kv> {
 }
 
 #[test]
-fn a_full_disk_is_an_error_and_loses_nothing_that_was_acknowledged() {
+fn full_disk_loses_no_acknowledged_write() {
     let empty = Disk::default();
     drop(open(&empty));
     for space in (20_000..400_000).step_by(17_000) {
@@ -33,13 +33,13 @@ fn a_full_disk_is_an_error_and_loses_nothing_that_was_acknowledged() {
         };
         assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
         assert_eq!(error.to_string(), "disk: no space left on device");
-        // Nothing is written any more, whatever it is.
+        // Every later write fails too.
         let later = block_on(log.truncate(1)).unwrap_err();
         assert_eq!(later.kind(), ErrorKind::StorageFull, "{later}");
         assert!(later.to_string().contains("an earlier operation failed"), "{later}");
         drop(log);
 
-        // There is space again. The machine may have crashed before, too.
+        // Reopen with free space, both without and after a power loss.
         for disk in [disk.with_space(None), disk.crash_point().strict()] {
             let mut log = open(&disk);
             let found = log.opened_state().clone();

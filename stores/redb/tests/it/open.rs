@@ -1,4 +1,4 @@
-//! The folder of a node: the log and the state must both be there, and fit together.
+//! Opening a node's data directory: the log and the state must both exist and be consistent.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ fn try_open(dir: &Path) -> Result<Stores, OpenError> {
     open(dir, &identity(), KvApplication)
 }
 
-/// A folder in which ten entries are stored and `applied` of them applied.
+/// Stores ten entries in `dir`, and applies the first `applied`.
 fn with_entries(dir: &Path, applied: u64) {
     let (mut log, mut state) = try_open(dir).unwrap();
     append(&mut log, entries(1, 1..11));
@@ -24,14 +24,14 @@ fn with_entries(dir: &Path, applied: u64) {
 }
 
 #[track_caller]
-fn assert_damaged(dir: &Path, file: &str, expected: &str) {
+fn assert_corrupt(dir: &Path, file: &str, expected: &str) {
     let error = try_open(dir).unwrap_err();
     assert!(matches!(&error, OpenError::Damaged { file: found, .. } if found.ends_with(file)), "{error}");
     assert!(error.to_string().contains(expected), "{error}");
 }
 
 #[test]
-fn a_folder_is_found_again() {
+fn reopens_log_and_state() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 4);
     let (log, mut state) = try_open(dir.path()).unwrap();
@@ -46,7 +46,7 @@ fn a_folder_is_found_again() {
 }
 
 #[test]
-fn a_node_has_a_write_ahead_log_unless_it_asks_for_another() {
+fn default_log_is_the_wal() {
     let dir = tempfile::tempdir().unwrap();
     let open = || openconsensus_redb::open::<Kv, _>(dir.path(), &identity(), KvApplication);
     let (mut log, mut state) = open().unwrap();
@@ -62,9 +62,10 @@ fn a_node_has_a_write_ahead_log_unless_it_asks_for_another() {
     assert!(matches!(&error, OpenError::Damaged { file, .. } if file.ends_with("log")), "{error}");
 }
 
-/// The call for the other log made an empty one, without what was acknowledged and without the vote.
+/// Opening with the wrong log type must not create an empty log, which would lack the vote and the acknowledged
+/// entries.
 #[test]
-fn a_log_is_not_begun_beside_another() {
+fn wrong_log_type_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 0);
     let error =
@@ -77,36 +78,35 @@ fn a_log_is_not_begun_beside_another() {
     assert!(error.to_string().contains("which `open` opens"), "{error}");
 }
 
-/// Everybody on the machine could read the state.
 #[cfg(unix)]
 #[test]
-fn only_the_owner_can_read_what_is_stored() {
+fn files_are_readable_only_by_their_owner() {
     use std::os::unix::fs::PermissionsExt as _;
 
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("data");
-    with_entries(&folder, 4);
+    let data_dir = dir.path().join("data");
+    with_entries(&data_dir, 4);
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode(&folder), mode(&folder.join("snapshots"))), (0o700, 0o700));
-    assert_eq!((mode(&folder.join("log.redb")), mode(&folder.join("state.redb"))), (0o600, 0o600));
+    assert_eq!((mode(&data_dir), mode(&data_dir.join("snapshots"))), (0o700, 0o700));
+    assert_eq!((mode(&data_dir.join("log.redb")), mode(&data_dir.join("state.redb"))), (0o600, 0o600));
 }
 
 #[test]
-fn a_missing_file_is_damage_when_the_other_is_there() {
+fn missing_log_or_state_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 4);
     let (log, state) = (dir.path().join("log.redb"), dir.path().join("state.redb"));
     std::fs::rename(&log, dir.path().join("away")).unwrap();
-    assert_damaged(dir.path(), "log.redb", "the file is missing, though the state is of 4(t1)");
-    assert!(!log.exists(), "a log was made");
+    assert_corrupt(dir.path(), "log.redb", "the file is missing, though the state is of 4(t1)");
+    assert!(!log.exists(), "a log was created");
     std::fs::rename(dir.path().join("away"), &log).unwrap();
     std::fs::remove_file(&state).unwrap();
-    assert_damaged(dir.path(), "state.redb", "the file is missing, though the log is there");
-    assert!(!state.exists(), "a state was made");
+    assert_corrupt(dir.path(), "state.redb", "the file is missing, though the log is there");
+    assert!(!state.exists(), "a state was created");
 }
 
 #[test]
-fn a_crash_between_making_the_two_files_does_no_harm() {
+fn crash_between_creating_state_and_log_is_harmless() {
     let dir = tempfile::tempdir().unwrap();
     drop(try_open(dir.path()).unwrap());
     std::fs::remove_file(dir.path().join("log.redb")).unwrap();
@@ -114,7 +114,7 @@ fn a_crash_between_making_the_two_files_does_no_harm() {
 }
 
 #[test]
-fn a_log_from_an_older_copy_is_damage() {
+fn stale_log_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 0);
     std::fs::copy(dir.path().join("log.redb"), dir.path().join("copy")).unwrap();
@@ -123,11 +123,11 @@ fn a_log_from_an_older_copy_is_damage() {
     apply(&mut state, (0..12).map(|i| put(format!("key {i}"), "value")));
     drop((log, state));
     std::fs::rename(dir.path().join("copy"), dir.path().join("log.redb")).unwrap();
-    assert_damaged(dir.path(), "log.redb", "it ends at entry 10(t1), but the state has applied entry 12(t1)");
+    assert_corrupt(dir.path(), "log.redb", "it ends at entry 10(t1), but the state has applied entry 12(t1)");
 }
 
 #[test]
-fn a_state_from_an_older_copy_is_damage_when_the_log_has_been_purged() {
+fn state_older_than_the_purge_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 3);
     std::fs::copy(dir.path().join("state.redb"), dir.path().join("copy")).unwrap();
@@ -136,11 +136,11 @@ fn a_state_from_an_older_copy_is_damage_when_the_log_has_been_purged() {
     block_on(log.purge(LogId::new(1, 7))).unwrap();
     drop((log, state));
     std::fs::rename(dir.path().join("copy"), dir.path().join("state.redb")).unwrap();
-    assert_damaged(dir.path(), "state.redb", "it is of entry 3(t1), but the log is purged up to entry 7(t1)");
+    assert_corrupt(dir.path(), "state.redb", "it is of entry 3(t1), but the log is purged up to entry 7(t1)");
 }
 
 #[test]
-fn a_crash_right_after_a_snapshot_was_installed_is_not_damage() {
+fn state_may_lead_the_log_after_a_snapshot_install() {
     let (dir, leader_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (_, mut leader) = try_open(leader_dir.path()).unwrap();
     apply(&mut leader, (0..50).map(|i| put(format!("key {i}"), "value")));
@@ -150,7 +150,7 @@ fn a_crash_right_after_a_snapshot_was_installed_is_not_damage() {
     let (log, mut state) = try_open(dir.path()).unwrap();
     block_on(state.install_snapshot(snapshot)).unwrap();
     drop((log, state));
-    // The log ends at 10; the core will purge it up to the snapshot.
+    // The log still ends at 10. The core purges it up to the snapshot when the node starts.
     let (log, mut state) = try_open(dir.path()).unwrap();
     assert_eq!(log.opened_state().last, LogId::new(1, 10));
     assert_eq!(block_on(state.applied_state()).unwrap().last_applied, LogId::new(1, 50));

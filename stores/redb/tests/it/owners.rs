@@ -25,7 +25,7 @@ async fn start_host(dir: &Path, id: u64) -> Result<Host<Kv>, StartError> {
 }
 
 #[tokio::test]
-async fn a_node_does_not_start_on_the_stores_of_another_member() {
+async fn node_rejects_the_stores_of_another_member() {
     let dir = tempfile::tempdir().unwrap();
     let raft = start(dir.path(), 1).await.unwrap();
     raft.initialize(BTreeMap::from([(1, "first".into())])).await.unwrap();
@@ -36,7 +36,7 @@ async fn a_node_does_not_start_on_the_stores_of_another_member() {
 }
 
 #[tokio::test]
-async fn a_host_does_not_start_on_the_stores_of_another() {
+async fn host_rejects_the_stores_of_another_host() {
     let dir = tempfile::tempdir().unwrap();
     let groups = RedbGroups::open_with(&dir, &identity(), KvApplication, PostcardCodec, &options()).unwrap();
     openconsensus::Groups::open(&groups, 7, 1).await.unwrap();
@@ -47,14 +47,14 @@ async fn a_host_does_not_start_on_the_stores_of_another() {
 }
 
 #[tokio::test]
-async fn reopening_before_a_dropped_node_has_stopped_names_the_call_that_waits() {
+async fn lock_error_after_a_drop_suggests_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     drop(start(dir.path(), 1).await.unwrap());
     let text = open(dir.path(), &identity(), KvApplication).unwrap_err().to_string();
     assert!(text.contains("this process") && text.contains("`shutdown`"), "{text}");
 }
 
-/// Collects what is logged.
+/// Captures log output.
 #[derive(Default)]
 struct Logged(Mutex<Vec<u8>>);
 
@@ -79,7 +79,7 @@ async fn warnings(work: impl Future<Output = ()>) -> String {
 }
 
 #[tokio::test]
-async fn stores_with_other_names_start_with_a_warning() {
+async fn mismatched_identity_logs_a_warning() {
     let [same, other_id, mixed, host] = [(); 4].map(|()| tempfile::tempdir().unwrap());
     assert_eq!(warnings(async { start(same.path(), 1).await.unwrap().shutdown().await }).await, "");
 

@@ -1,4 +1,4 @@
-//! Data of another program version is not called corrupt, and a rejected open changes no file.
+//! Intact data of another program version is reported as unsupported, not corrupt, and no file changes.
 
 use std::io;
 use std::path::Path;
@@ -206,7 +206,7 @@ fn groups_of_a_newer_application_are_rejected_unchanged() {
 }
 
 #[test]
-fn a_survivor_with_newer_commands_does_not_count_as_having_lost_its_log() {
+fn survivor_with_newer_commands_is_unsupported_not_lost() {
     for dir in written_by_new(Command::NewVariant) {
         assert_unsupported(Survivor::<Old>::look(dir.path()).unwrap_err(), "log");
     }
@@ -236,7 +236,7 @@ fn other_format_versions_are_rejected_unchanged() {
 }
 
 #[test]
-fn a_newer_redb_file_format_is_rejected_unchanged() {
+fn newer_redb_file_format_is_rejected_unchanged() {
     let [.., dir] = written_by_new(Command::Plain);
     let path = dir.path().join("state.redb");
     let mut bytes = std::fs::read(&path).unwrap();
@@ -247,7 +247,7 @@ fn a_newer_redb_file_format_is_rejected_unchanged() {
 }
 
 #[test]
-fn a_log_that_does_not_match_the_state_is_rejected_unchanged() {
+fn inconsistent_log_and_state_are_rejected_unchanged() {
     for dir in written_by_new(Command::Plain) {
         let mut state = open(&dir, New).unwrap();
         let entries = vec![Entry::new(LogId::new(1, 2), Payload::Blank)].into();
@@ -259,7 +259,7 @@ fn a_log_that_does_not_match_the_state_is_rejected_unchanged() {
 }
 
 #[test]
-fn an_empty_table_blocks_neither_a_rollback_nor_the_next_upgrade() {
+fn empty_table_blocks_neither_rollback_nor_upgrade() {
     for dir in written_by_new(Command::Plain) {
         assert_eq!(block_on(open(&dir, Old).unwrap().applied_state()).unwrap().last_applied.index, 1);
         open(&dir, New).unwrap().reader().view().unwrap().open_table(ADDED).unwrap();
@@ -267,7 +267,7 @@ fn an_empty_table_blocks_neither_a_rollback_nor_the_next_upgrade() {
 }
 
 #[test]
-fn an_older_application_installs_a_snapshot_unless_it_has_newer_data() {
+fn older_application_installs_only_compatible_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let mut old = open(&dir, Old).unwrap();
     let mut install = |command| {

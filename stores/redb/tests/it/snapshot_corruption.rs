@@ -1,4 +1,4 @@
-//! Snapshot files that are damaged, missing or left over.
+//! Corrupt, missing and leftover snapshot files.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ fn try_open(dir: &Path) -> Result<KvState, OpenError> {
     RedbStateMachine::open(dir.join("state.redb"), dir.join("snapshots"), &identity(), KvApplication)
 }
 
-/// A folder with a state and a snapshot of some chunks, and the path of the snapshot.
+/// Creates a state with a snapshot of several chunks, and returns the snapshot's path.
 fn with_snapshot(dir: &Path) -> PathBuf {
     let mut state = open_state(dir);
     apply(&mut state, (0..3000).map(|i| put(format!("key {i}"), "value".repeat(20))));
@@ -29,7 +29,7 @@ fn snapshot_file(dir: &Path) -> PathBuf {
     file
 }
 
-/// The whole stream of the current snapshot, or the error that ended it.
+/// Reads the stream of the current snapshot to its end.
 fn send(state: &mut KvState) -> std::io::Result<Vec<u8>> {
     let snapshot = block_on(state.current_snapshot())?.expect("there is a snapshot");
     let chunks: Vec<_> = block_on(snapshot.data.try_collect())?;
@@ -37,53 +37,55 @@ fn send(state: &mut KvState) -> std::io::Result<Vec<u8>> {
 }
 
 #[test]
-fn a_damaged_snapshot_is_never_sent_as_good() {
+fn corrupt_snapshot_fails_to_stream() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
-    let whole = std::fs::read(&path).unwrap();
-    assert!(send(&mut open_state(dir.path())).unwrap() == whole);
+    let original = std::fs::read(&path).unwrap();
+    assert!(send(&mut open_state(dir.path())).unwrap() == original);
     let (mut on_opening, mut on_sending) = (0, 0);
-    let near_ends = (0..60).chain(whole.len() - 30..whole.len());
-    for place in near_ends.chain((60..whole.len()).step_by(9973)) {
-        let mut wrong = whole.clone();
-        wrong[place] ^= 1;
+    let near_ends = (0..60).chain(original.len() - 30..original.len());
+    for offset in near_ends.chain((60..original.len()).step_by(9973)) {
+        let mut wrong = original.clone();
+        wrong[offset] ^= 1;
         std::fs::write(&path, &wrong).unwrap();
         let mut state = open_state(dir.path());
         let is_opened = block_on(state.current_snapshot()).is_ok();
         *if is_opened { &mut on_sending } else { &mut on_opening } += 1;
-        let error = send(&mut state).expect_err("it was sent as good");
-        assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{place}: {error}");
-        assert!(error.to_string().contains(path.to_str().unwrap()), "{place}: {error}");
+        let error = send(&mut state).expect_err("the corruption was not detected");
+        assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{offset}: {error}");
+        assert!(error.to_string().contains(path.to_str().unwrap()), "{offset}: {error}");
     }
     assert!(on_opening > 10 && on_sending > 10, "{on_opening}, {on_sending}");
 }
 
-/// The state has all that it covers, so the node need not be lost with it.
+/// The state contains all the data of its snapshot, so a bad snapshot file need not stop the node.
 #[test]
-fn a_truncated_or_longer_snapshot_is_never_used_and_the_next_one_takes_its_place() {
+fn snapshot_of_wrong_length_is_rejected_and_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
-    let whole = std::fs::read(&path).unwrap();
-    let longer = [&whole[..], b"x"].concat();
-    for wrong in [&[][..], &whole[..10], &whole[..whole.len() / 2], &whole[..whole.len() - 1], &longer] {
+    let original = std::fs::read(&path).unwrap();
+    let longer = [&original[..], b"x"].concat();
+    for wrong in
+        [&[][..], &original[..10], &original[..original.len() / 2], &original[..original.len() - 1], &longer]
+    {
         std::fs::write(&path, wrong).unwrap();
         let mut state = open_state(dir.path());
         let error = send(&mut state).unwrap_err();
         assert!(error.to_string().contains(path.to_str().unwrap()), "{error}");
         assert!(error.to_string().contains(&format!("has {} bytes instead of", wrong.len())), "{error}");
-        // The error is one of the snapshot, not of the store.
+        // The store keeps working.
         apply(&mut state, [put("more", "x")]);
         assert!(send(&mut state).is_err());
     }
     let mut state = open_state(dir.path());
     block_on(state.build_snapshot()).unwrap();
     send(&mut state).unwrap();
-    assert_ne!(snapshot_file(dir.path()), path, "the damaged file is still there");
+    assert_ne!(snapshot_file(dir.path()), path, "the corrupt file was not replaced");
 }
 
-/// The core asks for the same state again when the snapshot of it is damaged.
+/// The core rebuilds a corrupt snapshot even if nothing was applied since.
 #[test]
-fn a_snapshot_of_the_same_entry_takes_the_place_of_a_damaged_one() {
+fn corrupt_snapshot_is_rebuilt_at_the_same_index() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
     std::fs::write(&path, "garbage").unwrap();
@@ -96,7 +98,7 @@ fn a_snapshot_of_the_same_entry_takes_the_place_of_a_damaged_one() {
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_while_the_node_runs_is_replaced_by_the_next() {
+fn snapshot_corrupted_while_running_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
     let mut state = open_state(dir.path());
@@ -106,13 +108,13 @@ fn a_snapshot_that_is_damaged_while_the_node_runs_is_replaced_by_the_next() {
     std::fs::write(&path, &wrong).unwrap();
     let error = send(&mut state).unwrap_err();
     assert!(error.to_string().contains(path.to_str().unwrap()), "{error}");
-    // The state itself is whole.
+    // The state is intact, so a new snapshot can be built.
     block_on(state.build_snapshot()).unwrap();
     send(&mut state).unwrap();
 }
 
 #[test]
-fn a_missing_snapshot_is_damage() {
+fn missing_snapshot_is_reported_and_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
     std::fs::remove_file(&path).unwrap();
@@ -124,49 +126,49 @@ fn a_missing_snapshot_is_damage() {
     send(&mut state).unwrap();
 }
 
-/// A build that failed stopped the store for good, so that the node was lost with the room for one file.
+/// A failed build must not stop the store.
 #[test]
-fn a_snapshot_that_cannot_be_written_leaves_the_store_as_it_is() {
+fn failed_build_does_not_stop_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
     let mut state = open_state(dir.path());
     apply(&mut state, [put("more", "x")]);
-    // Nothing can be made in a folder that is not one.
-    let (folder, aside) = (dir.path().join("snapshots"), dir.path().join("aside"));
-    std::fs::rename(&folder, &aside).unwrap();
-    std::fs::write(&folder, "").unwrap();
+    // Replace the directory by a file, so that creating a snapshot fails.
+    let (snapshot_dir, moved) = (dir.path().join("snapshots"), dir.path().join("aside"));
+    std::fs::rename(&snapshot_dir, &moved).unwrap();
+    std::fs::write(&snapshot_dir, "").unwrap();
     for _ in 0..2 {
         block_on(state.build_snapshot()).unwrap_err();
         apply(&mut state, [put("even more", "y")]);
     }
-    std::fs::remove_file(&folder).unwrap();
-    std::fs::rename(&aside, &folder).unwrap();
-    assert!(path.exists(), "the one before it is gone");
+    std::fs::remove_file(&snapshot_dir).unwrap();
+    std::fs::rename(&moved, &snapshot_dir).unwrap();
+    assert!(path.exists(), "the previous snapshot was removed");
     assert_eq!(block_on(state.build_snapshot()).unwrap().last.index, 3003);
     send(&mut state).unwrap();
 }
 
-/// What was applied goes on in one transaction; a snapshot that has to be given up must not take it along.
+/// Applied batches share one open transaction. Abandoning a snapshot must not abort it.
 #[test]
-fn a_snapshot_that_cannot_be_given_its_name_loses_nothing_that_was_applied() {
+fn failed_rename_loses_no_applied_entry() {
     let dir = tempfile::tempdir().unwrap();
     with_snapshot(dir.path());
     let mut state = open_state(dir.path());
     apply(&mut state, [put("more", "x")]);
-    // A file cannot take the place of a folder.
-    let in_its_place = dir.path().join("snapshots").join("00000002-at-3001.snapshot");
-    std::fs::create_dir(&in_its_place).unwrap();
+    // A directory at the target path makes the rename fail.
+    let obstacle = dir.path().join("snapshots").join("00000002-at-3001.snapshot");
+    std::fs::create_dir(&obstacle).unwrap();
     block_on(async {
         let building = state.build_snapshot();
         let applied = state.applied_state().await.unwrap();
-        // It is applied while the snapshot is built, so it is in an open transaction when that is given up.
+        // This batch is applied during the build, so it is still uncommitted when the build fails.
         state.apply(batch_after(&applied, [put("even more", "y")])).await.unwrap();
         building.await.unwrap_err();
     });
     let reader = KvReader::new(&state);
     assert_eq!(reader.get("even more").unwrap(), Some(b"y".to_vec()));
     drop(state);
-    std::fs::remove_dir(&in_its_place).unwrap();
+    std::fs::remove_dir(&obstacle).unwrap();
     let mut state = open_state(dir.path());
     assert_eq!(block_on(state.applied_state()).unwrap().last_applied.index, 3002);
     assert_eq!(KvReader::new(&state).get("even more").unwrap(), Some(b"y".to_vec()));
@@ -174,7 +176,7 @@ fn a_snapshot_that_cannot_be_given_its_name_loses_nothing_that_was_applied() {
 }
 
 #[test]
-fn as_many_snapshots_are_kept_as_are_wanted_and_what_is_being_read_can_be_read_on() {
+fn retention_deletes_old_snapshots_without_breaking_readers() {
     let dir = tempfile::tempdir().unwrap();
     let open = || {
         let options = Options { snapshots_kept: 3, ..Options::default() };
@@ -193,17 +195,17 @@ fn as_many_snapshots_are_kept_as_are_wanted_and_what_is_being_read_can_be_read_o
         apply(&mut state, (0..3000).map(|i| put(format!("key {i}"), format!("value {round}").repeat(20))));
         block_on(state.build_snapshot()).unwrap();
         assert_eq!(names().len() as u64, round.min(3));
-        // Begun to be read while it was the current one.
+        // Open a stream on the first snapshot, and read it after its file is deleted.
         first = first.or_else(|| block_on(state.current_snapshot()).unwrap());
     }
     let kept = ["00000003-at-9000.snapshot", "00000004-at-12000.snapshot", "00000005-at-15000.snapshot"];
     assert_eq!(names(), kept);
     let chunks: Vec<_> = block_on(first.unwrap().data.try_collect()).unwrap();
     assert!(100_000 < chunks.iter().map(|chunk: &bytes::Bytes| chunk.len()).sum::<usize>());
-    // Named, but the crash came before the transaction: it does not count among those that are kept.
+    // Simulate a crash between the rename and the commit. That file does not count as retained.
     drop(state);
-    let folder = dir.path().join("snapshots");
-    std::fs::copy(folder.join(kept[2]), folder.join("00000006-at-15000.snapshot")).unwrap();
+    let snapshot_dir = dir.path().join("snapshots");
+    std::fs::copy(snapshot_dir.join(kept[2]), snapshot_dir.join("00000006-at-15000.snapshot")).unwrap();
     drop(open());
     assert_eq!(names(), kept);
     drop(open_state(dir.path()));
@@ -211,11 +213,11 @@ fn as_many_snapshots_are_kept_as_are_wanted_and_what_is_being_read_can_be_read_o
 }
 
 #[test]
-fn a_snapshot_of_another_moment_is_not_taken_for_the_current_one() {
+fn snapshot_file_of_another_index_is_rejected() {
     let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let path = with_snapshot(dir.path());
     let other = with_snapshot(other_dir.path());
-    // One more entry with an effect of the same size, so that only the header tells them apart.
+    // Apply one more entry without changing the data, so that only the headers differ.
     let mut state = open_state(other_dir.path());
     apply(&mut state, [put("key 0", "value".repeat(20))]);
     block_on(state.build_snapshot()).unwrap();
@@ -227,24 +229,26 @@ fn a_snapshot_of_another_moment_is_not_taken_for_the_current_one() {
 }
 
 #[test]
-fn leftovers_of_a_crash_are_removed_and_other_files_are_not() {
+fn open_removes_only_crash_leftovers() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
-    let folder = dir.path().join("snapshots");
-    std::fs::write(folder.join("77-3.tmp"), "half a snapshot").unwrap();
-    // Named, but the crash came before the transaction.
-    std::fs::copy(&path, folder.join("00000002-at-3000.snapshot")).unwrap();
-    std::fs::write(folder.join("README"), "of the operator").unwrap();
+    let snapshot_dir = dir.path().join("snapshots");
+    std::fs::write(snapshot_dir.join("77-3.tmp"), "half a snapshot").unwrap();
+    // Simulate a crash between the rename and the commit.
+    std::fs::copy(&path, snapshot_dir.join("00000002-at-3000.snapshot")).unwrap();
+    std::fs::write(snapshot_dir.join("README"), "of the operator").unwrap();
     let mut state = open_state(dir.path());
-    let mut names: Vec<_> =
-        std::fs::read_dir(&folder).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = std::fs::read_dir(&snapshot_dir)
+        .unwrap()
+        .map(|e| e.unwrap().file_name().into_string().unwrap())
+        .collect();
     names.sort();
     assert_eq!(names, ["00000001-at-3000.snapshot", "README"]);
     send(&mut state).unwrap();
 }
 
 #[test]
-fn a_state_that_is_gone_is_not_taken_for_a_new_one_while_its_snapshots_are_there() {
+fn missing_state_with_snapshots_is_not_treated_as_new() {
     let dir = tempfile::tempdir().unwrap();
     let path = with_snapshot(dir.path());
     std::fs::remove_file(dir.path().join("state.redb")).unwrap();

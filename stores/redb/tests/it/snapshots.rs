@@ -1,4 +1,4 @@
-//! The contract of snapshots: built, sent, installed.
+//! Building, sending and installing snapshots.
 
 use std::io;
 use std::path::Path;
@@ -34,7 +34,7 @@ async fn bytes_of(snapshot: Snapshot<Kv>) -> io::Result<Vec<u8>> {
 }
 
 fn snapshot_of(meta: &SnapshotMeta<Kv>, bytes: &[u8]) -> Snapshot<Kv> {
-    // Cut anew, as a transport may do.
+    // Re-chunk the stream, as a transport may.
     let chunks: Vec<_> = bytes.chunks(1000).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
     Snapshot { meta: meta.clone(), data: snapshot_stream(stream::iter(chunks)) }
 }
@@ -47,13 +47,13 @@ fn files(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_snapshot_brings_another_node_to_the_same_state() {
+fn install_reproduces_the_state() {
     let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut state = open_state(dir.path());
     let before = AppliedState::default();
     let batch = ApplyBatch::new(&before, vec![membership_entry(LogId::new(1, 1))].into());
     block_on(state.apply(batch)).unwrap();
-    // Larger than some chunks of the file.
+    // Enough data for several chunks.
     apply(&mut state, numbered(0..5000));
     let meta = build(&mut state);
     assert_eq!(meta.last, LogId::new(1, 5001));
@@ -80,13 +80,13 @@ fn a_snapshot_brings_another_node_to_the_same_state() {
         drop(other);
         other = open();
     }
-    // It goes on from there.
+    // Applying continues after the snapshot.
     apply(&mut other, [put("next", "1")]);
     assert_eq!(KvReader::new(&other).last_applied().unwrap(), LogId::new(1, 5002));
 }
 
 #[test]
-fn the_current_snapshot_is_the_latest_also_after_a_restart() {
+fn latest_snapshot_is_current_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     for round in 1..=3 {
@@ -99,14 +99,14 @@ fn the_current_snapshot_is_the_latest_also_after_a_restart() {
         state = open_state(dir.path());
         assert_eq!(current(&mut state).meta, meta);
     }
-    // Built twice at one place.
+    // Build twice at the same index.
     build(&mut state);
     assert_eq!(build(&mut state).last.index, 30);
     assert_eq!(current(&mut state).meta.last.index, 30);
 }
 
 #[test]
-fn a_future_that_is_dropped_leaves_the_snapshot_before_it_in_place() {
+fn cancelled_build_keeps_the_previous_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     apply(&mut state, numbered(0..3000));
@@ -122,8 +122,9 @@ fn a_future_that_is_dropped_leaves_the_snapshot_before_it_in_place() {
     assert_eq!(files(dir.path()).len(), 1, "{:?}", files(dir.path()));
 }
 
-/// A snapshot of 200 entries, and a state machine with ten of its own to install it in.
-fn installation(test: impl Fn(&mut KvState, &SnapshotMeta<Kv>, &[u8])) {
+/// Runs `test` with a snapshot of 200 entries and a state machine that has applied ten others. Checks that the state
+/// machine is unchanged afterwards, and can still install the snapshot.
+fn assert_install_changes_nothing(test: impl Fn(&mut KvState, &SnapshotMeta<Kv>, &[u8])) {
     let (dir, leader_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut leader = open_state(leader_dir.path());
     apply(&mut leader, numbered(0..200));
@@ -147,8 +148,8 @@ fn installation(test: impl Fn(&mut KvState, &SnapshotMeta<Kv>, &[u8])) {
 }
 
 #[test]
-fn a_stream_that_breaks_off_leaves_all_as_before() {
-    installation(|state, meta, bytes| {
+fn interrupted_stream_changes_nothing() {
+    assert_install_changes_nothing(|state, meta, bytes| {
         for part in [0, 1, 10, 15, 20] {
             let chunk = Bytes::copy_from_slice(&bytes[..bytes.len() * part / 20]);
             let error = io::Error::new(io::ErrorKind::ConnectionReset, "the sender has died");
@@ -161,22 +162,22 @@ fn a_stream_that_breaks_off_leaves_all_as_before() {
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_or_short_leaves_all_as_before() {
-    installation(|state, meta, bytes| {
-        for place in (0..bytes.len()).step_by(bytes.len() / 40) {
+fn corrupt_or_truncated_stream_changes_nothing() {
+    assert_install_changes_nothing(|state, meta, bytes| {
+        for offset in (0..bytes.len()).step_by(bytes.len() / 40) {
             let mut wrong = bytes.to_vec();
-            wrong[place] ^= 0x10;
-            for wrong in [&wrong[..], &bytes[..place]] {
+            wrong[offset] ^= 0x10;
+            for wrong in [&wrong[..], &bytes[..offset]] {
                 let error = block_on(state.install_snapshot(snapshot_of(meta, wrong))).unwrap_err();
-                assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{place}: {error}");
+                assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{offset}: {error}");
             }
         }
     });
 }
 
 #[test]
-fn a_snapshot_of_something_else_than_announced_leaves_all_as_before() {
-    installation(|state, meta, bytes| {
+fn snapshot_that_differs_from_its_meta_changes_nothing() {
+    assert_install_changes_nothing(|state, meta, bytes| {
         let wrong = SnapshotMeta { last: LogId::new(1, 300), ..meta.clone() };
         let error = block_on(state.install_snapshot(snapshot_of(&wrong, bytes))).unwrap_err();
         assert!(error.to_string().contains("of entry 200(t1), but entry 300(t1) was announced"), "{error}");
@@ -184,7 +185,7 @@ fn a_snapshot_of_something_else_than_announced_leaves_all_as_before() {
 }
 
 #[test]
-fn a_snapshot_of_another_cluster_is_refused() {
+fn rejects_snapshot_of_another_cluster() {
     let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut state = open_state(dir.path());
     apply(&mut state, numbered(0..10));
@@ -198,7 +199,7 @@ fn a_snapshot_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn an_older_snapshot_is_refused() {
+fn rejects_older_snapshot() {
     let (dir, leader_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut leader = open_state(leader_dir.path());
     apply(&mut leader, numbered(0..10));
@@ -213,7 +214,7 @@ fn an_older_snapshot_is_refused() {
 const NUMBERS: TableDefinition<'static, (u32, &str), i64> = TableDefinition::new("numbers");
 const NAMES: TableDefinition<'static, &str, ()> = TableDefinition::new("names");
 
-/// A later version of some application, with tables of several types.
+/// A newer version of the application, with tables of several types.
 struct Typed;
 
 impl Application<Kv> for Typed {
@@ -261,7 +262,7 @@ fn tables_of_any_type_are_in_snapshots() {
     assert_eq!(view.open_table(NAMES).unwrap().iter().unwrap().count(), 3);
     assert_eq!(view.last_applied().unwrap(), meta.last);
 
-    // The earlier version does not know these tables: it must not throw them away.
+    // The older version does not know these tables, and must reject them rather than drop them.
     let bytes = block_on(bytes_of(block_on(state.current_snapshot()).unwrap().unwrap())).unwrap();
     let old_dir = tempfile::tempdir().unwrap();
     let error =
@@ -270,7 +271,7 @@ fn tables_of_any_type_are_in_snapshots() {
 }
 
 #[test]
-fn a_later_version_may_add_tables_and_an_earlier_one_is_rejected_once_they_have_rows() {
+fn added_tables_block_a_rollback_once_they_have_rows() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     apply(&mut state, numbered(0..3));

@@ -1,4 +1,4 @@
-//! One test for each sentence of the contract of `RaftStateMachine`.
+//! The `RaftStateMachine` contract, application failures, readers and the fsync policy.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use openconsensus_redb::{Application, BoxError, Options, RedbStateMachine, State
 use crate::helpers::{apply, batch_after, identity, membership_entry, numbered, open_state, pairs, put};
 
 #[test]
-fn applying_returns_a_response_for_each_command_and_remembers_the_applied_state() {
+fn apply_returns_responses_and_stores_the_applied_state() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     let commands = [put("a", "1"), put("a", "2"), Command::Delete { key: "b".into() }];
@@ -35,7 +35,7 @@ fn applying_returns_a_response_for_each_command_and_remembers_the_applied_state(
 }
 
 #[test]
-fn a_batch_that_does_not_follow_is_refused() {
+fn rejects_non_contiguous_batch() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     let batch = batch_after(&AppliedState::default(), [put("a", "1")]);
@@ -44,10 +44,10 @@ fn a_batch_that_does_not_follow_is_refused() {
     assert!(error.to_string().contains("entry 1(t1) cannot be applied after entry 1(t1)"), "{error}");
 }
 
-/// Does as `KvApplication`, and then what its test wants.
-struct Rebellious<F>(F);
+/// Applies like `KvApplication`, and then runs a hook of the test.
+struct Hooked<F>(F);
 
-impl<F> Application<Kv> for Rebellious<F>
+impl<F> Application<Kv> for Hooked<F>
 where
     F: Fn(&Transaction<'_>, Vec<Response>) -> Result<Vec<Response>, BoxError> + Send + 'static,
 {
@@ -65,19 +65,19 @@ where
     }
 }
 
-fn failed_apply<F>(rebel: F) -> io::Error
+fn failed_apply<F>(hook: F) -> io::Error
 where
     F: Fn(&Transaction<'_>, Vec<Response>) -> Result<Vec<Response>, BoxError> + Send + 'static,
 {
     let dir = tempfile::tempdir().unwrap();
     apply(&mut open_state(dir.path()), [put("a", "1")]);
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut state = RedbStateMachine::open(path, snapshots, &identity(), Rebellious(rebel)).unwrap();
+    let mut state = RedbStateMachine::open(path, snapshots, &identity(), Hooked(hook)).unwrap();
     let before = block_on(state.applied_state()).unwrap();
     let batch = || batch_after(&before, [put("a", "2"), put("b", "3")]);
     let error = block_on(state.apply(batch())).unwrap_err();
     let later = block_on(state.apply(batch()));
-    assert!(later.is_err(), "the state machine went on");
+    assert!(later.is_err(), "the state machine must stop after a failure");
     drop(state);
     let mut state = open_state(dir.path());
     assert_eq!(block_on(state.applied_state()).unwrap(), before, "half of a batch was applied");
@@ -86,7 +86,7 @@ where
 }
 
 #[test]
-fn an_error_of_the_application_undoes_the_batch_and_stops() {
+fn application_error_rolls_back_and_stops() {
     let error = failed_apply(|_, _| Err("out of numbers".into()));
     assert!(error.to_string().ends_with("state.redb: out of numbers"), "{error}");
     let error = failed_apply(|_, _| Err(io::Error::new(io::ErrorKind::StorageFull, "full").into()));
@@ -94,13 +94,13 @@ fn an_error_of_the_application_undoes_the_batch_and_stops() {
 }
 
 #[test]
-fn a_panic_of_the_application_undoes_the_batch_and_stops() {
+fn application_panic_rolls_back_and_stops() {
     let error = failed_apply(|_, _| panic!("a bug of the application"));
     assert!(error.to_string().contains("state.redb: the store is closed, or its thread panicked"), "{error}");
 }
 
 #[test]
-fn a_wrong_number_of_responses_undoes_the_batch_and_stops() {
+fn wrong_response_count_rolls_back_and_stops() {
     let error = failed_apply(|_, mut responses| {
         responses.pop();
         Ok(responses)
@@ -109,7 +109,7 @@ fn a_wrong_number_of_responses_undoes_the_batch_and_stops() {
 }
 
 #[test]
-fn a_table_that_is_not_declared_cannot_be_opened() {
+fn undeclared_table_cannot_be_opened() {
     let error = failed_apply(|transaction, responses| {
         transaction.open_table(TableDefinition::<u64, u64>::new("secret"))?;
         Ok(responses)
@@ -123,7 +123,7 @@ fn a_table_that_is_not_declared_cannot_be_opened() {
 }
 
 #[test]
-fn readers_see_whole_batches_beside_apply() {
+fn concurrent_readers_see_whole_batches() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     let reader = KvReader::new(&state);
@@ -158,7 +158,7 @@ fn readers_see_whole_batches_beside_apply() {
 }
 
 #[test]
-fn a_reader_sees_at_once_what_was_answered() {
+fn reader_sees_every_completed_apply() {
     let dir = tempfile::tempdir().unwrap();
     let mut state = open_state(dir.path());
     let reader = KvReader::new(&state);
@@ -170,17 +170,17 @@ fn a_reader_sees_at_once_what_was_answered() {
     }
 }
 
-/// Batches that were answered and not committed are given up with the one that fails. A reader must not be shown the
-/// state before them as if it were that of now.
+/// A failed batch also rolls back the uncommitted batches before it, whose responses were already returned. Serving the
+/// rolled-back state would be a stale read.
 #[test]
-fn after_an_error_a_reader_is_not_shown_less_than_was_answered() {
+fn reader_fails_rather_than_serve_rolled_back_state() {
     let dir = tempfile::tempdir().unwrap();
-    let rebel = |_: &Transaction<'_>, responses: Vec<Response>| match responses.as_slice() {
+    let hook = |_: &Transaction<'_>, responses: Vec<Response>| match responses.as_slice() {
         [Response::Previous(Some(_))] => Err("out of numbers".into()),
         _ => Ok(responses),
     };
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut state = RedbStateMachine::open(path, snapshots, &identity(), Rebellious(rebel)).unwrap();
+    let mut state = RedbStateMachine::open(path, snapshots, &identity(), Hooked(hook)).unwrap();
     let reader = state.reader();
     let first = batch_after(&AppliedState::default(), [put("a", "1")]);
     let second = batch_after(first.applied_state(), [put("a", "2")]);
@@ -190,7 +190,7 @@ fn after_an_error_a_reader_is_not_shown_less_than_was_answered() {
     assert!(error.to_string().ends_with("out of numbers"), "{error}");
     assert!(block_on(reader.fresh_view()).is_err());
     drop(state);
-    // It begins before both, and gets them from the log again.
+    // The state restarts before both batches, which the log would replay.
     let mut state = open_state(dir.path());
     assert_eq!(block_on(state.applied_state()).unwrap(), AppliedState::default());
     assert_eq!(pairs(&state), []);
@@ -207,7 +207,7 @@ fn readers_do_not_keep_a_state_machine_open() {
     drop(open_state(dir.path()));
 }
 
-/// Waits inside `apply` until the test lets it go.
+/// Blocks `apply` until the test opens it.
 #[derive(Clone, Default)]
 struct Gate(Arc<(Mutex<bool>, Condvar)>);
 
@@ -224,11 +224,11 @@ impl Gate {
 }
 
 #[test]
-fn a_slow_application_blocks_nobody_who_polls() {
+fn slow_application_does_not_block_the_executor() {
     let dir = tempfile::tempdir().unwrap();
     let gate = Gate::default();
     let waiting = gate.clone();
-    let application = Rebellious(move |_: &Transaction<'_>, responses| {
+    let application = Hooked(move |_: &Transaction<'_>, responses| {
         waiting.wait();
         Ok(responses)
     });
@@ -236,13 +236,16 @@ fn a_slow_application_blocks_nobody_who_polls() {
     let mut state = RedbStateMachine::open(path, snapshots, &identity(), application).unwrap();
     let batch = batch_after(&AppliedState::default(), [put("a", "1")]);
     let mut applying = Box::pin(state.apply(batch));
-    assert!(futures::FutureExt::now_or_never(&mut applying).is_none(), "it has not waited for its thread");
+    assert!(
+        futures::FutureExt::now_or_never(&mut applying).is_none(),
+        "apply must be pending while the application blocks"
+    );
     gate.open();
     assert_eq!(block_on(applying).unwrap(), [Response::Previous(None)]);
 }
 
 #[test]
-fn the_state_is_synced_when_enough_was_applied() {
+fn fsyncs_by_entries_bytes_idle_time_and_on_drop() {
     use crate::disk::Disk;
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::default();
@@ -267,7 +270,7 @@ fn the_state_is_synced_when_enough_was_applied() {
     let applied = |disk: &Disk, count: u64, options: &Options| {
         let mut state = open(disk, options);
         apply(&mut state, numbered(0..count));
-        // The next call comes behind the sync.
+        // This call is queued after the fsync.
         block_on(state.applied_state()).unwrap();
         let crashed = open(&disk.crash_point().strict(), &never);
         KvReader::new(&crashed).last_applied().unwrap().index
@@ -279,7 +282,7 @@ fn the_state_is_synced_when_enough_was_applied() {
     assert_eq!(applied(&disk.with_space(None), 100, &by_entries), 100);
     let by_bytes = Options { state_sync_bytes_max: 1000, ..never.clone() };
     assert_eq!(applied(&disk.with_space(None), 100, &by_bytes), 100);
-    // When it is idle, and when it is dropped.
+    // The state is also fsynced when idle, and on drop.
     let when_idle = Options { state_sync_idle_ms: 1, ..never.clone() };
     let synced = disk.with_space(None);
     let mut state = open(&synced, &when_idle);

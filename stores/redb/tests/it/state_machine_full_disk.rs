@@ -1,4 +1,4 @@
-//! A disk that becomes full, or fails, under a state machine.
+//! The state machine on a disk that fills up or fails.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use openconsensus_redb::{Options, RedbStateMachine};
 use crate::disk::Disk;
 use crate::helpers::{KvState, batch_after, identity, put};
 
-/// Syncs come often and at places that do not depend on time.
+/// Frequent fsyncs that do not depend on a timer.
 fn options() -> Options {
     Options { state_sync_entries_max: 50, state_sync_idle_ms: 1 << 40, ..Options::default() }
 }
@@ -23,7 +23,7 @@ fn open(disk: &Disk, snapshots: &Path) -> KvState {
         .unwrap()
 }
 
-/// The command of every log in this test: what is applied at an index does not depend on how it came there.
+/// The command at `index`, which is the same in every run.
 fn command(index: Index) -> Command {
     put(format!("key {}", index % 70), format!("value {index}"))
 }
@@ -53,7 +53,7 @@ fn applied(state: &mut KvState) -> Index {
 }
 
 #[test]
-fn a_full_disk_is_an_error_and_the_state_is_as_before() {
+fn full_disk_leaves_a_consistent_state() {
     let (empty, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     drop(open(&empty, dir.path()));
     let mut errors = 0;
@@ -89,10 +89,10 @@ fn a_full_disk_is_an_error_and_the_state_is_as_before() {
     assert!(errors > 3, "{errors}");
 }
 
-/// The state is synced when nothing comes to be applied. When the disk refused that, nobody was told: the node went on
-/// leading, and could neither read nor know why.
+/// The idle fsync has no caller to return an error to. Without `failed`, a leader would keep leading while unable to
+/// read.
 #[test]
-fn a_sync_in_the_background_that_fails_is_told_without_another_call() {
+fn failed_background_fsync_is_reported() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let options = Options { state_sync_idle_ms: 1, ..Options::default() };
     let state =
@@ -106,9 +106,9 @@ fn a_sync_in_the_background_that_fails_is_told_without_another_call() {
     let error = loop {
         match (&mut failed).now_or_never() {
             Some(error) => break error,
-            None => assert!(Instant::now() < deadline, "nobody is told that the state cannot be synced"),
+            None => assert!(Instant::now() < deadline, "the failed fsync was not reported"),
         }
         std::thread::yield_now();
     };
-    assert_eq!(error.to_string(), "disk: the disk does not answer");
+    assert_eq!(error.to_string(), "disk: injected I/O error");
 }

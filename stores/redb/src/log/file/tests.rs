@@ -1,4 +1,4 @@
-//! Damage that only someone who knows the tables can do.
+//! Tests that corrupt the log's tables and pages directly.
 
 use std::path::PathBuf;
 
@@ -27,14 +27,14 @@ fn entry(term: u64, index: Index) -> Entry<Kv> {
     Entry::new(LogId::new(term, index), Payload::Command(command))
 }
 
-/// A log of the entries 1 to 9 in term 2, on which `damage` has been done.
-fn damaged(damage: impl FnOnce(&WriteTransaction)) -> Result<LogFile<Kv>, OpenError> {
+/// Writes entries 1 to 9 in term 2, applies `edit` to the tables, and reopens the log.
+fn reopen_after(edit: impl FnOnce(&WriteTransaction)) -> Result<LogFile<Kv>, OpenError> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log.redb");
     let mut log = open(&path).unwrap();
     log.append(&(1..10).map(|index| entry(2, index)).collect::<Vec<_>>().into(), 0).unwrap();
     drop(log);
-    change(&path, damage);
+    change(&path, edit);
     open(&path)
 }
 
@@ -52,72 +52,72 @@ fn store(transaction: &WriteTransaction, entry: &Entry<Kv>) {
 }
 
 #[track_caller]
-fn assert_damaged(result: Result<LogFile<Kv>, OpenError>, expected: &str) {
+fn assert_corrupt(result: Result<LogFile<Kv>, OpenError>, expected: &str) {
     match result.map(|log| log.state()) {
         Err(OpenError::Damaged { what, .. }) => assert!(what.contains(expected), "{what}"),
-        other => panic!("{other:?} instead of damage: {expected}"),
+        other => panic!("expected corruption ({expected}), got {other:?}"),
     }
 }
 
 #[test]
-fn a_sound_log_opens() {
-    assert_eq!(damaged(|_| ()).unwrap().state().last, LogId::new(2, 9));
+fn intact_log_opens() {
+    assert_eq!(reopen_after(|_| ()).unwrap().state().last, LogId::new(2, 9));
 }
 
 #[test]
-fn a_hole_in_the_log_is_damage() {
-    let result = damaged(|transaction| {
+fn gap_is_corruption() {
+    let result = reopen_after(|transaction| {
         let mut table = transaction.open_table(ENTRIES).unwrap();
         table.remove(4).unwrap();
         table.remove(5).unwrap();
     });
-    assert_damaged(result, "entries 4 to 5 are missing between 3(t2) and 6");
+    assert_corrupt(result, "entries 4 to 5 are missing between 3(t2) and 6");
 }
 
 #[test]
-fn a_missing_start_or_end_of_the_log_is_damage() {
-    let remove = |index| damaged(move |t| drop(t.open_table(ENTRIES).unwrap().remove(index).unwrap()));
-    assert_damaged(remove(1), "entries 1 to 1 are missing");
-    assert_damaged(remove(9), "the log ends at 8(t2), but its last entry was 9(t2)");
+fn missing_first_or_last_entry_is_corruption() {
+    let remove = |index| reopen_after(move |t| drop(t.open_table(ENTRIES).unwrap().remove(index).unwrap()));
+    assert_corrupt(remove(1), "entries 1 to 1 are missing");
+    assert_corrupt(remove(9), "the log ends at 8(t2), but its last entry was 9(t2)");
 }
 
 #[test]
-fn an_entry_behind_the_last_one_is_damage() {
-    assert_damaged(
-        damaged(|t| store(t, &entry(2, 10))),
+fn entry_after_the_last_is_corruption() {
+    assert_corrupt(
+        reopen_after(|t| store(t, &entry(2, 10))),
         "the log ends at 10(t2), but its last entry was 9(t2)",
     );
 }
 
 #[test]
-fn a_term_that_falls_is_damage() {
-    assert_damaged(
-        damaged(|t| store(t, &entry(1, 5))),
+fn decreasing_term_is_corruption() {
+    assert_corrupt(
+        reopen_after(|t| store(t, &entry(1, 5))),
         "entry 5(t1) follows entry 4(t2): the term decreases",
     );
 }
 
 #[test]
-fn a_changed_entry_is_damage() {
+fn distinguishes_corrupt_from_unsupported_entries() {
     let change_value = |change: fn(&mut Vec<u8>)| {
-        damaged(move |transaction| {
+        reopen_after(move |transaction| {
             let mut table = transaction.open_table(ENTRIES).unwrap();
             let mut record = table.get(5).unwrap().unwrap().value().to_vec();
             change(&mut record);
             table.insert(5, &*record).unwrap();
         })
     };
-    assert_damaged(change_value(|record| *record.last_mut().unwrap() ^= 1), "entry 5: the checksum");
-    assert_damaged(change_value(|record| record.truncate(3)), "entry 5: a record of 3 bytes is too short");
-    assert_damaged(change_value(Vec::clear), "entry 5: a record of 0 bytes is too short");
+    assert_corrupt(change_value(|record| *record.last_mut().unwrap() ^= 1), "entry 5: the checksum");
+    assert_corrupt(change_value(|record| record.truncate(3)), "entry 5: a record of 3 bytes is too short");
+    assert_corrupt(change_value(Vec::clear), "entry 5: a record of 0 bytes is too short");
     let sealed = |body: &[u8]| {
-        damaged(move |transaction| {
+        reopen_after(move |transaction| {
             let mut record = Vec::new();
             seal(&mut record, &5_u64.to_le_bytes(), |buffer| buffer.extend_from_slice(body));
             transaction.open_table(ENTRIES).unwrap().insert(5, &*record).unwrap();
         })
     };
-    assert_damaged(sealed(&[2, 0, 0]), "entry 5 is too short");
+    assert_corrupt(sealed(&[2, 0, 0]), "entry 5 is too short");
     // With a valid checksum, an unknown kind or command is the work of a newer program.
     for payload in [&[9][..], &[1, 77], &[0, 1]] {
         let error = sealed(&[&2_u128.to_le_bytes(), payload].concat()).err().unwrap();
@@ -127,35 +127,36 @@ fn a_changed_entry_is_damage() {
 }
 
 #[test]
-fn a_missing_hard_state_is_damage() {
-    let result = damaged(|transaction| database::remove(transaction, HARD_STATE).unwrap());
-    assert_damaged(result, "its record \"hard_state\" is missing");
+fn missing_hard_state_is_corruption() {
+    let result = reopen_after(|transaction| database::remove(transaction, HARD_STATE).unwrap());
+    assert_corrupt(result, "its record \"hard_state\" is missing");
 }
 
 #[test]
-fn missing_cursors_are_damage() {
-    let result = damaged(|transaction| database::remove(transaction, CURSORS).unwrap());
-    assert_damaged(result, "its record \"cursors\" is missing");
+fn missing_cursors_are_corruption() {
+    let result = reopen_after(|transaction| database::remove(transaction, CURSORS).unwrap());
+    assert_corrupt(result, "its record \"cursors\" is missing");
 }
 
 #[test]
-fn missing_identity_or_format_is_damage() {
-    assert_damaged(
-        damaged(|t| database::remove(t, "identity").unwrap()),
+fn missing_identity_or_format_is_corruption() {
+    assert_corrupt(
+        reopen_after(|t| database::remove(t, "identity").unwrap()),
         "its record \"identity\" is missing",
     );
-    assert_damaged(damaged(|t| database::remove(t, "format").unwrap()), "which format");
+    assert_corrupt(reopen_after(|t| database::remove(t, "format").unwrap()), "which format");
 }
 
 #[test]
-fn a_missing_table_of_entries_is_damage() {
-    let result = damaged(|transaction| assert!(transaction.delete_table(ENTRIES).unwrap()));
-    assert_damaged(result, "openconsensus.entries");
+fn missing_entries_table_is_corruption() {
+    let result = reopen_after(|transaction| assert!(transaction.delete_table(ENTRIES).unwrap()));
+    assert_corrupt(result, "openconsensus.entries");
 }
 
 #[test]
-fn a_later_format_version_is_refused_with_both_versions() {
-    let result = damaged(|transaction| database::put_format(transaction, "openconsensus log", 5).unwrap());
+fn newer_format_error_names_both_versions() {
+    let result =
+        reopen_after(|transaction| database::put_format(transaction, "openconsensus log", 5).unwrap());
     match result.map(|log| log.state()) {
         Err(error @ OpenError::UnsupportedFormat { .. }) => {
             let text = error.to_string();
@@ -166,20 +167,21 @@ fn a_later_format_version_is_refused_with_both_versions() {
 }
 
 #[test]
-fn a_store_of_another_kind_is_foreign() {
-    let result = damaged(|transaction| database::put_format(transaction, "openconsensus state", 1).unwrap());
+fn store_of_another_kind_is_foreign() {
+    let result =
+        reopen_after(|transaction| database::put_format(transaction, "openconsensus state", 1).unwrap());
     assert!(matches!(result.map(|log| log.state()), Err(OpenError::Foreign { .. })));
 }
 
 #[test]
-fn purged_entries_that_a_crash_left_behind_are_ignored_and_removed() {
+fn unswept_entries_are_ignored_and_deleted_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let path: PathBuf = dir.path().join("log.redb");
     let mut log = open(&path).unwrap();
     log.append(&(1..10).map(|index| entry(2, index)).collect::<Vec<_>>().into(), 0).unwrap();
     log.purge(LogId::new(2, 6)).unwrap();
     drop(log);
-    // As if the crash had come before they were removed; what they say does not matter any more.
+    // Simulate a crash before the sweep. The contents of purged rows must not matter.
     change(&path, |transaction| {
         store(transaction, &entry(9, 2));
         store(transaction, &entry(1, 5));
@@ -195,7 +197,7 @@ fn purged_entries_that_a_crash_left_behind_are_ignored_and_removed() {
 }
 
 #[test]
-fn a_huge_purge_removes_at_most_one_piece_in_each_transaction() {
+fn large_purge_is_swept_in_batches() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(&dir.path().join("log.redb")).unwrap();
     let count = 3 * SWEEP_ENTRIES_MAX;
@@ -208,7 +210,7 @@ fn a_huge_purge_removes_at_most_one_piece_in_each_transaction() {
     assert_eq!(stored(&log), 2 * SWEEP_ENTRIES_MAX);
     log.append(&vec![entry(1, count + 1)].into(), 0).unwrap();
     assert_eq!(stored(&log), SWEEP_ENTRIES_MAX + 1);
-    // The log is emptied and begins again while there is something left to remove.
+    // Purge past the end and append again, while the sweep is still incomplete.
     log.purge(LogId::new(2, count + 10)).unwrap();
     log.append(&vec![entry(2, count + 11)].into(), 0).unwrap();
     while log.idle_after().is_some() {
@@ -217,9 +219,9 @@ fn a_huge_purge_removes_at_most_one_piece_in_each_transaction() {
     assert_eq!(stored(&log), 1);
 }
 
-/// Opens a log that was killed, once for each of its pages that it has in use, and with that page damaged. Returns how often
-/// it was refused, and how often it lacked the last entry.
-fn open_with_each_page_damaged(is_sealed: bool) -> (usize, usize) {
+/// Zeroes each used page of a killed log in turn, and opens it. Returns how often it was rejected, and how often it
+/// opened without its last entry.
+fn open_with_each_page_zeroed(is_sealed: bool) -> (usize, usize) {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(&dir.path().join("log.redb")).unwrap();
     for index in 1..10 {
@@ -230,40 +232,39 @@ fn open_with_each_page_damaged(is_sealed: bool) -> (usize, usize) {
         log.idle().unwrap();
         assert_eq!(log.idle_after(), None);
     }
-    // What a process leaves that is killed now.
+    // The file as a process kill would leave it.
     let killed = std::fs::read(dir.path().join("log.redb")).unwrap();
-    let path = dir.path().join("damaged.redb");
-    let (mut refused, mut undone) = (0, 0);
-    // Behind the first page, which is the header.
+    let path = dir.path().join("corrupted.redb");
+    let (mut rejected, mut undone) = (0, 0);
+    // Skip the header page.
     for page in (1..killed.len() / 4096).map(|number| 4096 * number..4096 * (number + 1)) {
         if killed[page.clone()].iter().all(|byte| *byte == 0) {
             continue;
         }
-        let mut damaged = killed.clone();
-        damaged[page].fill(0);
-        std::fs::write(&path, damaged).unwrap();
+        let mut corrupted = killed.clone();
+        corrupted[page].fill(0);
+        std::fs::write(&path, corrupted).unwrap();
         match open(&path) {
             Ok(log) => undone += usize::from(log.state().last != LogId::new(1, 9)),
-            Err(OpenError::Damaged { .. }) => refused += 1,
+            Err(OpenError::Damaged { .. }) => rejected += 1,
             Err(error) => panic!("{error:?}"),
         }
     }
-    (refused, undone)
+    (rejected, undone)
 }
 
-/// A log that was killed, and one page of which was damaged, opened without its last entry, and nobody was told. It had been
-/// acknowledged long before.
+/// Without the seal, one corrupt page would silently roll back a write that was acknowledged long ago.
 #[test]
-fn damage_of_the_last_write_is_an_error_once_the_log_has_rested() {
-    let (refused, undone) = open_with_each_page_damaged(true);
-    assert!(0 < refused && undone == 0, "{refused} refused, {undone} without the last entry");
-    // Before that it cannot be told from a write that was under way.
-    let (_, undone) = open_with_each_page_damaged(false);
-    assert!(0 < undone, "redb can tell by itself: there is nothing to guard against any more");
+fn corrupt_last_write_is_detected_once_sealed() {
+    let (rejected, undone) = open_with_each_page_zeroed(true);
+    assert!(0 < rejected && undone == 0, "{rejected} rejected, {undone} without the last entry");
+    // Before the seal, corruption is indistinguishable from a torn write.
+    let (_, undone) = open_with_each_page_zeroed(false);
+    assert!(0 < undone, "redb now detects this itself, so sealing may be unnecessary");
 }
 
 #[test]
-fn an_error_is_logged_only_if_recovery_undoes_a_write() {
+fn error_is_logged_only_if_recovery_undoes_a_write() {
     thread_local!(static ERRORS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
     let count = || {
         ERRORS.set(ERRORS.get() + 1);
@@ -271,8 +272,8 @@ fn an_error_is_logged_only_if_recovery_undoes_a_write() {
     };
     let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(count);
     tracing::subscriber::set_global_default(subscriber.finish()).unwrap();
-    open_with_each_page_damaged(true);
+    open_with_each_page_zeroed(true);
     assert_eq!(ERRORS.get(), 0);
-    let (_, undone) = open_with_each_page_damaged(false);
+    let (_, undone) = open_with_each_page_zeroed(false);
     assert!(0 < undone && undone <= ERRORS.get());
 }

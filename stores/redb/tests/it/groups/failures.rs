@@ -15,9 +15,10 @@ use crate::corruption::{assert_corrupt, flip, uncached};
 use crate::helpers::{copy_of, files_of, numbered};
 
 const RUNS: TableDefinition<'static, (), u64> = TableDefinition::new("runs");
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Counts the batches of each group, and then misbehaves in groups 2, 4 and 6. Group 0 holds the writer.
+/// Counts the batches of each group. Blocks the writer in group 0, and fails in three different ways in groups 2, 4 and
+/// 6.
 struct Faulty {
     entered: Sender<()>,
     released: Receiver<()>,
@@ -40,7 +41,7 @@ impl Application<Kv> for Faulty {
         match transaction.group().unwrap() {
             0 => {
                 self.entered.send(())?;
-                self.released.recv_timeout(PATIENCE)?;
+                self.released.recv_timeout(TIMEOUT)?;
             }
             2 => return Err("an error".into()),
             // Poisons redb's transaction.
@@ -53,7 +54,7 @@ impl Application<Kv> for Faulty {
 }
 
 #[test]
-fn failed_batches_leave_no_trace_and_the_others_of_their_transaction_apply_once() {
+fn failed_batch_does_not_affect_others_in_its_transaction() {
     let dir = tempfile::tempdir().unwrap();
     let ((entered, has_entered), (release, released)) = (mpsc::channel(), mpsc::channel());
     let faulty = Faulty { entered, released };
@@ -63,8 +64,8 @@ fn failed_batches_leave_no_trace_and_the_others_of_their_transaction_apply_once(
     let mut applying: Vec<_> =
         stores.iter_mut().map(|(_, machine)| Box::pin(machine.apply(batch.clone()))).collect();
     assert!((&mut applying[0]).now_or_never().is_none());
-    has_entered.recv_timeout(PATIENCE).unwrap();
-    // All others queue up for one transaction, and a reader does not wait for them.
+    has_entered.recv_timeout(TIMEOUT).unwrap();
+    // The other batches queue up for one transaction, and do not block a reader.
     assert!(applying.iter_mut().all(|apply| apply.now_or_never().is_none()));
     assert_eq!(name(&groups, 0), None);
     release.send(()).unwrap();
@@ -82,19 +83,23 @@ fn failed_batches_leave_no_trace_and_the_others_of_their_transaction_apply_once(
     }
     assert!(stores[2].1.failed().now_or_never().is_none());
     block_on(stores[1].1.build_snapshot()).unwrap();
-    assert_eq!(block_on(stores[1].1.apply(batch)).unwrap_err().kind(), ErrorKind::InvalidInput, "a repeat");
+    assert_eq!(
+        block_on(stores[1].1.apply(batch)).unwrap_err().kind(),
+        ErrorKind::InvalidInput,
+        "a repeated batch"
+    );
 }
 
 #[test]
-fn a_disk_error_stops_all_groups_and_loses_nothing_durable() {
+fn disk_error_stops_all_groups_and_keeps_durable_data() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let groups = open_on(&disk, &dir, &options());
     let [mut busy, mut idle] = [1, 2].map(|group| named(&groups, group));
     let failed = idle.1.failed();
     disk.fail_after(0);
     assert!(block_on(busy.1.build_snapshot()).is_err());
-    let error = failed.now_or_never().expect("an idle group learns of it").to_string();
-    assert!(error.contains("groups.redb") && error.contains("does not answer"), "{error}");
+    let error = failed.now_or_never().expect("an idle group must fail too").to_string();
+    assert!(error.contains("groups.redb") && error.contains("injected I/O error"), "{error}");
     assert!(
         block_on(write(&mut idle, [put("name", "lost")])).is_err() && block_on(groups.open(3, 1)).is_err()
     );
@@ -105,7 +110,7 @@ fn a_disk_error_stops_all_groups_and_loses_nothing_durable() {
 }
 
 #[test]
-fn without_room_for_an_fsync_nothing_is_created_and_batches_still_apply() {
+fn full_disk_blocks_creation_but_not_apply() {
     let dir = tempfile::tempdir().unwrap();
     named(&open(&dir).unwrap(), 1);
     let full = options().state(Options {
@@ -125,7 +130,7 @@ fn without_room_for_an_fsync_nothing_is_created_and_batches_still_apply() {
 }
 
 #[test]
-fn a_corrupt_page_reaches_no_reader_snapshot_or_write() {
+fn corrupt_page_reaches_no_reader_snapshot_or_write() {
     let actions: [fn(&mut Stores) -> io::Result<()>; 3] = [
         |(_, machine)| KvReader::from(machine.reader()).get("key 000100").map(drop),
         |(_, machine)| block_on(machine.build_snapshot()).map(drop),

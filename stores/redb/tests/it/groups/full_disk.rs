@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_removal_may_use_the_space_that_other_writes_leave_free_and_survives_a_crash() {
+fn removal_on_a_nearly_full_disk_is_crash_safe() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     drop([7, 8].map({
         let groups = open_on(&disk, &dir, &options());
@@ -22,7 +22,7 @@ fn a_removal_may_use_the_space_that_other_writes_leave_free_and_survives_a_crash
     let (mut kept, mut removed) = (0, 0);
     after_crashes(disk.take_crash_points(), |groups, _, _| {
         if groups.reader(7).is_some() {
-            // Only its snapshot is gone, and it builds another.
+            // The group survived without its snapshot, and can build another.
             let (_, mut machine) = block_on(groups.open(7, 1)).unwrap();
             assert_eq!(name(groups, 7).unwrap(), "group 7");
             assert!(block_on(machine.current_snapshot()).is_err());

@@ -1,4 +1,4 @@
-//! Whole hosts on `RedbGroups`.
+//! `RedbGroups` under a running `Host`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use openconsensus_tests::{ClusterOptions, MemNetwork, eventually};
 use super::*;
 use crate::helpers::copy_of;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start(dir: &TempDir, id: u64, network: &MemNetwork<Kv>) -> (Host<Kv>, RedbGroups<Kv>) {
     let identity = Identity::new("test", id);
@@ -25,7 +25,7 @@ async fn start(dir: &TempDir, id: u64, network: &MemNetwork<Kv>) -> (Host<Kv>, R
     (host, groups)
 }
 
-async fn begin(host: &Host<Kv>, group: u64) -> Raft<Kv> {
+async fn bootstrap(host: &Host<Kv>, group: u64) -> Raft<Kv> {
     let raft = host.open(group, host.id()).await.unwrap();
     raft.initialize(BTreeMap::from([(host.id(), "first".into())])).await.unwrap();
     raft.session().write(&put("name", format!("group {group}"))).await.unwrap();
@@ -33,20 +33,20 @@ async fn begin(host: &Host<Kv>, group: u64) -> Raft<Kv> {
 }
 
 #[tokio::test]
-async fn an_invited_node_gets_a_snapshot_and_a_killed_host_keeps_its_writes_and_sessions() {
+async fn hosts_transfer_snapshots_and_survive_a_kill() {
     let (dirs, network) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), MemNetwork::new(1));
     let (first, _) = start(&dirs[0], 1, &network).await;
     let (second, groups) = start(&dirs[1], 2, &network).await;
-    let raft = begin(&first, 7).await;
+    let raft = bootstrap(&first, 7).await;
     let once = SessionWrite { session: raft.new_session(), number: 1, oldest_open: 1 };
     let response = raft.write_in_session(once, put("once", "value")).await.unwrap();
     raft.purge_log(raft.snapshot().await.unwrap().last.index).await.unwrap();
-    raft.add_learner(2, "second".into(), Some(PATIENCE)).await.unwrap();
+    raft.add_learner(2, "second".into(), Some(TIMEOUT)).await.unwrap();
     raft.write(put("late", "value")).await.unwrap();
     eventually("the learner's write", || reader(&groups, 7).get("late").unwrap().ok_or(())).await;
     assert_eq!(name(&groups, 7).unwrap(), "group 7");
-    begin(&first, 8).await;
-    let comparison = raft.compare_replicas(PATIENCE).await.unwrap();
+    bootstrap(&first, 8).await;
+    let comparison = raft.compare_replicas(TIMEOUT).await.unwrap();
     assert!(comparison.is_consistent() && comparison.digests.len() == 2, "{comparison}");
     second.remove(7, 2).await.unwrap();
     assert!(groups.reader(7).is_none() && !groups.invited(7, 2));
@@ -55,20 +55,20 @@ async fn an_invited_node_gets_a_snapshot_and_a_killed_host_keeps_its_writes_and_
     first.shutdown().await;
     let (first, groups) = start(&killed, 1, &MemNetwork::new(2)).await;
     let raft = first.get(7).expect("the host opens it");
-    raft.wait(PATIENCE).leader().await.unwrap();
+    raft.wait(TIMEOUT).leader().await.unwrap();
     assert_eq!(
         raft.write_in_session(once, put("once", "value")).await.unwrap(),
         response,
-        "a repeat is not applied"
+        "a retry must be deduplicated"
     );
     assert!(reader(&groups, 7).get("late").unwrap().is_some());
 }
 
 #[tokio::test]
-async fn the_backup_of_a_group_restores_as_another_group() {
+async fn backup_restores_as_another_group() {
     let dir = tempfile::tempdir().unwrap();
     let (host, groups) = start(&dir, 1, &MemNetwork::new(1)).await;
-    let raft = begin(&host, 7).await;
+    let raft = bootstrap(&host, 7).await;
     let snapshot = raft.open_snapshot(raft.read().await.unwrap()).await.unwrap();
     let file = dir.path().join("backup");
     std::fs::write(&file, snapshot.data.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
@@ -81,7 +81,7 @@ async fn the_backup_of_a_group_restores_as_another_group() {
     assert_eq!([7, 8].map(|group| reader(&groups, group).len().unwrap()), [1, 2]);
 }
 
-/// Runs itself in a process of its own, because other tests have threads and files too.
+/// Re-executes itself in a separate process, because concurrent tests also have threads and open files.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn threads_and_open_files_do_not_grow_with_the_groups() {
@@ -98,7 +98,7 @@ async fn threads_and_open_files_do_not_grow_with_the_groups() {
     let (host, _) = start(&dir, 1, &MemNetwork::new(1)).await;
     let (threads, files) = (count("task"), count("fd"));
     futures::future::join_all((0..100).map(async |group| {
-        let raft = begin(&host, group).await;
+        let raft = bootstrap(&host, group).await;
         raft.snapshot().await.unwrap();
         assert_eq!(count("task"), threads);
     }))

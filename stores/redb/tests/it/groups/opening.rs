@@ -1,4 +1,4 @@
-//! What opening accepts, and what it rejects unchanged.
+//! Opening `RedbGroups`: golden data is accepted, and inconsistent data is rejected unchanged.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn assert_rejected<T>(dir: &TempDir, cause: &str, open: impl FnOnce(&Path) -> Re
     assert!(files_of(dir.path()) == before, "a file changed: {error}");
 }
 
-/// A copy of `dir` whose file or directory `name` is that of `other`, or is missing.
+/// A copy of `dir` in which `name` is taken from `other`, or is missing.
 fn mixed(dir: &TempDir, name: &str, other: Option<&TempDir>) -> TempDir {
     let copy = copy_of(dir.path());
     let path = copy.path().join(name);
@@ -31,7 +31,7 @@ fn mixed(dir: &TempDir, name: &str, other: Option<&TempDir>) -> TempDir {
 }
 
 #[test]
-fn a_log_or_database_that_is_missing_or_an_older_copy_is_rejected() {
+fn rejects_missing_or_stale_log_or_database() {
     let dir = tempfile::tempdir().unwrap();
     let groups = open(&dir).unwrap();
     let empty = copy_of(dir.path());
@@ -52,12 +52,12 @@ fn a_log_or_database_that_is_missing_or_an_older_copy_is_rejected() {
     ] {
         assert_rejected(&mixed(&dir, name, other), cause, |dir| open(dir));
     }
-    // The state has all that a snapshot has.
+    // Missing snapshots are harmless, because the state contains all their data.
     assert_eq!(name(&open(mixed(&dir, "snapshots", None).path()).unwrap(), 7).unwrap(), "group 7");
 }
 
 #[test]
-fn the_data_of_another_owner_codec_version_or_kind_is_rejected() {
+fn rejects_another_owner_codec_version_or_kind() {
     let [dir, single] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let groups = open(&dir).unwrap();
     named(&groups, 7);
@@ -152,7 +152,7 @@ fn assert_golden<K: EntryCodec<Kv>>(golden: &Path, codec: impl Fn() -> K) {
 
 /// `RECORD_GROUPS=dir` writes the content of the archive to `dir` instead.
 #[test]
-fn golden_data_opens_whole_and_is_what_this_program_writes() {
+fn golden_data_opens_and_matches_fresh_data() {
     let dir = tempfile::tempdir().unwrap();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/groups.tar.gz");
     assert!(
@@ -168,7 +168,7 @@ fn golden_data_opens_whole_and_is_what_this_program_writes() {
 }
 
 #[test]
-fn recovery_from_a_crash_does_not_scan_the_database() {
+fn crash_recovery_needs_no_full_repair() {
     use openconsensus_redb::redb::{Builder, RepairSession};
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let groups = open_on(&disk, &dir, &options());

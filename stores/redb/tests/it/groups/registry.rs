@@ -29,7 +29,7 @@ fn each_group_has_its_own_state_and_node_after_a_restart() {
 }
 
 #[test]
-fn an_open_group_can_be_neither_opened_nor_removed() {
+fn open_group_cannot_be_reopened_or_removed() {
     let dir = tempfile::tempdir().unwrap();
     let groups = open(&dir).unwrap();
     let assert_busy = || {
@@ -47,7 +47,7 @@ fn an_open_group_can_be_neither_opened_nor_removed() {
 }
 
 #[test]
-fn a_removed_node_is_never_invited_again_and_leaves_nothing_to_the_next() {
+fn removed_node_leaves_no_data_and_is_not_invited_again() {
     let dir = tempfile::tempdir().unwrap();
     let groups = open(&dir).unwrap();
     let (_, mut machine) = named(&groups, 7);
@@ -73,7 +73,7 @@ fn a_removed_node_is_never_invited_again_and_leaves_nothing_to_the_next() {
 }
 
 #[test]
-fn a_crash_during_a_removal_leaves_the_node_whole_or_its_removal_unfinished() {
+fn crash_during_removal_keeps_the_node_or_resumes() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let groups = open_on(&disk, &dir, &options());
     drop([7, 77].map(|group| named(&groups, group)));
@@ -81,7 +81,7 @@ fn a_crash_during_a_removal_leaves_the_node_whole_or_its_removal_unfinished() {
     block_on(groups.remove(7)).unwrap();
     let mut points = disk.take_crash_points();
     points.push(disk.crash_point());
-    let (mut whole, mut unfinished) = (0, 0);
+    let (mut intact, mut unfinished) = (0, 0);
     after_crashes(points, |groups, dir, _| {
         assert_eq!(name(groups, 77).unwrap(), "group 77");
         if block_on(groups.load()).unwrap().contains(&(7, 1)) {
@@ -91,12 +91,12 @@ fn a_crash_during_a_removal_leaves_the_node_whole_or_its_removal_unfinished() {
                 ("group 7".into(), 1)
             );
             assert!(block_on(machine.current_snapshot()).unwrap().is_some());
-            whole += 1;
+            intact += 1;
             return;
         }
         assert_eq!(block_on(groups.unfinished_removals()).unwrap(), [7]);
         assert!(!groups.invited(7, 1) && !dir.join("snapshots/7").exists());
-        // Opening finishes it too.
+        // Opening the group also completes the removal.
         if unfinished % 2 == 1 {
             block_on(groups.remove(7)).unwrap();
         }
@@ -104,11 +104,11 @@ fn a_crash_during_a_removal_leaves_the_node_whole_or_its_removal_unfinished() {
         assert_eq!((name(groups, 7), block_on(log.load()).unwrap()), (None, LogState::default()));
         unfinished += 1;
     });
-    assert!(2 <= whole && 4 <= unfinished, "{whole} whole, {unfinished} unfinished");
+    assert!(2 <= intact && 4 <= unfinished, "{intact} whole, {unfinished} unfinished");
 }
 
 #[test]
-fn a_node_is_durable_once_it_is_open_and_concurrent_opens_share_fsyncs() {
+fn concurrent_opens_are_durable_and_share_fsyncs() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let groups = open_on(&disk, &dir, &options());
     block_on(groups.open(0, 1)).unwrap();
@@ -116,7 +116,7 @@ fn a_node_is_durable_once_it_is_open_and_concurrent_opens_share_fsyncs() {
     disk.record();
     let opened = block_on(join_all((0..200).map(|group| groups.open(group, 2))));
     assert!(opened.iter().all(Result::is_ok));
-    // Alone, each would have two fsyncs with two points each.
+    // Without sharing, each open would cost two fsyncs, with two crash points each.
     assert!(disk.crash_points() < 400, "{} points", disk.crash_points());
     after_crashes(vec![disk.crash_point()], |groups, _, _| {
         assert_eq!(block_on(groups.load()).unwrap().len(), 200);
@@ -125,7 +125,7 @@ fn a_node_is_durable_once_it_is_open_and_concurrent_opens_share_fsyncs() {
 }
 
 #[test]
-fn a_host_keeps_its_ids() {
+fn host_ids_survive_a_kill() {
     let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (groups, deployment) = (open(&dir).unwrap(), DeploymentId::new(5));
     let store = groups.store_id();
@@ -144,7 +144,7 @@ fn a_host_keeps_its_ids() {
 /// With `--nocapture`, it prints how long opening takes.
 #[test]
 #[ignore = "needs a long run"]
-fn ten_thousand_groups_open_again() {
+fn reopens_ten_thousand_groups() {
     let (dir, options) = (tempfile::tempdir().unwrap(), GroupsOptions::default());
     let open = || RedbGroups::open_with(&dir, &identity(), KvApplication, PostcardCodec, &options).unwrap();
     let groups = open();
@@ -152,13 +152,13 @@ fn ten_thousand_groups_open_again() {
         async |group: u64| write(&mut groups.open(group, 1).await?, [put("name", group.to_string())]).await;
     block_on(stream::iter(0..10_000).map(create).buffer_unordered(1000).try_collect::<Vec<_>>()).unwrap();
     drop(groups);
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let groups = open();
-    let verified = begun.elapsed();
-    // As many at once as a host opens.
+    let verified = started.elapsed();
+    // Use the same concurrency as a host.
     let stores = stream::iter(block_on(groups.load()).unwrap()).map(|(group, id)| groups.open(group, id));
     let stores: Vec<_> = block_on(stores.buffer_unordered(64).try_collect()).unwrap();
-    println!("verified after {verified:?}, all groups open after {:?}", begun.elapsed());
+    println!("verified after {verified:?}, all groups open after {:?}", started.elapsed());
     assert_eq!(stores.len(), 10_000);
     assert!((0..10_000).all(|group| name(&groups, group) == Some(group.to_string())));
 }

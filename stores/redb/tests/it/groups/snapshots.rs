@@ -11,7 +11,7 @@ use openconsensus_redb::{BoxError, Transaction};
 use super::*;
 use crate::helpers::{apply, files_of, open_state, pairs};
 
-/// The snapshot of a single node, of 3 MiB.
+/// A 3 MiB snapshot from a single-node store.
 fn large_snapshot(dir: &TempDir) -> Snapshot<Kv> {
     let mut state = open_state(dir.path());
     apply(&mut state, (0..24).map(|key| put(format!("key {key}"), vec![key; 128 << 10])));
@@ -27,7 +27,7 @@ fn has_staged_tables(disk: &Disk) -> bool {
 }
 
 #[test]
-fn an_install_of_many_transactions_is_atomic_across_a_crash() {
+fn multi_transaction_install_is_crash_atomic() {
     let (disk, [dir, source]) = (Disk::default(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let often = Options { state_sync_bytes_max: 2 << 20, state_sync_idle_ms: 1 << 40, ..Options::default() };
     let groups = open_on(&disk, &dir, &options().state(often));
@@ -35,7 +35,10 @@ fn an_install_of_many_transactions_is_atomic_across_a_crash() {
     disk.record();
     block_on(machine.install_snapshot(large_snapshot(&source))).unwrap();
     let points = disk.take_crash_points();
-    assert!(points.iter().any(|point| has_staged_tables(&point.strict())), "no crash hit the middle");
+    assert!(
+        points.iter().any(|point| has_staged_tables(&point.strict())),
+        "no crash point is inside the install"
+    );
     let mut seen = Vec::new();
     after_crashes(points.into_iter().skip(1).step_by(2).collect(), |groups, dir, disk| {
         let (_, mut machine) = block_on(groups.open(1, 1)).unwrap();
@@ -49,7 +52,7 @@ fn an_install_of_many_transactions_is_atomic_across_a_crash() {
 }
 
 #[test]
-fn an_install_that_fails_at_its_last_byte_leaves_nothing() {
+fn truncated_install_leaves_no_trace() {
     let (disk, [dir, source]) = (Disk::default(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let groups = open_on(&disk, &dir, &options());
     let (_, mut machine) = named(&groups, 1);
@@ -67,7 +70,7 @@ fn an_install_that_fails_at_its_last_byte_leaves_nothing() {
 }
 
 #[test]
-fn a_file_of_a_failed_attempt_does_not_displace_the_next_snapshot() {
+fn leftover_file_does_not_displace_the_next_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let (_, mut machine) = named(&open(&dir).unwrap(), 1);
     std::fs::write(dir.path().join("snapshots/1/00000002-at-9.snapshot"), "never committed").unwrap();
@@ -76,7 +79,7 @@ fn a_file_of_a_failed_attempt_does_not_displace_the_next_snapshot() {
 }
 
 #[test]
-fn concurrent_snapshots_have_only_their_own_group_and_install_on_a_single_node() {
+fn group_snapshots_are_isolated_and_install_on_a_single_node() {
     let dir = tempfile::tempdir().unwrap();
     let groups = open(&dir).unwrap();
     let mut stores = [1, 11, 111, 2, 3, 4].map(|group| (group, named(&groups, group).1));
@@ -94,7 +97,7 @@ fn concurrent_snapshots_have_only_their_own_group_and_install_on_a_single_node()
 }
 
 #[test]
-fn an_import_is_atomic_and_fills_only_an_empty_state() {
+fn import_is_atomic_and_requires_an_empty_state() {
     fn fill(tables: &Transaction<'_>) -> Result<(), BoxError> {
         let name = format!("imported {}", tables.group().unwrap());
         tables.open_table(TableDefinition::<&str, &[u8]>::new("kv"))?.insert("name", name.as_bytes())?;
