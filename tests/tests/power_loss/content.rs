@@ -43,7 +43,8 @@ impl Content {
         file.set_len(self.len)
     }
 
-    /// Takes the length and each page from `durable` or `self`. `survives` learns whether `killed` had the same value already.
+    /// Picks the length and each page from `self` or `durable`. The argument of `survives` is whether the value was
+    /// inherited from `killed`.
     pub(super) fn mix(&self, durable: &Self, killed: &Self, survives: &mut impl FnMut(bool) -> bool) -> Self {
         let len = if survives(self.len == killed.len) { self.len } else { durable.len };
         let offsets: BTreeSet<_> = self.pages.keys().chain(durable.pages.keys()).collect();

@@ -1,4 +1,4 @@
-//! The operations that replace a whole data directory survive crash after crash.
+//! Migration and restore, which replace a whole data directory, survive repeated crashes.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,8 +11,8 @@ use openconsensus_memstore::kv::Kv;
 
 use super::{Acknowledged, Scenario, acknowledge, ensure, scenario_tests};
 
-scenario_tests!(a_migration, Migration);
-scenario_tests!(a_restore, Restore);
+scenario_tests!(migration, Migration);
+scenario_tests!(restore, Restore);
 
 /// Migrates a directory of format 1.
 struct Migration;
@@ -52,7 +52,7 @@ impl Scenario for Migration {
 
 const LAST: LogId = LogId::new(2, 12);
 
-/// Fills a new data directory, or finishes that as a server does at its start.
+/// Fills a new data directory, or completes an interrupted attempt as a server does at startup.
 struct Restore;
 
 const FILES: [&str; 3] = ["state", "log/1", "log/2"];

@@ -1,8 +1,8 @@
 //! `Disk`: a directory tree as processes see it, and the part of it that is durable.
 //!
-//! It guarantees as little as POSIX does. An fsync of a file covers its pages and length but not its name. An fsync of a directory
-//! covers its entries but not its own name. A rename is atomic, and durable once either directory is fsynced. Everything else survives
-//! a power loss independently. Links are not modelled.
+//! It guarantees no more than POSIX does. An fsync of a file covers its pages and length but not its name. An fsync of
+//! a directory covers its entries but not its own name. A rename is atomic, and durable once either directory is
+//! fsynced. A power loss keeps or discards each other change independently. Links are not modelled.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -25,9 +25,9 @@ type Entry = Option<(Id, OsString)>;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Loss {
     All,
-    /// Those of the killed process, so that the changes of its successor overtake them.
+    /// Only those of the killed process, so that its successor's changes overtake them.
     Inherited,
-    /// Each with a probability of one half, by this seed.
+    /// Each with probability one half, using this seed.
     Random(u64),
 }
 
@@ -62,7 +62,7 @@ impl Disk {
         Ok(mounted.disk)
     }
 
-    /// What `cp -r` makes: the same files, none of them durable.
+    /// The result of `cp -r`: the same files, none of them durable.
     pub(super) fn copied(&self) -> Self {
         let mut copy = self.clone();
         for node in &mut copy.nodes {
@@ -74,7 +74,7 @@ impl Disk {
         copy
     }
 
-    /// Writes the visible files into the empty directory `root`, for a new process.
+    /// Writes the visible files into the empty directory `root`, for a new process to use.
     pub(super) fn mount(mut self, root: &Path) -> io::Result<Mounted> {
         for node in &mut self.nodes {
             node.entry.inherited = node.entry.visible.clone();
@@ -172,7 +172,7 @@ impl Disk {
 /// A device and an inode number.
 pub(super) type Inode = (u64, u64);
 
-/// A disk that follows a real directory.
+/// A [`Disk`] that mirrors a real directory.
 pub(super) struct Mounted {
     pub(super) disk: Disk,
     root: PathBuf,
@@ -186,7 +186,7 @@ impl Mounted {
         Ok(Self { disk, root: root.into(), inodes: paths.into_iter().map(open).collect::<io::Result<_>>()? })
     }
 
-    /// Reads what is visible now. No process may change it meanwhile.
+    /// Reads the visible state. No process may change it during the scan.
     pub(super) fn scan(&mut self) -> io::Result<()> {
         self.disk.nodes.iter_mut().for_each(|node| node.entry.visible = None);
         let mut directories = vec![(ROOT, self.root.clone())];
@@ -216,7 +216,7 @@ impl Mounted {
         Ok(())
     }
 
-    /// Makes durable what the last scan saw of a file or directory. Returns its path, or `None` if it is not on this disk.
+    /// Makes a file or directory durable as of the last scan. Returns its path, or `None` if it is not on this disk.
     pub(super) fn fsync(&mut self, inode: Inode) -> Option<PathBuf> {
         let (id, _) = *self.inodes.get(&inode)?;
         self.disk.fsync(id);

@@ -1,4 +1,5 @@
-//! Crash after crash, on real files: a process is killed, restarts on what the page cache holds, writes, and then loses power.
+//! Repeated crashes on real files: a process is killed, restarts on what the page cache holds, writes, and then loses
+//! power.
 //!
 //! A [`Scenario`] runs in a child process that stops before each fsync. [`disk`] tracks what is durable at each of these crash points,
 //! and rebuilds the directory as a kill or a power loss leaves it.
@@ -11,9 +12,9 @@
 mod content;
 mod directories;
 mod disk;
-mod self_test;
 mod node;
 mod process;
+mod self_test;
 mod stores;
 
 use std::collections::BTreeSet;
@@ -25,7 +26,7 @@ use fastrand::Rng;
 use disk::{Disk, Loss};
 use process::{Acknowledged, Point, acknowledge};
 
-/// A program that works on files. A test runs only one, because the child process runs the same test.
+/// A program under test. Each test runs only one, because the child process re-executes that test.
 trait Scenario {
     /// Writes the files that are durable from the start.
     fn prepare(_root: &Path) -> io::Result<()> {
@@ -47,11 +48,11 @@ trait Scenario {
 enum Effort {
     /// At one random point.
     Sample,
-    /// Once at each place in the code at which a name is not durable yet, and at a few other points.
-    EachPlace,
+    /// Once at each distinct directory fsync that has unsynced names, and at a few random points.
+    EachSite,
     /// At every point.
     Points,
-    /// At every point, and so does the second process.
+    /// At every point, combined with every point of the second process.
     Pairs,
 }
 
@@ -63,14 +64,14 @@ macro_rules! scenario_tests {
             use crate::{Effort, assert_survives};
 
             #[test]
-            fn a_power_loss_after_a_kill_loses_nothing() {
+            fn survives_kill_then_power_loss() {
                 assert_survives::<$scenario>(Effort::Sample);
             }
 
             #[test]
             #[ignore = "needs a long run"]
-            fn a_power_loss_after_a_kill_at_any_place_loses_nothing() {
-                assert_survives::<$scenario>(Effort::EachPlace);
+            fn survives_kill_at_each_site_then_power_loss() {
+                assert_survives::<$scenario>(Effort::EachSite);
             }
         }
     };
@@ -136,20 +137,20 @@ fn choose<'a>(points: &'a [Point], effort: Effort, random: &mut Rng) -> Vec<&'a 
     match effort {
         Effort::Sample => random.choose_multiple(points, 1),
         Effort::Points | Effort::Pairs => points.iter().collect(),
-        Effort::EachPlace => {
+        Effort::EachSite => {
             let mut seen = BTreeSet::new();
-            let is_new_place = |point: &&Point| {
+            let is_new_site = |point: &&Point| {
                 let (names, next) = (point.disk.unsynced_names(), point.next_fsync.as_deref());
                 let mut names: Vec<_> = names.iter().filter(|name| name.parent() == next).collect();
                 names.sort();
                 !names.is_empty() && seen.insert(format!("{names:?}").replace(char::is_numeric, ""))
             };
-            points.iter().filter(is_new_place).chain(random.choose_multiple(points, 2)).collect()
+            points.iter().filter(is_new_site).chain(random.choose_multiple(points, 2)).collect()
         }
     }
 }
 
-/// Cuts the power of a restarted process. Returns how often.
+/// Simulates power losses of the restarted process, and returns their number.
 fn lose_power_later<S: Scenario>(
     points: &[Point],
     before: &Acknowledged,
@@ -161,7 +162,7 @@ fn lose_power_later<S: Scenario>(
             |point| [Loss::All, Loss::Inherited, Loss::Random(random.u64(..))].map(|loss| (point, loss));
         points.iter().flat_map(&mut losses).collect()
     } else {
-        // A later fsync may happen to cover what recovery has missed, so the last point before it matters most.
+        // An unrelated later fsync may cover what recovery failed to fsync, so the last point before it matters most.
         let exit = points.len() - 1;
         let first = points.iter().position(|point| point.acknowledged != *before).unwrap_or(exit);
         let exposed = points.iter().rposition(|point| point.disk.has_unsynced_inherited_name()).unwrap_or(0);
@@ -182,11 +183,11 @@ fn lose_power<S: Scenario>(point: &Point, loss: Loss) -> io::Result<()> {
         .map_err(|error| io::Error::other(format!("power loss ({loss:?}) {}:\n{error}", describe(point))))
 }
 
-/// A directory in memory if there is room, so that the checks wait for no real fsync.
+/// A directory on tmpfs if that has enough space, so that the checks do not wait for real fsyncs.
 fn temporary() -> io::Result<tempfile::TempDir> {
-    let has_room =
+    let has_space =
         rustix::fs::statvfs("/dev/shm").is_ok_and(|found| 1 << 30 < found.f_bavail * found.f_frsize);
-    has_room.then(|| tempfile::tempdir_in("/dev/shm").ok()).flatten().map_or_else(tempfile::tempdir, Ok)
+    has_space.then(|| tempfile::tempdir_in("/dev/shm").ok()).flatten().map_or_else(tempfile::tempdir, Ok)
 }
 
 fn describe(point: &Point) -> String {
@@ -197,6 +198,6 @@ fn describe(point: &Point) -> String {
     format!("{when}, with the unsynced names {:?}", point.disk.unsynced_names())
 }
 
-fn ensure(is_so: bool, otherwise: impl Into<String>) -> io::Result<()> {
-    if is_so { Ok(()) } else { Err(io::Error::other(otherwise.into())) }
+fn ensure(condition: bool, otherwise: impl Into<String>) -> io::Result<()> {
+    if condition { Ok(()) } else { Err(io::Error::other(otherwise.into())) }
 }

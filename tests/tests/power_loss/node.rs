@@ -55,7 +55,7 @@ impl<S: Store> Node<S> {
     }
 
     async fn work(&mut self, scratch: &Path) -> io::Result<()> {
-        // A node acts on what it finds: it tells the leader of its entries, and purges what its snapshot covers.
+        // A node acts on its recovered state: it acknowledges its entries to the leader, and purges up to its snapshot.
         let found = self.log.load().await?;
         acknowledge("term", found.hard_state.term);
         acknowledge("entry", found.last.index);
@@ -120,7 +120,7 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// The first run that needs it builds it.
+/// The leader's snapshot at `last`, built on first use and cached in `scratch`.
 async fn leader_snapshot<S: Store>(scratch: &Path, last: Index) -> io::Result<Snapshot<Kv>> {
     let batch = ApplyBatch::new(&AppliedState::default(), entries(1..last + 1));
     let file = scratch.join(format!("{last}.snapshot"));

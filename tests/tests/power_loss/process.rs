@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::disk::Disk;
 
-/// Tells the child where its files are.
+/// The environment variable with the child's directory.
 const ROOT: &str = "POWER_LOSS_ROOT";
 
 /// What a process has acknowledged: the highest value of each counter, such as its last log index.
@@ -30,7 +30,7 @@ impl Acknowledged {
     }
 }
 
-/// Says, in the child, that `counter` has durably reached `value`.
+/// Reports from the child that `counter` has durably reached `value`.
 pub(super) fn acknowledge(counter: &str, value: u64) {
     println!("\nacknowledged {counter} {value}");
 }
@@ -39,12 +39,12 @@ pub(super) fn acknowledge(counter: &str, value: u64) {
 pub(super) struct Point {
     pub(super) disk: Disk,
     pub(super) acknowledged: Acknowledged,
-    /// What the process is about to fsync. `None` after its exit.
+    /// The path that the process is about to fsync, or `None` after its exit.
     pub(super) next_fsync: Option<PathBuf>,
 }
 
-/// A new process shares the file locks of all tests until it executes its program. A store that was closed meanwhile would stay locked,
-/// so no process starts while a test has a store open.
+/// A forked child shares the file locks of all tests until it calls `exec`, which would keep a closed store locked. So
+/// no process is spawned while a test has a store open.
 static SPAWNING: std::sync::RwLock<()> = std::sync::RwLock::new(());
 
 pub(super) fn spawn(command: &mut Command) -> io::Result<std::process::Child> {
@@ -99,7 +99,7 @@ pub(super) fn test_name() -> String {
     std::thread::current().name().expect("a test has a name").into()
 }
 
-/// Notes acknowledgements, and returns the inode of an fsync.
+/// Records the acknowledgements in `output`, and returns the inode of the pending fsync.
 fn parse(output: &str, acknowledged: &mut Acknowledged) -> Option<(u64, u64)> {
     let mut inode = None;
     for line in output.lines() {

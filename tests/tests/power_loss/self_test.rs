@@ -1,4 +1,4 @@
-//! The exploration passes a correct program, and catches each fsync that is removed from it.
+//! Self-test of the harness: it passes a correct program, and catches the removal of any of its fsyncs.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ const PARENT: u8 = 3;
 const RECOVERY: u8 = 4;
 const BEFORE_REMOVAL: u8 = 5;
 
-/// Counts in the newest file of a directory, and removes the older one.
+/// Stores a counter in one file per value, and removes older files. Omits the fsync named by `REMOVED`.
 struct Counter<const REMOVED: u8>;
 
 impl<const REMOVED: u8> Counter<REMOVED> {
@@ -59,31 +59,31 @@ fn assert_caught<const REMOVED: u8>(start: &str) {
 }
 
 #[test]
-fn a_program_with_all_its_fsyncs_passes() {
+fn correct_program_passes() {
     explore::<Counter<NO_FSYNC>>(Effort::Pairs, 0).unwrap();
 }
 
 #[test]
-fn a_missing_fsync_of_a_file_is_caught() {
+fn catches_missing_file_fsync() {
     assert_caught::<FILE>("power loss");
 }
 
 #[test]
-fn a_missing_fsync_of_a_directory_is_caught() {
+fn catches_missing_directory_fsync() {
     assert_caught::<DIRECTORY>("power loss");
 }
 
 #[test]
-fn a_missing_fsync_of_a_parent_directory_is_caught() {
+fn catches_missing_parent_fsync() {
     assert_caught::<PARENT>("power loss");
 }
 
 #[test]
-fn a_recovery_that_trusts_an_existing_directory_is_caught() {
+fn catches_recovery_that_trusts_an_existing_directory() {
     assert_caught::<RECOVERY>("killed");
 }
 
 #[test]
-fn a_recovery_that_removes_a_file_before_its_successor_is_durable_is_caught() {
+fn catches_removal_before_the_successor_is_durable() {
     assert_caught::<BEFORE_REMOVAL>("killed");
 }

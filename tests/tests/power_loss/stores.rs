@@ -1,4 +1,4 @@
-//! Every durable store survives crash after crash.
+//! Every durable store survives repeated crashes.
 
 use std::io;
 use std::path::Path;
@@ -18,10 +18,10 @@ use super::{Acknowledged, Scenario, acknowledge, ensure, scenario_tests};
 
 scenario_tests!(redb_with_the_wal, Node<RedbWithWal>);
 scenario_tests!(redb_with_its_own_log, Node<RedbWithOwnLog>);
-scenario_tests!(a_group_on_redb, Node<Group>);
+scenario_tests!(redb_group, Node<Group>);
 scenario_tests!(creating_and_removing_groups, Registry);
 scenario_tests!(fjall, Node<Fjall>);
-scenario_tests!(the_snapshot_store, Node<Map>);
+scenario_tests!(snapshot_store, Node<Map>);
 
 type Wal = WalLog<Kv, PostcardCodec>;
 
