@@ -104,7 +104,7 @@ fn crash_during_removal_keeps_the_node_or_resumes() {
         assert_eq!((name(groups, 7), block_on(log.load()).unwrap()), (None, LogState::default()));
         unfinished += 1;
     });
-    assert!(2 <= intact && 4 <= unfinished, "{intact} whole, {unfinished} unfinished");
+    assert!(2 <= intact && 4 <= unfinished, "{intact} intact, {unfinished} unfinished");
 }
 
 #[test]
