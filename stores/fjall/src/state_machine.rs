@@ -14,9 +14,8 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
     Snapshot, SnapshotMeta, StateDigest,
 };
-use openconsensus_store_common::worker::{Worker, run_aside};
 use openconsensus_store_common::{About, Identity, OpenError};
-use openconsensus_store_state::snapshot::Sender;
+use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 use openconsensus_store_state::{Codec, Opened, SendConfig};
 
 use crate::application::Application;
@@ -24,7 +23,6 @@ use crate::options::Options;
 use crate::reader::StateReader;
 
 pub(crate) use checked::Checked;
-use content::SnapshotJob;
 use state::State;
 
 /// A durable state machine that runs an [`Application`] on a fjall database and a directory of snapshots. See the crate documentation
@@ -32,8 +30,7 @@ use state::State;
 ///
 /// Dropping it completes the queued calls, flushes the write buffer, cancels snapshot builds, and waits for a running compaction.
 pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
-    worker: Worker<State<C, A>>,
-    sender: Worker<Sender>,
+    thread: StateThread<State<C, A>>,
     reader: StateReader<C>,
     opened: Opened<C>,
     path: PathBuf,
@@ -72,11 +69,10 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
         let identity = checked.header.identity.clone();
         let reader = StateReader::closed();
         let state = State::new(checked, application, reader.clone()).map_err(io)?;
-        let worker = Worker::spawn("fjall state", name.as_str(), state).map_err(io)?;
-        let sender = Sender::spawn("fjall sending", &name).map_err(io)?;
-        let handle = worker.handle().clone();
+        let thread = StateThread::spawn("fjall", &name, state).map_err(io)?;
+        let handle = thread.handle().clone();
         health.on_failure(move |error| handle.fail(error));
-        Ok(Self { worker, sender, reader, opened, path, identity })
+        Ok(Self { thread, reader, opened, path, identity })
     }
 
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
@@ -97,10 +93,9 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
     }
 }
 
-/// Each method queues its call at once, so calls run in the order in which they were made.
 impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine<C, A> {
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend {
-        self.worker.handle().call(|state| Ok(state.applied_state()))
+        self.thread.handle().call(|state| Ok(state.applied().clone()))
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
@@ -108,18 +103,18 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.worker.handle().call(|state| state.sessions().map(Some))
+        self.thread.handle().call(|state| state.sessions().map(Some))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
-        Box::pin(self.worker.handle().failed())
+        Box::pin(self.thread.handle().failed())
     }
 
     fn apply(
         &mut self,
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
-        self.worker.handle().call(move |state| state.apply(&batch))
+        self.thread.handle().call(move |state| state.apply(&batch))
     }
 
     fn apply_may_block(&self) -> bool {
@@ -127,45 +122,25 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
-        let (handle, name) = (self.worker.handle().clone(), self.path.display().to_string());
-        let begun = handle.call(|state| state.begin_snapshot());
-        Box::pin(async move {
-            let build = begun.await??;
-            let built =
-                run_aside("fjall snapshot", name, move |is_wanted| build.run(is_wanted, SnapshotJob::write))?
-                    .await?;
-            handle.call_if_wanted(move |state| state.publish(built)).await?
-        })
+        self.thread.build_snapshot()
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
-        let begun = self.worker.handle().call(|state| Ok(state.begin_digest()));
-        let name = self.path.display().to_string();
-        Box::pin(async move {
-            let view = begun.await?;
-            run_aside("fjall digest", name, move |is_wanted| view.run(is_wanted, content::digest))?.await
+        self.thread.run_job("digest", |state| {
+            let view = state.capture_view();
+            Ok(move |is_wanted: &dyn Fn() -> bool| view.run(is_wanted, content::digest))
         })
     }
 
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {
-        let (found, sender) =
-            (self.worker.handle().read(|state| state.open_snapshot()), self.sender.handle().clone());
-        async move { Ok(found.await?.map(|(meta, frames)| Snapshot { meta, data: frames.stream(sender) })) }
+        self.thread.current_snapshot()
     }
 
     fn install_snapshot(
         &mut self,
         snapshot: Snapshot<C>,
     ) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        let (Snapshot { meta, data }, handle) = (snapshot, self.worker.handle().clone());
-        let size_bytes = meta.size_bytes.unwrap_or(0);
-        let begun = handle.read(move |state| state.begin_receiving(size_bytes));
-        async move {
-            let received = begun.await?.receive(data, &handle).await?;
-            // The node takes some kinds of error to mean that the state is unchanged, so a failure of the store has none of them.
-            let fatal = |error| io::Error::other(format!("while the state was replaced: {error}"));
-            handle.call(move |state| state.install(received, &meta).map_err(fatal)).await?
-        }
+        self.thread.install_snapshot(snapshot)
     }
 }
 

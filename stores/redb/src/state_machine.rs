@@ -7,7 +7,6 @@ pub(crate) mod records;
 mod state;
 pub(crate) mod tables;
 pub(crate) mod unsynced;
-mod view;
 
 use std::future::Future;
 use std::io;
@@ -19,8 +18,7 @@ use openconsensus::{
     Sessions, Snapshot, SnapshotMeta, StateDigest,
 };
 use openconsensus_store_common::Identity;
-use openconsensus_store_common::worker::{Worker, run_aside};
-use openconsensus_store_state::snapshot::Sender;
+use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 use openconsensus_store_state::{Codec, Opened, SendConfig, StoredConfig};
 use redb::StorageBackend;
 
@@ -42,12 +40,10 @@ use state::State;
 ///
 /// Dropping it completes the queued calls, fsyncs the state and closes the file, even if readers remain.
 pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
-    worker: Worker<State<C, A>>,
-    sending: Worker<Sender>,
+    thread: StateThread<State<C, A>>,
     reader: StateReader<C>,
     opened: Opened<C>,
     integrity: Integrity,
-    name: String,
     identity: Identity,
 }
 
@@ -134,14 +130,13 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let state = catch_damage(&path, || State::accept(checked))?;
         let (database, unseen) = (Arc::downgrade(state.database()), state.unseen().clone());
         let name = path.display().to_string();
-        let worker = Worker::spawn("redb state", name.as_str(), state).map_err(|error| about.io(error))?;
-        let sending = Sender::spawn("redb sending", &name).map_err(|error| about.io(error))?;
-        let handle = worker.handle().clone();
+        let thread = StateThread::spawn("redb", &name, state).map_err(|error| about.io(error))?;
+        let handle = thread.handle().clone();
         let show = Arc::new(move || handle.call(|state| state.show()));
         let reader = StateReader::new(database, Source::Whole { unseen, show }, integrity.clone(), codec);
-        let handle = worker.handle().clone();
+        let handle = thread.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { worker, sending, reader, opened, integrity, name, identity })
+        Ok(Self { thread, reader, opened, integrity, identity })
     }
 
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
@@ -158,15 +153,13 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
     ///
     /// [`OpenError::Damaged`] if the state has applied entries that the log never had, or the log is purged beyond the state.
     pub fn check_log(&self, log: impl AsRef<Path>, found: Option<&LogState<C>>) -> Result<(), OpenError> {
-        self.opened.check_log(Path::new(&self.name), log.as_ref(), found)
+        self.opened.check_log(Path::new(self.thread.name()), log.as_ref(), found)
     }
 }
 
 impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<C, A> {
-    // Each method queues its call at once, so that calls are carried out in the order in which they were made.
-
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend {
-        self.worker.handle().call(|state| Ok(state.applied_state()))
+        self.thread.handle().call(|state| Ok(state.applied().clone()))
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
@@ -174,12 +167,12 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.worker.handle().call(|state| state.sessions().map(Some))
+        self.thread.handle().call(|state| state.sessions().map(Some))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
         let (failed, integrity, name) =
-            (self.worker.handle().failed(), self.integrity.clone(), self.name.clone());
+            (self.thread.handle().failed(), self.integrity.clone(), self.thread.name().to_owned());
         Box::pin(async move {
             let error = failed.await;
             // When a reader finds corruption, a concurrent write may fail first, without naming the cause.
@@ -194,7 +187,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
         &mut self,
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
-        self.worker.handle().call(move |state| state.apply(&batch))
+        self.thread.handle().call(move |state| state.apply(&batch))
     }
 
     fn apply_may_block(&self) -> bool {
@@ -202,62 +195,27 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
-        // An error of the first is one of the store; a file that cannot be made changes nothing.
-        let shown = self.worker.handle().call(|state| state.show());
-        let view = self.worker.handle().read(|state| state.view());
-        let handle = self.worker.handle().clone();
-        let name = self.name.clone();
-        Box::pin(async move {
-            shown.await?;
-            let view = view.await?;
-            let built = run_aside("redb snapshot", name, move |is_wanted| view.write(is_wanted))?.await?;
-            // Until here nothing was changed but an unfinished file, which goes when it is dropped.
-            handle.call_if_wanted(move |state| state.publish(built)).await?
-        })
+        self.thread.build_snapshot()
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
-        let shown = self.worker.handle().call(|state| state.show());
-        let (digest, name) = (self.worker.handle().read(|state| state.digest()), self.name.clone());
-        Box::pin(async move {
-            shown.await?;
-            run_aside("redb digest", name, digest.await?)?.await
-        })
+        self.thread.run_job("digest", State::capture_digest)
     }
 
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {
-        let found = self.worker.handle().read(|state| state.open_snapshot());
-        let sending = self.sending.handle().clone();
-        async move {
-            let Some((meta, frames)) = found.await? else { return Ok(None) };
-            Ok(Some(Snapshot { meta, data: frames.stream(sending) }))
-        }
+        self.thread.current_snapshot()
     }
 
     fn install_snapshot(
         &mut self,
         snapshot: Snapshot<C>,
     ) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        let handle = self.worker.handle().clone();
-        let size_bytes = snapshot.meta.size_bytes;
-        // As long as it is only received, an error changes nothing: neither the state nor what later calls return.
-        let begun = handle.read(move |state| state.begin_receiving(size_bytes));
-        async move {
-            let Snapshot { meta, data } = snapshot;
-            let received = begun.await?.receive(data, &handle).await?;
-            // What the sender got wrong is an error of this call only; what the disk refuses is one of the store.
-            handle.call(move |state| state.install(received, &meta).map_err(half_way)).await?
-        }
+        self.thread.install_snapshot(snapshot)
     }
-}
-
-/// An error that says that the state is not as before, whatever its kind was.
-pub(crate) fn half_way(error: io::Error) -> io::Error {
-    io::Error::other(format!("while the state was replaced: {error}"))
 }
 
 impl<C: SendConfig, A: Application<C>> std::fmt::Debug for RedbStateMachine<C, A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RedbStateMachine").field("file", &self.name).finish_non_exhaustive()
+        f.debug_struct("RedbStateMachine").field("file", &self.thread.name()).finish_non_exhaustive()
     }
 }

@@ -8,9 +8,8 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSend, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
     StateDigest,
 };
-use openconsensus_store_common::worker::{Worker, run_aside};
 use openconsensus_store_state::SendConfig;
-use openconsensus_store_state::snapshot::Sender;
+use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 
 use crate::reader::StateReader;
 use crate::state::{State, Types};
@@ -21,10 +20,8 @@ use crate::store::Store;
 /// One thread applies commands, one reads snapshots for peers, and a temporary one builds each snapshot. So its futures never block, and
 /// run on any executor. Dropping it completes the queued calls and unlocks the directory.
 pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
-    worker: Worker<Store<S, C>>,
-    sender: Worker<Sender>,
+    thread: StateThread<Store<S, C>>,
     reader: StateReader<S>,
-    name: Arc<str>,
 }
 
 impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
@@ -34,9 +31,8 @@ impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
     }
 
     pub(crate) fn start(dir: &Path, store: Store<S, C>) -> io::Result<Self> {
-        let (name, reader) = (Arc::<str>::from(dir.display().to_string()), store.reader.clone());
-        let worker = Worker::spawn("state", name.clone(), store)?;
-        Ok(Self { worker, sender: Sender::spawn("snapshot sender", &name)?, reader, name })
+        let reader = store.reader.clone();
+        Ok(Self { thread: StateThread::spawn("memory", &dir.display().to_string(), store)?, reader })
     }
 }
 
@@ -47,22 +43,22 @@ where
     C: SendConfig<Command = S::Command, Response = S::Response>,
 {
     fn applied_state(&mut self) -> impl Future<Output = io::Result<AppliedState<C>>> + MaybeSend {
-        self.worker.handle().read(|store| Ok(store.applied.clone()))
+        self.thread.handle().read(|store| Ok(store.applied().clone()))
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.worker.handle().read(|store| store.sessions().map(Some))
+        self.thread.handle().read(|store| store.sessions().map(Some))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
-        Box::pin(self.worker.handle().failed())
+        Box::pin(self.thread.handle().failed())
     }
 
     fn apply(
         &mut self,
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
-        self.worker.handle().call(move |store| store.apply(&batch))
+        self.thread.handle().call(move |store| store.apply(&batch))
     }
 
     fn apply_may_block(&self) -> bool {
@@ -70,52 +66,37 @@ where
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
-        let (worker, name) = (self.worker.handle().clone(), self.name.clone());
-        let started = worker.read(move |store| run_aside("snapshot builder", name, store.capture()?));
-        Box::pin(async move {
-            let built = started.await?.await?;
-            worker.call_if_wanted(move |store| store.publish(built)).await
-        })
+        self.thread.build_snapshot()
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
-        // The check that `run_aside` provides cannot pass to the thread with the large stack.
-        let (name, interest) = (self.name.clone(), Arc::new(()));
+        // The job's own cancellation check cannot be sent to the thread with the large stack.
+        let interest = Arc::new(());
         let wanted = Arc::downgrade(&interest);
-        let started = self.worker.handle().read(move |store| {
+        let digest = self.thread.run_job("digest", move |store| {
             let state = store.clone_state()?;
-            run_aside("state digest", name, move |_| state.digest(&|| 0 < wanted.strong_count()))
+            Ok(move |_: &dyn Fn() -> bool| state.digest(&|| 0 < wanted.strong_count()))
         });
         Box::pin(async move {
             let _interest = interest;
-            started.await?.await
+            digest.await
         })
     }
 
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {
-        let opened = self.worker.handle().read(|store| store.open_snapshot());
-        let sender = self.sender.handle().clone();
-        async move { Ok(opened.await?.map(|(meta, frames)| Snapshot { meta, data: frames.stream(sender) })) }
+        self.thread.current_snapshot()
     }
 
     fn install_snapshot(
         &mut self,
         snapshot: Snapshot<C>,
     ) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        let (worker, Snapshot { meta, data }) = (self.worker.handle().clone(), snapshot);
-        let size_bytes = meta.size_bytes;
-        let begun = worker.read(move |store| store.begin_receiving(size_bytes));
-        async move {
-            let received = begun.await?.receive(data, &worker).await?;
-            let (built, contents) = worker.read(move |store| store.verify(received, &meta)).await?;
-            // The file may have its name by now, so an error must not have a kind that means "unchanged".
-            worker.call(move |store| store.install(built, contents).map_err(io::Error::other)).await
-        }
+        self.thread.install_snapshot(snapshot)
     }
 }
 
 impl<S, C: SendConfig> fmt::Debug for SnapshotStateMachine<S, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotStateMachine").field("dir", &self.name).finish_non_exhaustive()
+        f.debug_struct("SnapshotStateMachine").field("dir", &self.thread.name()).finish_non_exhaustive()
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use openconsensus::{AppliedState, EntryCodec, LogState, MessagePackCodec, Schema};
 use openconsensus_store_common::{About, Identity, OpenError, files};
+use openconsensus_store_state::protocol::SnapshotDir;
 use openconsensus_store_state::snapshot::{Current, Folder, SnapshotFrames};
 use openconsensus_store_state::{Codec, SendConfig, StoreKind, misuse};
 use openconsensus_wal::{WalLog, inspect};
@@ -82,7 +83,8 @@ where
     let synced = files::sync_tree(&format_path).and_then(|()| files::sync_path(&format_path));
     synced.map_err(|error| About(&format_path).io(error))?;
     folder.prepare(Some(recovered.number), 1)?;
-    let store = Store::new(recovered, folder, identity.cluster.clone(), codec, format);
+    let store =
+        Store::new(recovered, SnapshotDir::new(folder, identity.cluster.clone(), codec, 1), codec, format);
     Ok((log, SnapshotStateMachine::start(dir, store).map_err(|error| About(dir).io(error))?))
 }
 

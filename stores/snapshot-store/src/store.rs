@@ -1,11 +1,12 @@
 //! `Store`: the state and its snapshot files, as the store's thread changes them.
 
-use std::io;
+use std::io::{self, Read};
 
-use openconsensus::{AppliedState, ApplyBatch, Index, SessionRow, Sessions, SnapshotMeta};
-use openconsensus_store_common::invalid_data;
+use openconsensus::{AppliedState, ApplyBatch, Index, SessionRow, Sessions};
 use openconsensus_store_common::worker::Work;
-use openconsensus_store_state::snapshot::{Built, Current, Folder, Header, Received, SnapshotFrames};
+use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
+use openconsensus_store_state::snapshot::Current;
+use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{Codec, SendConfig, misuse};
 
 use crate::contents::{Contents, SessionRows, load_sessions};
@@ -27,14 +28,13 @@ pub(crate) struct Recovered<S, C: SendConfig> {
 
 pub(crate) struct Store<S, C: SendConfig> {
     pub(crate) reader: StateReader<S>,
-    pub(crate) applied: AppliedState<C>,
+    applied: AppliedState<C>,
     sessions: SessionRows,
     number: u64,
     current: Option<Current<C>>,
     /// The last entry of the latest snapshot that was intact. The log may be purged up to it.
     covered: Index,
-    folder: Folder,
-    cluster: String,
+    snapshots: SnapshotDir<C>,
     codec: &'static Codec<C>,
     _lock: FormatFile,
 }
@@ -44,14 +44,13 @@ impl<S: State, C: SendConfig> Work for Store<S, C> {}
 impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Store<S, C> {
     pub(crate) fn new(
         recovered: Recovered<S, C>,
-        folder: Folder,
-        cluster: String,
+        snapshots: SnapshotDir<C>,
         codec: &'static Codec<C>,
         lock: FormatFile,
     ) -> Self {
         let Recovered { contents: Contents { state, sessions }, applied, number, current } = recovered;
         let (reader, covered) = (StateReader::new(state, applied.last_applied), applied.last_applied.index);
-        Self { reader, applied, sessions, number, current, covered, folder, cluster, codec, _lock: lock }
+        Self { reader, applied, sessions, number, current, covered, snapshots, codec, _lock: lock }
     }
 
     pub(crate) fn sessions(&self) -> io::Result<Sessions<C>> {
@@ -92,73 +91,55 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
             .map_err(|panic| io::Error::other(format!("cannot clone the state: {panic}")))??
             .map_err(|cause| does_not_survive::<S>(&cause))
     }
+}
 
-    /// Clones the state, and returns the work of writing it out, for another thread.
-    pub(crate) fn capture(
-        &self,
-    ) -> io::Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<Built<C>> + Send + use<S, C>> {
-        let (file, codec) = (self.folder.unfinished()?, self.codec);
-        let contents = Contents { state: self.clone_state()?, sessions: self.sessions.clone() };
-        let header = Header { cluster: self.cluster.clone(), applied: self.applied.clone() };
-        Ok(move |is_wanted: &dyn Fn() -> bool| {
-            Built::write(file, header, codec, |output| contents.write::<C>(output, is_wanted))
-        })
+impl<S: State, C: SendConfig> Backend<C> for Store<S, C> {
+    type Staged = Contents<S>;
+
+    const RENAME_COMMITS: bool = true;
+
+    fn dir(&self) -> &SnapshotDir<C> {
+        &self.snapshots
     }
 
-    /// Makes `built` the current snapshot, unless a later one was installed meanwhile.
-    pub(crate) fn publish(&mut self, built: Built<C>) -> io::Result<SnapshotMeta<C>> {
-        let meta = built.meta();
-        if meta.last.index < self.covered {
-            return Ok(meta);
+    fn current(&self) -> io::Result<Option<Current<C>>> {
+        Ok(self.current.clone())
+    }
+
+    /// A corrupt latest file uses up its number, but an older snapshot may replace it.
+    fn latest(&self) -> io::Result<(u64, Index)> {
+        Ok((self.number, self.covered))
+    }
+
+    fn install_bytes(&self, _: u64) -> u64 {
+        0
+    }
+
+    fn stage(&mut self, _: &AppliedState<C>, content: impl Read) -> Result<Contents<S>, Failure> {
+        Ok(Contents::read(content, self.codec)?)
+    }
+
+    fn commit(&mut self, current: Current<C>, staged: Option<Contents<S>>) -> Result<(), Failure> {
+        (self.number, self.covered) = (current.number, current.last().index);
+        if let Some(Contents { state, sessions }) = staged {
+            (self.applied, self.sessions) = (current.applied.clone(), sessions);
+            let installed = Applied { state, last: current.last() };
+            let replaced = std::mem::replace(&mut *self.reader.lock().map_err(Failure::Fatal)?, installed);
+            // Freeing a large state takes long, so it happens outside the lock.
+            drop(replaced);
         }
-        let number = self.number + 1;
-        let name = Folder::name(number, meta.last.index);
-        built.unfinished.finish(&name)?;
-        self.current =
-            Some(Current { number, name, applied: built.header.applied, size_bytes: built.size_bytes });
-        (self.number, self.covered) = (number, meta.last.index);
-        if let Err(error) = self.folder.remove_old(Some(number), 1) {
-            tracing::warn!(%error, "cannot remove an old snapshot");
-        }
-        Ok(meta)
-    }
-
-    pub(crate) fn open_snapshot(&self) -> io::Result<Option<(SnapshotMeta<C>, SnapshotFrames)>> {
-        self.current.as_ref().map(|current| current.open_to_send(&self.folder, self.codec)).transpose()
-    }
-
-    pub(crate) fn begin_receiving(&self, size_bytes: Option<u64>) -> io::Result<Received> {
-        self.folder.check_room(size_bytes.unwrap_or(0))?;
-        Received::begin(&self.folder)
-    }
-
-    /// Verifies, decodes and fsyncs a received snapshot. Changes nothing.
-    pub(crate) fn verify(
-        &self,
-        mut received: Received,
-        meta: &SnapshotMeta<C>,
-    ) -> io::Result<(Built<C>, Contents<S>)> {
-        let (last, applied) = (meta.last, self.applied.last_applied);
-        if last.index < applied.index {
-            return Err(invalid_data(format!(
-                "the snapshot ends with entry {last}, before the state at {applied}"
-            )));
-        }
-        let (header, input) = received.open(self.codec, &self.cluster, meta)?;
-        let contents = Contents::read(input, self.codec)?;
-        let file = received.unfinished.file();
-        file.sync_all()?;
-        let size_bytes = file.metadata()?.len();
-        Ok((Built { unfinished: received.unfinished, header, size_bytes }, contents))
-    }
-
-    pub(crate) fn install(&mut self, built: Built<C>, contents: Contents<S>) -> io::Result<()> {
-        self.applied = self.publish(built)?.applied_state();
-        self.sessions = contents.sessions;
-        let installed = Applied { state: contents.state, last: self.applied.last_applied };
-        let replaced = std::mem::replace(&mut *self.reader.lock()?, installed);
-        // Freeing a large state takes long, so it happens outside the lock.
-        drop(replaced);
+        self.current = Some(current);
         Ok(())
+    }
+}
+
+impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> ThreadBackend<C> for Store<S, C> {
+    fn applied(&self) -> &AppliedState<C> {
+        &self.applied
+    }
+
+    fn capture(&mut self) -> Result<WriteContent, Failure> {
+        let contents = Contents { state: self.clone_state()?, sessions: self.sessions.clone() };
+        Ok(Box::new(move |output, is_wanted| contents.write::<C>(output, is_wanted)))
     }
 }

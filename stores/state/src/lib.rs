@@ -1,4 +1,5 @@
-//! What the durable state machines share: snapshot files, backups, records, and the check that a log belongs to a state.
+//! What the durable state machines share: the snapshot protocol, snapshot files, backups, records, and the check that a log belongs to a
+//! state.
 //!
 //! The stores re-export what applications need. `FORMAT.md` of `openconsensus-redb` specifies the bytes.
 
@@ -10,8 +11,10 @@ mod config;
 mod error;
 mod kind;
 mod opened;
+pub mod protocol;
 pub mod record;
 pub mod snapshot;
+pub mod thread;
 
 pub use backup::Backup;
 pub use codec::Codec;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// The jobs of one kind that have begun. Dropping it cancels them, and waits for those that are running.
+/// The jobs that have begun. Dropping it cancels them, and waits for those that are running.
 pub(super) struct Builds<J>(Vec<Weak<Build<J>>>);
 
 pub(super) struct Build<J> {
@@ -42,7 +42,9 @@ impl<J> Build<J> {
         work: impl FnOnce(J, &dyn Fn() -> bool) -> io::Result<R>,
     ) -> io::Result<R> {
         let mut slot = self.job.lock().unwrap_or_else(PoisonError::into_inner);
-        let job = slot.take().ok_or_else(|| io::Error::other("the state machine is closed"))?;
-        work(job, &|| is_wanted() && !self.is_cancelled.load(Ordering::Relaxed))
+        let closed = || io::Error::other("the state machine is closed");
+        let is_cancelled = || self.is_cancelled.load(Ordering::Relaxed);
+        work(slot.take().ok_or_else(closed)?, &|| is_wanted() && !is_cancelled())
+            .map_err(|error| if is_cancelled() { closed() } else { error })
     }
 }

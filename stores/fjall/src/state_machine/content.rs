@@ -1,6 +1,6 @@
 //! Converts between stored rows and what they hold: the applied state, the sessions, and the content of a snapshot.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use fjall::Slice;
 use openconsensus::{AppliedState, Sessions, StateDigest};
@@ -8,7 +8,6 @@ use openconsensus_store_common::invalid_data;
 use openconsensus_store_state::snapshot::content::{
     BYTES, SESSION_KEY, TableDigest, TableReader, TableWriter,
 };
-use openconsensus_store_state::snapshot::{Built, Header, Unfinished};
 use openconsensus_store_state::{Codec, SendConfig, unsupported};
 
 use crate::buffer::Change;
@@ -45,28 +44,17 @@ fn key_type(table: Table) -> &'static str {
     if table == SESSIONS { SESSION_KEY } else { BYTES }
 }
 
-/// A snapshot to be written while `apply` continues.
-pub(super) struct SnapshotJob<C: SendConfig> {
-    pub(super) tables: Tables,
-    pub(super) header: Header<C>,
-    pub(super) codec: &'static Codec<C>,
-    pub(super) unfinished: Unfinished,
-}
-
-impl<C: SendConfig> SnapshotJob<C> {
-    pub(super) fn write(self, is_wanted: &dyn Fn() -> bool) -> io::Result<Built<C>> {
-        Built::write(self.unfinished, self.header, self.codec, |output| {
-            let mut writer = TableWriter::new(output, is_wanted);
-            for &table in self.tables.layers.declared.iter() {
-                writer.table(table.name(), key_type(table), BYTES)?;
-                for row in self.tables.iter(table)? {
-                    let (key, value) = row?;
-                    writer.pair(&key, &value)?;
-                }
-            }
-            writer.finish()
-        })
+/// Writes all tables as the content of a snapshot.
+pub(super) fn dump(tables: &Tables, output: &mut dyn Write, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
+    let mut writer = TableWriter::new(output, is_wanted);
+    for &table in tables.layers.declared.iter() {
+        writer.table(table.name(), key_type(table), BYTES)?;
+        for row in tables.iter(table)? {
+            let (key, value) = row?;
+            writer.pair(&key, &value)?;
+        }
     }
+    writer.finish()
 }
 
 /// The rows of a snapshot, with their stored keys. They end only after the whole snapshot is verified.

@@ -1,12 +1,14 @@
 //! Applies batches, and publishes and installs snapshots, on the thread that owns the state.
 
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{AppliedState, ApplyBatch, Sessions, SnapshotMeta};
+use openconsensus::{AppliedState, ApplyBatch, LogId, Sessions};
 use openconsensus_store_common::worker::Work;
-use openconsensus_store_state::snapshot::{self, Built, Current, Folder, Received, SnapshotFrames};
+use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
+use openconsensus_store_state::snapshot::Current;
+use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{Codec, SendConfig, misuse};
 
 use crate::application::{Application, Transaction};
@@ -19,14 +21,11 @@ use crate::tables::{Layers, Tables};
 
 use super::builds::{Build, Builds};
 use super::checked::Checked;
-use super::content::{SnapshotJob, SnapshotRows, applied_row, load_sessions};
+use super::content::{SnapshotRows, applied_row, dump, load_sessions};
 use super::tree::Tree;
 
 /// How often an idle state looks whether its flush has ended.
 const FLUSH_POLL: Duration = Duration::from_millis(20);
-
-/// The outer error stops the store. The inner one fails only the call, and leaves the state unchanged.
-type Attempt<T> = io::Result<io::Result<T>>;
 
 /// The state of an application.
 ///
@@ -34,13 +33,12 @@ type Attempt<T> = io::Result<io::Result<T>>;
 pub(super) struct State<C: SendConfig, A> {
     application: A,
     applied: AppliedState<C>,
-    builds: Builds<SnapshotJob<C>>,
-    digests: Builds<Tables>,
+    builds: Builds<Tables>,
     tree: Tree,
     reader: StateReader<C>,
     directory: Arc<Directory>,
     header: Header<C>,
-    folder: Folder,
+    snapshots: SnapshotDir<C>,
     codec: &'static Codec<C>,
     options: Options,
 }
@@ -53,25 +51,22 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         if let Some(current) = header.current.as_ref().filter(|it| it.last() == applied.last_applied) {
             tree.shrink_to(current.size_bytes);
         }
+        let snapshots =
+            SnapshotDir::new(folder, header.identity.cluster.clone(), codec, options.snapshots_kept);
         let state = Self {
             application,
             applied,
             builds: Builds::new(),
-            digests: Builds::new(),
             tree,
             reader,
             directory,
             header,
-            folder,
+            snapshots,
             codec,
             options,
         };
         state.show();
         Ok(state)
-    }
-
-    pub(super) fn applied_state(&self) -> AppliedState<C> {
-        self.applied.clone()
     }
 
     pub(super) fn sessions(&self) -> io::Result<Sessions<C>> {
@@ -126,114 +121,88 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(())
     }
 
-    /// Captures the state. It also begins the flush that [`publish`](Self::publish) needs, so that `apply` need not wait for it then.
-    pub(super) fn begin_snapshot(&mut self) -> Attempt<Arc<Build<SnapshotJob<C>>>> {
-        let room = self.folder.check_room(self.tree.layers().active.bytes());
-        let unfinished = match room.and_then(|()| self.folder.unfinished()) {
-            Ok(unfinished) => unfinished,
-            Err(error) => return Ok(Err(error)),
-        };
-        self.begin_flush()?;
-        let header =
-            snapshot::Header { cluster: self.header.identity.cluster.clone(), applied: self.applied.clone() };
-        let job = SnapshotJob { tables: self.tables(), header, codec: self.codec, unfinished };
-        Ok(Ok(self.builds.add(job)))
-    }
-
-    pub(super) fn begin_digest(&mut self) -> Arc<Build<Tables>> {
-        self.digests.add(self.tables())
-    }
-
-    /// Makes a snapshot that was built the current one, unless there is a later one.
-    pub(super) fn publish(&mut self, built: Built<C>) -> Attempt<SnapshotMeta<C>> {
-        let meta = built.meta();
-        if self.header.current.as_ref().is_some_and(|current| meta.last.index < current.last().index) {
-            return Ok(Ok(meta));
-        }
-        // The node purges the log up to the snapshot, so the state must not roll back beyond it.
-        if self.tree.durable() < meta.last.index {
-            self.finish_flush()?;
-        }
-        assert!(meta.last.index <= self.tree.durable(), "no flush covers the snapshot of {}", meta.last);
-        let current = Current::after(self.header.current.as_ref(), &built);
-        if let Err(error) = built.unfinished.finish(&current.name) {
-            return Ok(Err(error));
-        }
-        self.commit(self.header.generation, current)?;
-        self.tree.shrink_to(built.size_bytes);
-        Ok(Ok(meta))
-    }
-
-    /// Makes a database and a snapshot the current ones, and removes old snapshots.
-    fn commit(&mut self, generation: u64, current: Current<C>) -> io::Result<()> {
-        let number = current.number;
-        (self.header.generation, self.header.current) = (generation, Some(current));
-        self.directory.write_header(&self.header, self.codec)?;
-        if let Err(error) = self.folder.remove_old(Some(number), self.options.snapshots_kept) {
-            tracing::warn!(%error, "old snapshots stay until the next snapshot or start");
-        }
-        Ok(())
-    }
-
-    pub(super) fn open_snapshot(&self) -> io::Result<Option<(SnapshotMeta<C>, SnapshotFrames)>> {
-        self.header.current.as_ref().map(|current| current.open_to_send(&self.folder, self.codec)).transpose()
-    }
-
-    /// Begins to receive a snapshot, if there is room for its file and its database.
-    pub(super) fn begin_receiving(&self, size_bytes: u64) -> io::Result<Received> {
-        self.folder.check_room(size_bytes.saturating_add(database_bytes(size_bytes)))?;
-        Received::begin(&self.folder)
-    }
-
-    /// Replaces the state by a snapshot that was received. Writing the header switches both at once.
-    pub(super) fn install(&mut self, received: Received, meta: &SnapshotMeta<C>) -> Attempt<()> {
-        let (last, applied) = (meta.last, self.applied.last_applied);
-        if last.index < applied.index {
-            return Err(misuse(format!("a snapshot of {last} cannot replace the later state of {applied}")));
-        }
-        let generation = self.header.generation + 1;
-        let (layers, current) = match self.load(received, meta, generation) {
-            Ok(loaded) => loaded,
-            Err(error) => return Ok(Err(error)),
-        };
-        // If writing the header fails, it may name either database.
-        layers.stored.database.keep(true);
-        let applied = current.applied.clone();
-        self.commit(generation, current)?;
-        self.tree.layers().stored.database.keep(false);
-        self.tree = Tree::start(layers, last.index)?;
-        self.applied = applied;
-        self.show();
-        Ok(Ok(()))
-    }
-
-    /// Verifies a snapshot while it streams into a new database, and gives the file its name.
-    fn load(
-        &self,
-        mut received: Received,
-        meta: &SnapshotMeta<C>,
-        generation: u64,
-    ) -> io::Result<(Layers, Current<C>)> {
-        let size_bytes = received.unfinished.file().metadata()?.len();
-        self.folder.check_room(database_bytes(size_bytes))?;
-        received.unfinished.file().sync_all()?;
-        let (header, content) = received.open(self.codec, &self.header.identity.cluster, meta)?;
-        let Layers { declared, health, .. } = &**self.tree.layers();
-        let rows = SnapshotRows::new(content, declared)?;
-        let database = Database::create(&self.directory, generation, self.options.cache_bytes)?;
-        database.ingest(std::iter::once(applied_row(&header.applied, self.codec)).chain(rows))?;
-        let layers = Layers::new(database.stored(), declared.clone(), health.clone());
-        load_sessions(&Arc::new(layers.clone()).at(0), self.codec)?;
-        let built = Built { unfinished: received.unfinished, header, size_bytes };
-        let current = Current::after(self.header.current.as_ref(), &built);
-        built.unfinished.finish(&current.name)?;
-        Ok((layers, current))
+    /// Captures the state for a job on another thread.
+    pub(super) fn capture_view(&mut self) -> Arc<Build<Tables>> {
+        self.builds.add(self.tables())
     }
 }
 
-/// An estimate of the database that a snapshot becomes, with its indexes and filters.
-fn database_bytes(snapshot_bytes: u64) -> u64 {
-    snapshot_bytes.saturating_add(snapshot_bytes / 4)
+impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
+    /// The database of the next generation.
+    type Staged = Layers;
+
+    fn dir(&self) -> &SnapshotDir<C> {
+        &self.snapshots
+    }
+
+    fn current(&self) -> io::Result<Option<Current<C>>> {
+        Ok(self.header.current.clone())
+    }
+
+    /// An estimate of the new database, with its indexes and filters.
+    fn install_bytes(&self, size_bytes: u64) -> u64 {
+        size_bytes.saturating_add(size_bytes / 4)
+    }
+
+    fn stage(&mut self, applied: &AppliedState<C>, content: impl Read) -> Result<Layers, Failure> {
+        let Layers { declared, health, .. } = &**self.tree.layers();
+        let rows = SnapshotRows::new(content, declared)?;
+        let database =
+            Database::create(&self.directory, self.header.generation + 1, self.options.cache_bytes)?;
+        database.ingest(std::iter::once(applied_row(applied, self.codec)).chain(rows))?;
+        let layers = Layers::new(database.stored(), declared.clone(), health.clone());
+        load_sessions(&Arc::new(layers.clone()).at(0), self.codec)?;
+        Ok(layers)
+    }
+
+    /// The node purges the log up to the snapshot, so a crash must not roll the state back to an earlier entry.
+    fn before_publish(&mut self, last: LogId) -> Result<(), Failure> {
+        if self.tree.durable() < last.index {
+            self.finish_flush().map_err(Failure::Fatal)?;
+        }
+        assert!(last.index <= self.tree.durable(), "no flush covers the snapshot of {last}");
+        Ok(())
+    }
+
+    /// Writing the header switches the database and the snapshot at once.
+    fn commit(&mut self, current: Current<C>, staged: Option<Layers>) -> Result<(), Failure> {
+        if let Some(layers) = &staged {
+            // If writing the header fails, it may name either database.
+            layers.stored.database.keep(true);
+            self.header.generation += 1;
+        }
+        self.header.current = Some(current.clone());
+        self.directory.write_header(&self.header, self.codec).map_err(Failure::Fatal)?;
+        let Some(layers) = staged else {
+            self.tree.shrink_to(current.size_bytes);
+            return Ok(());
+        };
+        self.tree.layers().stored.database.keep(false);
+        self.tree = Tree::start(layers, current.last().index).map_err(Failure::Fatal)?;
+        self.applied = current.applied;
+        self.show();
+        Ok(())
+    }
+
+    fn check_health(&self) -> io::Result<()> {
+        self.tree.layers().health.check()
+    }
+}
+
+impl<C: SendConfig, A: Application<C>> ThreadBackend<C> for State<C, A> {
+    fn applied(&self) -> &AppliedState<C> {
+        &self.applied
+    }
+
+    /// Also begins the flush that publishing needs, so that `apply` does not wait for it then.
+    fn capture(&mut self) -> Result<WriteContent, Failure> {
+        self.snapshots.folder().check_room(self.tree.layers().active.bytes())?;
+        self.begin_flush().map_err(Failure::Fatal)?;
+        let view = self.capture_view();
+        Ok(Box::new(move |output, is_wanted| {
+            view.run(is_wanted, |tables, is_wanted| dump(&tables, output, is_wanted))
+        }))
+    }
 }
 
 impl<C: SendConfig, A: Application<C>> Work for State<C, A> {

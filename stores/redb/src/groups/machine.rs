@@ -7,7 +7,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, SessionRow, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
 };
-use openconsensus_store_state::{BoxError, SendConfig, misuse};
+use openconsensus_store_state::{BoxError, SendConfig, misuse, protocol};
 
 use super::Store;
 use super::registry::{Claim, Replica};
@@ -16,9 +16,9 @@ use super::writer::Work;
 use crate::application::Transaction;
 use crate::reader::StateReader;
 use crate::scope::Scope;
+use crate::state_machine::content;
 use crate::state_machine::records::get_applied;
 use crate::state_machine::tables::read_sessions;
-use crate::state_machine::{content, half_way};
 
 /// The state machine of one group in [`RedbGroups`](crate::RedbGroups). It owns no thread and no file.
 pub struct GroupStateMachine<C: SendConfig> {
@@ -71,29 +71,22 @@ impl<C: SendConfig> GroupStateMachine<C> {
         Ok(())
     }
 
-    async fn receive_and_install(&self, Snapshot { meta, data }: Snapshot<C>) -> io::Result<()> {
-        let size_bytes = meta.size_bytes.unwrap_or(0);
-        let received = self.on_io_thread(move |snapshots| snapshots.begin_receiving(size_bytes)).await?;
-        let received = received.receive(data, self.store.io.handle()).await?;
-        on_pool(&self.store, &self.replica, move |snapshots| snapshots.install(received, &meta)).await
-    }
-
     async fn on_io_thread<R: Send + 'static>(
         &self,
-        call: impl FnOnce(&Snapshots<'_, C>) -> io::Result<R> + Send + 'static,
+        call: impl FnOnce(&mut Snapshots<'_, C>) -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
         let replica = self.replica.clone();
-        self.store.run(move |states| call(&Snapshots::new(states, &replica, &|| true))).await
+        self.store.run(move |states| call(&mut Snapshots::new(states, &replica, &|| true))).await
     }
 }
 
 async fn on_pool<C: SendConfig, R: Send + 'static>(
     store: &Store<C>,
     replica: &Arc<Replica<C>>,
-    task: impl FnOnce(&Snapshots<'_, C>) -> io::Result<R> + Send + 'static,
+    task: impl FnOnce(&mut Snapshots<'_, C>) -> io::Result<R> + Send + 'static,
 ) -> io::Result<R> {
     let (states, replica) = (store.states.clone(), replica.clone());
-    store.pool.run(move |is_wanted| task(&Snapshots::new(&states, &replica, is_wanted))).await
+    store.pool.run(move |is_wanted| task(&mut Snapshots::new(&states, &replica, is_wanted))).await
 }
 
 impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
@@ -141,18 +134,20 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<C>>> {
-        let found = self.on_io_thread(|snapshots| snapshots.open_current()).await?;
+        let found = self.on_io_thread(|snapshots| protocol::open_current(snapshots)).await?;
         Ok(found.map(|(meta, frames)| Snapshot { meta, data: frames.stream(self.store.io.handle().clone()) }))
     }
 
-    async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
-        let (last, applied) = (snapshot.meta.last, self.last_applied);
-        if last.index < applied.index {
-            return Err(misuse(format!("a snapshot of {last} cannot replace the later state of {applied}")));
-        }
-        let installed = self.receive_and_install(snapshot).await;
-        // After a fault the state is unknown, and a corrupt page of this store is no defect of the snapshot.
-        installed.map_err(|error| self.store.states.fault.check().err().map_or(error, half_way))?;
+    async fn install_snapshot(&mut self, Snapshot { meta, data }: Snapshot<C>) -> io::Result<()> {
+        let (last, applied) = (meta.last, self.last_applied);
+        let (received, meta) = self
+            .on_io_thread(move |snapshots| Ok((protocol::begin_receiving(snapshots, applied, &meta)?, meta)))
+            .await?;
+        let received = received.receive(data, self.store.io.handle()).await?;
+        on_pool(&self.store, &self.replica, move |snapshots| {
+            Ok(protocol::install(snapshots, received, &meta)?)
+        })
+        .await?;
         self.last_applied = last;
         Ok(())
     }

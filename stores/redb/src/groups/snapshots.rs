@@ -1,4 +1,4 @@
-//! Builds, installs and opens the snapshots of a group. Everything here blocks.
+//! The snapshot backend of a group. Everything here blocks.
 
 use std::io::{self, Read};
 use std::sync::MutexGuard;
@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering;
 
 use openconsensus::{AppliedState, SessionRow, SnapshotMeta};
 use openconsensus_store_common::files;
+use openconsensus_store_state::protocol::{self, Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::content::TableReader;
-use openconsensus_store_state::snapshot::{
-    Built, Current, Folder, Header, Received, SnapshotFrames, Unfinished,
-};
+use openconsensus_store_state::snapshot::{Built, Current, Unfinished};
 use openconsensus_store_state::{BoxError, SendConfig};
 use redb::ReadTransaction;
 
@@ -37,7 +36,7 @@ pub(super) struct Snapshots<'a, C: SendConfig> {
     states: &'a States<C>,
     replica: &'a Replica<C>,
     scope: Scope,
-    folder: Folder,
+    dir: SnapshotDir<C>,
     is_wanted: &'a dyn Fn() -> bool,
 }
 
@@ -47,45 +46,21 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
         replica: &'a Replica<C>,
         is_wanted: &'a dyn Fn() -> bool,
     ) -> Self {
-        let (scope, folder) = (Scope::Group(replica.group), states.folder(replica.group));
-        Self { states, replica, scope, folder, is_wanted }
-    }
-
-    pub(super) fn open_current(&self) -> io::Result<Option<(SnapshotMeta<C>, SnapshotFrames)>> {
-        let _locked = self.lock()?;
-        self.current()?.map(|current| current.open_to_send(&self.folder, self.states.codec)).transpose()
+        let (folder, kept) = (states.folder(replica.group), states.options.snapshots_kept);
+        let dir = SnapshotDir::new(folder, states.cluster.clone(), states.codec, kept);
+        Self { states, replica, scope: Scope::Group(replica.group), dir, is_wanted }
     }
 
     /// Writes the state that `view` sees, and makes it the current snapshot unless there is a later one.
-    pub(super) fn build(&self, view: ReadTransaction) -> io::Result<SnapshotMeta<C>> {
+    pub(super) fn build(&mut self, view: ReadTransaction) -> io::Result<SnapshotMeta<C>> {
         let built = self.write(&view, self.scope, get_applied(&view, self.scope, self.states.codec)?)?;
         drop(view);
-        let meta = built.meta();
-        self.publish(built, None).map(|()| meta)
-    }
-
-    /// Begins to receive a snapshot, if there is room for its file and its tables.
-    pub(super) fn begin_receiving(&self, size_bytes: u64) -> io::Result<Received> {
-        let unfinished = self.unfinished()?;
-        self.folder.check_room(size_bytes.saturating_add(tables_bytes_max(size_bytes)))?;
-        Ok(Received { unfinished })
-    }
-
-    /// Replaces the state by a received snapshot.
-    pub(super) fn install(&self, mut received: Received, meta: &SnapshotMeta<C>) -> io::Result<()> {
-        let size_bytes = received.unfinished.file().metadata()?.len();
-        self.folder.check_room(tables_bytes_max(size_bytes))?;
-        received.unfinished.file().sync_all()?;
-        let (header, content) = received.open(self.states.codec, &self.states.cluster, meta)?;
-        let staged = Staged::create(self.states)?;
-        self.load(staged.scope, TableReader::new(content)?)?;
-        read_sessions(&self.states.read()?, staged.scope, self.states.codec)?;
-        self.publish(Built { unfinished: received.unfinished, header, size_bytes }, Some(staged))
+        Ok(protocol::publish(self, built, None)?)
     }
 
     /// Replaces the state by what `fill` writes, with a snapshot of it.
     pub(super) fn import(
-        &self,
+        &mut self,
         applied: AppliedState<C>,
         sessions: Vec<SessionRow>,
         fill: impl Fn(&Transaction<'_>) -> Result<(), BoxError> + Send + 'static,
@@ -100,79 +75,14 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
         let view = self.states.read()?;
         read_sessions(&view, scope, self.states.codec)?;
         let built = self.write(&view, scope, applied)?;
-        self.publish(built, Some(staged))
-    }
-
-    fn write(&self, view: &ReadTransaction, scope: Scope, applied: AppliedState<C>) -> io::Result<Built<C>> {
-        let States { cluster, codec, tables, .. } = self.states;
-        Built::write(self.unfinished()?, Header { cluster: cluster.clone(), applied }, codec, |output| {
-            content::dump(tables, view, scope, output, self.is_wanted)
-        })
-    }
-
-    fn load(&self, scope: Scope, mut content: TableReader<impl Read>) -> io::Result<()> {
-        while let Some(head) = content.next_table()? {
-            let table = content::position(&self.states.tables, &head)?;
-            while let Some((pairs, bytes)) = next_piece(&mut content)? {
-                self.check_wanted()?;
-                self.folder.check_room(tables_bytes_max(bytes))?;
-                let tables = self.states.tables.clone();
-                wait(self.states.write(bytes, move |transaction| {
-                    let mut pairs = pairs.iter().cloned();
-                    tables[table].load(transaction, scope, &mut || Ok(pairs.next()))
-                }))?;
-            }
-        }
+        protocol::publish(self, built, Some(staged))?;
         Ok(())
     }
 
-    /// Names the file, and then durably commits its record. The same commit swaps in the `staged` tables.
-    fn publish(&self, built: Built<C>, staged: Option<Staged<'_, C>>) -> io::Result<()> {
-        let _locked = self.lock()?;
-        let previous = self.current()?;
-        let current = Current::after(previous.as_ref(), &built);
-        if previous.as_ref().is_some_and(|previous| current.last().index < previous.last().index) {
-            return Ok(());
-        }
-        let (before, number) = (previous.map(|previous| previous.number), current.number);
-        let kept = self.states.options.snapshots_kept;
-        // A failed attempt may have left a file with the same number.
-        self.folder.remove_old(before, kept)?;
-        built.unfinished.finish(&current.name)?;
-        let (scope, tables, codec) = (self.scope, self.states.tables.clone(), self.states.codec);
-        let from = staged.as_ref().map(|staged| staged.scope);
-        let committed = wait(self.states.write_durably(move |transaction| {
-            if let Some(from) = from {
-                tables
-                    .iter()
-                    .try_for_each(|table| table.replace(transaction, from, scope))
-                    .map_err(io_error)?;
-                put_applied(transaction, scope, codec, &current.applied)?;
-            }
-            put_current(transaction, scope, codec, &current)
-        }));
-        let current = match &committed {
-            Ok(()) => {
-                std::mem::forget(staged);
-                Some(number)
-            }
-            // After a fault, either record may be the durable one.
-            Err(_) => self.states.fault.check().map(|()| before)?,
-        };
-        if let Err(error) = self.folder.remove_old(current, kept) {
-            tracing::warn!(group = self.replica.group, %error, "old snapshots could not be removed");
-        }
-        committed
-    }
-
-    fn current(&self) -> io::Result<Option<Current<C>>> {
-        get_current(&self.states.read()?, self.scope, self.states.codec)
-    }
-
-    fn unfinished(&self) -> io::Result<Unfinished> {
-        let _locked = self.lock()?;
-        files::create_subdir(&self.states.snapshot_dir(self.replica.group))?;
-        self.folder.unfinished()
+    fn write(&self, view: &ReadTransaction, scope: Scope, applied: AppliedState<C>) -> io::Result<Built<C>> {
+        self.dir.write(self.create_file()?, applied, |output| {
+            content::dump(&self.states.tables, view, scope, output, self.is_wanted)
+        })
     }
 
     /// Opening and removing the group wait for this lock, so a cancelled operation cannot affect its next state machine.
@@ -189,6 +99,76 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
     }
 }
 
+impl<'a, C: SendConfig> Backend<C> for Snapshots<'a, C> {
+    type Staged = Staged<'a, C>;
+
+    fn dir(&self) -> &SnapshotDir<C> {
+        &self.dir
+    }
+
+    fn current(&self) -> io::Result<Option<Current<C>>> {
+        get_current(&self.states.read()?, self.scope, self.states.codec)
+    }
+
+    fn install_bytes(&self, size_bytes: u64) -> u64 {
+        tables_bytes_max(size_bytes)
+    }
+
+    fn stage(&mut self, _: &AppliedState<C>, content: impl Read) -> Result<Self::Staged, Failure> {
+        let staged = Staged::create(self.states)?;
+        let (scope, mut content) = (staged.scope, TableReader::new(content)?);
+        while let Some(head) = content.next_table()? {
+            let table = content::position(&self.states.tables, &head)?;
+            while let Some((pairs, bytes)) = next_piece(&mut content)? {
+                self.check_wanted()?;
+                // Other groups use up free space meanwhile.
+                self.dir.folder().check_room(tables_bytes_max(bytes))?;
+                let tables = self.states.tables.clone();
+                wait(self.states.write(bytes, move |transaction| {
+                    let mut pairs = pairs.iter().cloned();
+                    tables[table].load(transaction, scope, &mut || Ok(pairs.next()))
+                }))?;
+            }
+        }
+        read_sessions(&self.states.read()?, scope, self.states.codec)?;
+        Ok(staged)
+    }
+
+    /// A failed write has no effect unless it sets the fault, which `check_health` reports.
+    fn commit(&mut self, current: Current<C>, staged: Option<Self::Staged>) -> Result<(), Failure> {
+        let (scope, tables, codec) = (self.scope, self.states.tables.clone(), self.states.codec);
+        let from = staged.as_ref().map(|staged| staged.scope);
+        wait(self.states.write_durably(move |transaction| {
+            if let Some(from) = from {
+                tables
+                    .iter()
+                    .try_for_each(|table| table.replace(transaction, from, scope))
+                    .map_err(io_error)?;
+                put_applied(transaction, scope, codec, &current.applied)?;
+            }
+            put_current(transaction, scope, codec, &current)
+        }))?;
+        // The staged tables were renamed, so there is nothing to delete.
+        std::mem::forget(staged);
+        Ok(())
+    }
+
+    fn check_health(&self) -> io::Result<()> {
+        self.states.fault.check()
+    }
+
+    fn create_file(&self) -> io::Result<Unfinished> {
+        let _locked = self.lock()?;
+        files::create_subdir(&self.states.snapshot_dir(self.replica.group))?;
+        self.dir.folder().unfinished()
+    }
+
+    fn exclusively<R>(&mut self, step: impl FnOnce(&mut Self) -> Result<R, Failure>) -> Result<R, Failure> {
+        let _locked = self.lock()?;
+        step(self)
+    }
+}
+
 /// The next pairs of the current table and their size, or `None` at its end.
 fn next_piece(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs, u64)>> {
     let (mut pairs, mut bytes) = (Vec::new(), 0);
@@ -202,7 +182,7 @@ fn next_piece(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs,
 }
 
 /// Tables that no group uses yet. Dropping it deletes them; after a crash, opening does.
-struct Staged<'a, C: SendConfig> {
+pub(super) struct Staged<'a, C: SendConfig> {
     states: &'a States<C>,
     scope: Scope,
 }

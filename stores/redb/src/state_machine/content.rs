@@ -15,7 +15,7 @@ pub(crate) fn dump(
     tables: &[StateTable],
     transaction: &ReadTransaction,
     scope: Scope,
-    output: &mut impl Write,
+    output: &mut dyn Write,
     is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let mut writer = TableWriter::new(output, is_wanted);

@@ -1,16 +1,18 @@
 //! The transactions of the state machine, on the thread that owns the file.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openconsensus::{AppliedState, ApplyBatch, Sessions, SnapshotMeta, StateDigest};
+use openconsensus::{AppliedState, ApplyBatch, LogId, Sessions, StateDigest};
 use openconsensus_store_common::worker::Work;
-use openconsensus_store_state::snapshot::{Built, Current, Folder, Header, Received, SnapshotFrames};
+use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
+use openconsensus_store_state::snapshot::Current;
+use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{Codec, SendConfig, misuse};
-use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
+use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::application::{Application, StateTable, Transaction, apply_batch};
 use crate::error::{About, AboutRedb, OpenError, io_error};
@@ -23,7 +25,6 @@ use super::content;
 use super::records::{put_applied, put_current};
 use super::tables::{SESSIONS, load_sessions, read_sessions, store_sessions};
 use super::unsynced::{Unsynced, tables_bytes_max};
-use super::view::View;
 
 /// The state of an application. Owned by one thread.
 ///
@@ -45,8 +46,7 @@ pub(super) struct State<C: SendConfig, A> {
     tables: Arc<[StateTable]>,
     applied: AppliedState<C>,
     current: Option<Current<C>>,
-    folder: Folder,
-    cluster: String,
+    snapshots: SnapshotDir<C>,
     options: Options,
     unsynced: Unsynced,
 }
@@ -70,8 +70,12 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             tables,
             applied: opened.applied,
             current: opened.current,
-            folder,
-            cluster: checked.identity.cluster,
+            snapshots: SnapshotDir::new(
+                folder,
+                checked.identity.cluster,
+                checked.codec,
+                options.snapshots_kept,
+            ),
             options,
             unsynced: Unsynced::nothing(&path),
         })
@@ -85,10 +89,6 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     /// and finds this false afterwards, sees it.
     pub(super) fn unseen(&self) -> &Arc<AtomicBool> {
         &self.unseen
-    }
-
-    pub(super) fn applied_state(&self) -> AppliedState<C> {
-        self.applied.clone()
     }
 
     pub(super) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
@@ -147,7 +147,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     /// Makes everything that was applied durable, if there is room. It can wait, because the log has all of it; a write that
     /// finds no room would end the store.
     fn sync_if_room(&mut self) -> io::Result<()> {
-        if self.unsynced.has_room(&self.folder) { self.sync() } else { Ok(()) }
+        if self.unsynced.has_room(self.snapshots.folder()) { self.sync() } else { Ok(()) }
     }
 
     /// Makes everything that was applied durable.
@@ -179,125 +179,88 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(())
     }
 
-    /// A consistent view of the state now, from which a snapshot can be written. Everything that was applied must be shown.
-    pub(super) fn view(&self) -> io::Result<View<C>> {
-        assert!(self.open.is_none(), "a snapshot of {} would lack what is open", self.applied.last_applied);
-        let header = Header { cluster: self.cluster.clone(), applied: self.applied.clone() };
-        Ok(View {
-            transaction: self.database.begin_read().map_err(io_error)?,
-            codec: self.codec,
-            tables: self.tables.clone(),
-            unfinished: self.folder.unfinished()?,
-            header,
-        })
+    /// Begins a read transaction that sees every applied batch.
+    fn begin_read(&mut self) -> Result<ReadTransaction, Failure> {
+        self.show().map_err(Failure::Fatal)?;
+        Ok(self.database.begin_read().map_err(io_error)?)
     }
 
-    /// Captures the state after [`show`](Self::show), and returns the work of computing its digest, for another thread.
-    pub(super) fn digest(
-        &self,
-    ) -> io::Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<StateDigest> + Send + use<C, A>> {
-        let (transaction, tables) = (self.database.begin_read().map_err(io_error)?, self.tables.clone());
+    /// Captures the state, and returns the job that computes its digest.
+    pub(super) fn capture_digest(
+        &mut self,
+    ) -> Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<StateDigest> + Send + use<C, A>, Failure> {
+        let (transaction, tables) = (self.begin_read()?, self.tables.clone());
         Ok(move |is_wanted: &dyn Fn() -> bool| {
             content::digest(&tables, &transaction, Scope::Whole, is_wanted)
         })
     }
+}
 
-    /// Makes a snapshot that was built the current one, unless there is a later one. The inner error leaves all as it was;
-    /// the outer one is one of this store.
-    pub(super) fn publish(&mut self, built: Built<C>) -> io::Result<io::Result<SnapshotMeta<C>>> {
-        let meta = built.meta();
-        if self.current.as_ref().is_some_and(|current| meta.last.index < current.last().index) {
-            return Ok(Ok(meta));
-        }
-        if let Err(error) = self.folder.check_room_for_state(self.unsynced.room_bytes()) {
-            return Ok(Err(error));
-        }
-        let transaction = self.begin_durable()?;
-        Ok(self.replace_current(transaction, built)?.map(|()| meta))
+impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
+    /// An uncommitted transaction that replaces all tables and the applied state.
+    type Staged = WriteTransaction;
+
+    fn dir(&self) -> &SnapshotDir<C> {
+        &self.snapshots
     }
 
-    /// Gives the file its name, then commits the transaction that counts from then on, then removes the file before.
-    /// A crash in between leaves a file that nobody names, which `open` removes. The inner error is one of giving it its
-    /// name: nothing is changed then.
-    fn replace_current(
+    fn current(&self) -> io::Result<Option<Current<C>>> {
+        Ok(self.current.clone())
+    }
+
+    fn install_bytes(&self, size_bytes: u64) -> u64 {
+        tables_bytes_max(size_bytes).saturating_add(self.unsynced.room_bytes())
+    }
+
+    fn stage(
         &mut self,
-        transaction: WriteTransaction,
-        built: Built<C>,
-    ) -> io::Result<io::Result<()>> {
-        let current = Current::after(self.current.as_ref(), &built);
-        let number = current.number;
-        put_current(&transaction, Scope::Whole, self.codec, &current)?;
-        if let Err(error) = built.unfinished.finish(&current.name) {
-            return Ok(Err(error));
+        applied: &AppliedState<C>,
+        mut content: impl Read,
+    ) -> Result<WriteTransaction, Failure> {
+        let transaction = self.begin_durable().map_err(Failure::Fatal)?;
+        content::load(&self.tables, &transaction, &mut content)
+            .and_then(|()| load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec))
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => Failure::Rejected(error),
+                // redb is unusable after an I/O error.
+                _ => Failure::Fatal(error),
+            })?;
+        put_applied(&transaction, Scope::Whole, self.codec, applied).map_err(Failure::Fatal)?;
+        Ok(transaction)
+    }
+
+    /// The commit also writes all unsynced batches, and running out of space then would be fatal.
+    fn before_publish(&mut self, _: LogId) -> Result<(), Failure> {
+        Ok(self.snapshots.folder().check_room_for_state(self.unsynced.room_bytes())?)
+    }
+
+    fn commit(&mut self, current: Current<C>, staged: Option<WriteTransaction>) -> Result<(), Failure> {
+        let is_install = staged.is_some();
+        let transaction = staged.map_or_else(|| self.begin_durable(), Ok).map_err(Failure::Fatal)?;
+        put_current(&transaction, Scope::Whole, self.codec, &current).map_err(Failure::Fatal)?;
+        self.commit_durably(transaction).map_err(Failure::Fatal)?;
+        if is_install {
+            self.applied = current.applied.clone();
         }
-        self.commit_durably(transaction)?;
         self.current = Some(current);
-        if let Err(error) = self.folder.remove_old(Some(number), self.options.snapshots_kept) {
-            // It does no harm; the next one tries again, and so does the next start.
-            tracing::warn!(%error, "old snapshots could not be removed");
-        }
-        Ok(Ok(()))
+        Ok(())
     }
 
-    /// Opens the current snapshot.
-    pub(super) fn open_snapshot(&self) -> io::Result<Option<(SnapshotMeta<C>, SnapshotFrames)>> {
-        self.current.as_ref().map(|current| current.open_to_send(&self.folder, self.codec)).transpose()
+    fn check_health(&self) -> io::Result<()> {
+        self.integrity.check()
+    }
+}
+
+impl<C: SendConfig, A: Application<C>> ThreadBackend<C> for State<C, A> {
+    fn applied(&self) -> &AppliedState<C> {
+        &self.applied
     }
 
-    /// Begins to receive a snapshot, if there is room for its file and, beside all that there is, for its state.
-    pub(super) fn begin_receiving(&self, size_bytes: Option<u64>) -> io::Result<Received> {
-        let size_bytes = size_bytes.unwrap_or(0);
-        self.folder.check_room(size_bytes.saturating_add(tables_bytes_max(size_bytes)))?;
-        Received::begin(&self.folder)
-    }
-
-    /// Replaces the state by a snapshot that was received. The inner error is one of the snapshot, or of the room that it
-    /// needs, and leaves all as it was; the outer one is one of this store.
-    pub(super) fn install(
-        &mut self,
-        mut received: Received,
-        meta: &SnapshotMeta<C>,
-    ) -> io::Result<io::Result<()>> {
-        let applied = self.applied.last_applied;
-        if meta.last.index < applied.index {
-            let last = meta.last;
-            return Err(misuse(format!("a snapshot of {last} cannot replace the later state of {applied}")));
-        }
-        let size_bytes = received.unfinished.file().metadata()?.len();
-        let room =
-            self.folder.check_room(tables_bytes_max(size_bytes).saturating_add(self.unsynced.room_bytes()));
-        if let Err(error) = room.and_then(|()| received.unfinished.file().sync_all()) {
-            return Ok(Err(error));
-        }
-        let transaction = self.begin_durable()?;
-        let loaded = self.load(&transaction, &mut received, meta);
-        // A corrupt page of this store is no fault of the snapshot.
-        self.integrity.check()?;
-        let header = match loaded {
-            Ok(header) => header,
-            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Unsupported) => {
-                return Ok(Err(error));
-            }
-            Err(error) => return Err(error),
-        };
-        let applied = header.applied.clone();
-        put_applied(&transaction, Scope::Whole, self.codec, &applied)?;
-        self.replace_current(transaction, Built { unfinished: received.unfinished, header, size_bytes })??;
-        self.applied = applied;
-        Ok(Ok(()))
-    }
-
-    /// Loads a snapshot file into the tables, and checks all of it on the way.
-    fn load(
-        &self,
-        transaction: &WriteTransaction,
-        received: &mut Received,
-        meta: &SnapshotMeta<C>,
-    ) -> io::Result<Header<C>> {
-        let (header, mut content) = received.open(self.codec, &self.cluster, meta)?;
-        content::load(&self.tables, transaction, &mut content)?;
-        load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec)?;
-        Ok(header)
+    fn capture(&mut self) -> Result<WriteContent, Failure> {
+        let (transaction, tables) = (self.begin_read()?, self.tables.clone());
+        Ok(Box::new(move |output, is_wanted| {
+            content::dump(&tables, &transaction, Scope::Whole, output, is_wanted)
+        }))
     }
 }
 
@@ -311,7 +274,7 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
     }
 
     fn after_call(&mut self) -> io::Result<()> {
-        let is_due = self.unsynced.is_due(&self.options, || self.folder.free_bytes());
+        let is_due = self.unsynced.is_due(&self.options, || self.snapshots.folder().free_bytes());
         if is_due { self.sync_if_room() } else { Ok(()) }
     }
 

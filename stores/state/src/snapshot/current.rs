@@ -29,7 +29,10 @@ impl<C: SendConfig> Current<C> {
     /// The record of `built` as the successor of `previous`. The caller gives the file its name with
     /// [`Unfinished::finish`](super::Unfinished::finish).
     pub fn after(previous: Option<&Self>, built: &Built<C>) -> Self {
-        let number = previous.map_or(1, |previous| previous.number + 1);
+        Self::numbered(previous.map_or(1, |previous| previous.number + 1), built)
+    }
+
+    pub(crate) fn numbered(number: u64, built: &Built<C>) -> Self {
         let applied = built.header.applied.clone();
         let name = Folder::name(number, applied.last_applied.index);
         Self { number, name, applied, size_bytes: built.size_bytes }
