@@ -1,10 +1,10 @@
 //! Durable Raft stores on [redb]: a state machine for any [`Application`], and a log.
 //!
-//! - [`open_with_codec`] opens all that a node needs in one directory: the state machine and a write-ahead log. It takes any
-//!   [`EntryCodec`](openconsensus::EntryCodec). [`open`] and the other functions without a codec use postcard.
+//! - [`StoresBuilder`] opens all that a node needs in one directory: the state machine and a write-ahead log. It takes any
+//!   [`EntryCodec`](openconsensus::EntryCodec). The default, here and in every function without a codec, is postcard.
 //! - [`RedbStateMachine`] runs an [`Application`], and provides transactions, sessions, snapshots and recovery.
 //! - [`RedbGroups`] runs it for thousands of Raft groups on one log and one database. [`group_commit`] is its writer.
-//! - [`RedbLog`] is a slower log in a single file. [`open_in_redb`] opens it together with the state machine.
+//! - [`RedbLog`] is a slower log in a single file. [`StoresBuilder::open_in_redb`] opens it together with the state machine.
 //! - [`Survivor`] inspects a stopped node after quorum loss. [`Backup`] reads a snapshot file.
 //! - [`VerifiedDatabase`] gives a redb file that you manage yourself the same protection from corruption.
 //! - [`compact()`] shrinks the database files of a stopped node.
@@ -55,6 +55,7 @@
 mod application;
 mod compact;
 mod database;
+mod deprecated;
 mod error;
 pub mod group_commit;
 mod groups;
@@ -70,12 +71,13 @@ mod verified;
 
 pub use application::{Application, StateTable, Transaction};
 pub use compact::{Compaction, compact};
+#[expect(deprecated, reason = "released API")]
+pub use deprecated::{
+    open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec, open_with_codec_and_options,
+};
 pub use groups::{GroupStateMachine, GroupsOptions, RedbGroups};
 pub use log::{RedbLog, RedbLogReader};
-pub use open::{
-    Stores, open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec,
-    open_with_codec_and_options,
-};
+pub use open::{Stores, StoresBuilder};
 pub use openconsensus_store_common::{Identity, OpenError};
 pub use openconsensus_store_state::{Backup, BoxError, SendConfig, StoredConfig};
 pub use options::Options;

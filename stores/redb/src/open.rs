@@ -1,11 +1,13 @@
 //! Opens the log and the state machine of a node in one directory.
 
-use std::path::Path;
+use std::fmt;
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
 
 use openconsensus::{EntryCodec, LogState, PostcardCodec};
 use openconsensus_store_common::{Identity, files};
 use openconsensus_store_state::StoreKind;
-use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
+use openconsensus_store_state::{Codec, SendConfig};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use crate::application::Application;
@@ -18,111 +20,97 @@ use crate::state_machine::{CheckedState, RedbStateMachine};
 /// The log and the state machine of a node.
 pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>);
 
-/// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the state in `state.redb`, and `snapshots/`. Blocks
-/// while it verifies them.
+/// Opens or creates the stores of a node in one directory: a log, the state in `state.redb`, and `snapshots/`.
 ///
-/// `codec` encodes commands, responses, node ids and memberships. The stores record its name, and open with no other codec.
+/// ```
+/// use openconsensus::MessagePackCodec;
+/// use openconsensus_redb::kv::KvApplication;
+/// use openconsensus_redb::{Identity, StoresBuilder};
 ///
-/// # Errors
-///
-/// See [`OpenError`]. Log and state must belong to `identity` and to each other: it is an error if one is missing, if the state has
-/// applied entries that the log never had, or if the log is purged beyond the state. Both are checked before either is written, so
-/// rejected stores stay unchanged.
-pub fn open_with_codec<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
-    dir: impl AsRef<Path>,
-    identity: &Identity,
-    application: A,
-    codec: K,
-) -> Result<Stores<C, A, K>, OpenError> {
-    open_with_codec_and_options(
-        dir,
-        identity,
-        application,
-        codec,
-        &WalOptions::default(),
-        &Options::default(),
-    )
+/// # let dir = tempfile::tempdir()?;
+/// let builder = StoresBuilder::new(&dir, &Identity::new("kv", 1)).codec(MessagePackCodec);
+/// let (log, state) = builder.open(KvApplication)?;
+/// # Ok::<(), openconsensus_redb::BoxError>(())
+/// ```
+#[must_use = "a builder opens nothing until `open` is called"]
+pub struct StoresBuilder<K = PostcardCodec> {
+    dir: PathBuf,
+    identity: Identity,
+    wal: WalOptions,
+    options: Options,
+    codec: PhantomData<fn() -> K>,
 }
 
-/// As [`open_with_codec`], with [`PostcardCodec`].
-///
-/// # Errors
-///
-/// See [`OpenError`].
-pub fn open<C: StoredConfig, A: Application<C>>(
-    dir: impl AsRef<Path>,
-    identity: &Identity,
-    application: A,
-) -> Result<Stores<C, A>, OpenError> {
-    open_with_codec(dir, identity, application, PostcardCodec)
+impl StoresBuilder {
+    /// The stores of the node `identity` in `dir`, with [`PostcardCodec`] and the default options.
+    pub fn new(dir: impl AsRef<Path>, identity: &Identity) -> Self {
+        let (dir, identity) = (dir.as_ref().into(), identity.clone());
+        Self { dir, identity, wal: WalOptions::default(), options: Options::default(), codec: PhantomData }
+    }
 }
 
-/// As [`open`], with options for the log and the state.
-///
-/// # Errors
-///
-/// See [`OpenError`].
-pub fn open_with<C: StoredConfig, A: Application<C>>(
-    dir: impl AsRef<Path>,
-    identity: &Identity,
-    application: A,
-    wal: &WalOptions,
-    options: &Options,
-) -> Result<Stores<C, A>, OpenError> {
-    open_with_codec_and_options(dir, identity, application, PostcardCodec, wal, options)
+impl<K> StoresBuilder<K> {
+    /// Sets the codec of commands, responses, node ids and memberships. The stores record its name, and open with no other.
+    pub fn codec<L>(self, _codec: L) -> StoresBuilder<L> {
+        let Self { dir, identity, wal, options, .. } = self;
+        StoresBuilder { dir, identity, wal, options, codec: PhantomData }
+    }
+
+    /// Sets the limits of the write-ahead log.
+    pub fn wal(self, wal: WalOptions) -> Self {
+        Self { wal, ..self }
+    }
+
+    /// Sets the limits of the redb databases and the snapshots.
+    pub fn options(self, options: Options) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Opens the stores, with a write-ahead log in `log/`. Blocks while it verifies them.
+    ///
+    /// # Errors
+    ///
+    /// See [`OpenError`]. Log and state must belong to the identity and to each other: it is an error if one is missing, if the state
+    /// has applied entries that the log never had, or if the log is purged beyond the state. Both are checked before either is written,
+    /// so rejected stores stay unchanged.
+    pub fn open<C: SendConfig, A: Application<C>>(&self, application: A) -> Result<Stores<C, A, K>, OpenError>
+    where
+        K: EntryCodec<C>,
+    {
+        let Self { dir, identity, wal, options, .. } = self;
+        open_both(dir, LogKind::Wal, identity, application, Codec::of::<K>(), options, |path, check| {
+            WalLog::open_checked(path, identity, wal, check)
+        })
+    }
+
+    /// As [`open`](Self::open), with the log in the redb database `log.redb`. That is a single file, but slower.
+    ///
+    /// # Errors
+    ///
+    /// As for [`open`](Self::open).
+    pub fn open_in_redb<C: SendConfig, A: Application<C>>(
+        &self,
+        application: A,
+    ) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError>
+    where
+        K: EntryCodec<C>,
+    {
+        let (Self { dir, identity, options, .. }, codec) = (self, Codec::of::<K>());
+        open_both(dir, LogKind::Redb, identity, application, codec, options, |path, check| {
+            let log = CheckedLog::open(Place::File(path.into()), identity, codec, options.log_cache_bytes)?;
+            check(&log.state())?;
+            RedbLog::start(log)
+        })
+    }
 }
 
-/// As [`open_with_codec`], with options for the log and the state.
-///
-/// # Errors
-///
-/// See [`OpenError`].
-pub fn open_with_codec_and_options<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
-    dir: impl AsRef<Path>,
-    identity: &Identity,
-    application: A,
-    _codec: K,
-    wal: &WalOptions,
-    options: &Options,
-) -> Result<Stores<C, A, K>, OpenError> {
-    let dir = dir.as_ref();
-    open_both(dir, LogKind::Wal, identity, application, Codec::of::<K>(), options, |path, check| {
-        WalLog::open_checked(path, identity, wal, check)
-    })
-}
-
-/// As [`open`], with the log in the redb database `log.redb`. That is a single file, but slower than the write-ahead log.
-///
-/// # Errors
-///
-/// See [`OpenError`].
-pub fn open_in_redb<C: StoredConfig, A: Application<C>>(
-    dir: impl AsRef<Path>,
-    identity: &Identity,
-    application: A,
-    options: &Options,
-) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
-    open_in_redb_with_codec(dir, identity, application, PostcardCodec, options)
-}
-
-/// As [`open_in_redb`], with any codec.
-///
-/// # Errors
-///
-/// See [`OpenError`].
-pub fn open_in_redb_with_codec<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
-    dir: impl AsRef<Path>,
-    identity: &Identity,
-    application: A,
-    _codec: K,
-    options: &Options,
-) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
-    let (dir, codec) = (dir.as_ref(), Codec::of::<K>());
-    open_both(dir, LogKind::Redb, identity, application, codec, options, |path, check| {
-        let log = CheckedLog::open(Place::File(path.into()), identity, codec, options.log_cache_bytes)?;
-        check(&log.state())?;
-        RedbLog::start(log)
-    })
+impl<K> fmt::Debug for StoresBuilder<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoresBuilder")
+            .field("dir", &self.dir)
+            .field("identity", &self.identity)
+            .finish_non_exhaustive()
+    }
 }
 
 enum LogKind {

@@ -144,7 +144,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         self.reader.clone()
     }
 
-    /// Checks that a separately opened log belongs to this state, as [`open`](crate::open) does.
+    /// Checks that a separately opened log belongs to this state, as [`StoresBuilder`](crate::StoresBuilder) does.
     ///
     /// `log` identifies it in errors, and `found` is the result of its [`load`](openconsensus::RaftLogStorage::load). If there is no
     /// log yet, pass `None` before creating one.
