@@ -8,7 +8,7 @@
 //! - [`Survivor`] inspects a stopped node after quorum loss. [`Backup`] reads a snapshot file.
 //! - [`VerifiedDatabase`] gives a redb file that you manage yourself the same protection from corruption.
 //! - [`compact()`] shrinks the database files of a stopped node.
-//! - [`kv`] is a ready-made key-value application.
+//! - `kv` is a ready-made key-value application. It needs the default feature `kv`, which adds `openconsensus-memstore`.
 //!
 //! The stores do their I/O on their own threads, so their futures run on any executor. Opening blocks. `FORMAT.md` in this crate
 //! specifies the files.
@@ -59,6 +59,7 @@ mod deprecated;
 mod error;
 pub mod group_commit;
 mod groups;
+#[cfg(feature = "kv")]
 pub mod kv;
 mod log;
 mod open;
