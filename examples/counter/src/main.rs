@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use openconsensus::{ApplyBatch, Config, InitializeError, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
-use openconsensus_redb::{Application, BoxError, Identity, Options, StateTable, Transaction, open_with};
+use openconsensus_redb::{Application, BoxError, Identity, StateTable, StoresBuilder, Transaction};
 use openconsensus_wal::WalOptions;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ async fn main() -> anyhow::Result<()> {
     for (&id, address) in &nodes {
         let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
         let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counter"), id)?;
-        let (log, state) = open_with(format!("{dir}/{id}"), &identity, Counter, &wal, &Options::default())?;
+        let (log, state) = StoresBuilder::new(format!("{dir}/{id}"), &identity).wal(wal).open(Counter)?;
         let reader = state.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
         running.insert(id, (raft.clone(), reader, server.serve(network.service(raft), None)));

@@ -10,7 +10,7 @@ use openconsensus::{ChangeMembershipError, Config, InitializeError, JoinError, R
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 use openconsensus_redb::kv::{KvApplication, KvReader};
-use openconsensus_redb::{Identity, OpenError, open};
+use openconsensus_redb::{Identity, OpenError, StoresBuilder};
 use openconsensus_tests::{ClusterOptions, CrashRuntime, Outcome, Writes, eventually, put};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -68,7 +68,8 @@ impl Nodes {
 
     async fn start_on(&self, id: u64, cluster: &str, server: GrpcServer) {
         let identity = Identity::new(cluster, id);
-        let (log, machine) = open(self.folder(id), &identity, KvApplication).expect("the folder opens");
+        let (log, machine) =
+            StoresBuilder::new(self.folder(id), &identity).open(KvApplication).expect("the folder opens");
         let reader = KvReader::new(&machine);
         // A handshake can take seconds on a busy machine.
         let grpc = GrpcConfig { connect_timeout_ms: 20_000, ..GrpcConfig::new(cluster) };
@@ -298,8 +299,10 @@ async fn a_node_of_another_cluster_is_refused_with_both_names() {
 async fn a_data_folder_of_another_node_is_refused_with_both_names() {
     let nodes = Nodes::start(1).await;
     nodes.stop(1).await;
-    let error =
-        open::<Kv, _>(nodes.folder(1), &Identity::new(CLUSTER, 2), KvApplication).map(|_| ()).unwrap_err();
+    let error = StoresBuilder::new(nodes.folder(1), &Identity::new(CLUSTER, 2))
+        .open::<Kv, _>(KvApplication)
+        .map(|_| ())
+        .unwrap_err();
     assert!(matches!(error, OpenError::WrongIdentity { .. }));
     let text = error.to_string();
     assert!(text.contains("node 1 of") && text.contains("node 2 of"), "{text}");

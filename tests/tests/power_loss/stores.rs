@@ -54,7 +54,10 @@ impl Store for RedbWithWal {
     type Machine = RedbStateMachine<Kv, KvApplication>;
 
     fn open(dir: &Path) -> io::Result<(Wal, Self::Machine)> {
-        Ok(openconsensus_redb::open_with(dir, &identity(), KvApplication, &wal(), &redb())?)
+        Ok(openconsensus_redb::StoresBuilder::new(dir, &identity())
+            .wal(wal())
+            .options(redb())
+            .open(KvApplication)?)
     }
 
     fn pairs(machine: &Self::Machine) -> io::Result<Pairs> {
@@ -69,7 +72,9 @@ impl Store for RedbWithOwnLog {
     type Machine = RedbStateMachine<Kv, KvApplication>;
 
     fn open(dir: &Path) -> io::Result<(Self::Log, Self::Machine)> {
-        Ok(openconsensus_redb::open_in_redb(dir, &identity(), KvApplication, &redb())?)
+        Ok(openconsensus_redb::StoresBuilder::new(dir, &identity())
+            .options(redb())
+            .open_in_redb(KvApplication)?)
     }
 
     fn pairs(machine: &Self::Machine) -> io::Result<Pairs> {

@@ -6,9 +6,7 @@ use std::collections::BTreeMap;
 use openconsensus::{ApplyBatch, Config, InitializeError, MessagePackCodec, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
-use openconsensus_redb::{
-    Application, BoxError, Identity, Options, StateTable, Transaction, open_with_codec_and_options,
-};
+use openconsensus_redb::{Application, BoxError, Identity, Options, StateTable, StoresBuilder, Transaction};
 use openconsensus_wal::WalOptions;
 
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -61,14 +59,11 @@ async fn main() -> anyhow::Result<()> {
     for (&id, address) in &nodes {
         let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("ledger", id));
         let network = GrpcNetwork::<Ledger, MessagePackCodec>::new(GrpcConfig::new("ledger"), id)?;
-        let (log, state) = open_with_codec_and_options(
-            format!("{dir}/{id}"),
-            &identity,
-            Ledger,
-            MessagePackCodec,
-            &wal,
-            &options,
-        )?;
+        let (log, state) = StoresBuilder::new(format!("{dir}/{id}"), &identity)
+            .codec(MessagePackCodec)
+            .wal(wal)
+            .options(options)
+            .open(Ledger)?;
         let reader = state.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
         running.push((raft.clone(), reader, server.serve(network.service(raft), None)));

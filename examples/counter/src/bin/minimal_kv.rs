@@ -19,7 +19,7 @@ use openconsensus::{
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
 use openconsensus_redb::{
-    Application, BoxError, Identity, Options, StateReader, StateTable, Transaction, open_with,
+    Application, BoxError, Identity, StateReader, StateTable, StoresBuilder, Transaction,
 };
 use openconsensus_wal::WalOptions;
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,7 @@ async fn main() -> anyhow::Result<()> {
     let network = GrpcNetwork::<Store>::new(GrpcConfig::new("minimal"), id)?;
     // The log preallocates two segments, of 64 MiB each by default.
     let wal = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
-    let (log, state) = open_with(folder, &Identity::new("minimal", id), Store, &wal, &Options::default())?;
+    let (log, state) = StoresBuilder::new(folder, &Identity::new("minimal", id)).wal(wal).open(Store)?;
     let reader = state.reader();
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
     let serving = server.serve(network.service(raft.clone()), None);

@@ -11,8 +11,7 @@ use openconsensus::{
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
 use openconsensus_redb::{
-    Application, BoxError, Identity, Options, StateReader, StateTable, Transaction,
-    open_with_codec_and_options,
+    Application, BoxError, Identity, StateReader, StateTable, StoresBuilder, Transaction,
 };
 use openconsensus_wal::WalOptions;
 use serde::{Deserialize, Serialize};
@@ -94,8 +93,7 @@ impl Cluster {
             let (dir, identity) = (dir.join(id.to_string()), Identity::new("test", id));
             let wal = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
             let (log, state) =
-                open_with_codec_and_options(dir, &identity, Journal, codec, &wal, &Options::default())
-                    .unwrap();
+                StoresBuilder::new(dir, &identity).codec(codec).wal(wal).open(Journal).unwrap();
             let reader = state.reader();
             // Long enough that a busy machine causes no election.
             let config = Config { election_timeout_ms: 5000, ..Config::default() };

@@ -130,13 +130,17 @@ pub(crate) fn open<A: Application<Kv>>(
                     "the log is in log.redb, and stays there: new nodes have it in a write-ahead log"
                 );
             }
-            let (log, state_machine) =
-                openconsensus_redb::open_in_redb(data_dir, identity, application, options)
-                    .map_err(rejected)?;
+            let (log, state_machine) = openconsensus_redb::StoresBuilder::new(data_dir, identity)
+                .options(options.clone())
+                .open_in_redb(application)
+                .map_err(rejected)?;
             Ok(Stores { log: Log::Redb(log), store, state_machine })
         }
         LogStore::Wal => {
-            let opened = openconsensus_redb::open_with(data_dir, identity, application, wal, options);
+            let opened = openconsensus_redb::StoresBuilder::new(data_dir, identity)
+                .wal(wal.clone())
+                .options(options.clone())
+                .open(application);
             let (log, state_machine) = opened.map_err(rejected)?;
             Ok(Stores { log: Log::Wal(log), store, state_machine })
         }

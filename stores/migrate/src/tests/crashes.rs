@@ -1,7 +1,7 @@
 //! A migration and its undo can stop after any step.
 
 use openconsensus_redb::kv::KvApplication;
-use openconsensus_redb::{Identity, open_in_redb, open_with};
+use openconsensus_redb::{Identity, StoresBuilder};
 
 use super::*;
 use crate::directory::OldNode;
@@ -24,10 +24,20 @@ fn crash_after(swap: &Swap, steps: usize, dir: &Path, identity: &Identity) -> bo
     if is_interrupted(dir) {
         let options = openconsensus_redb::Options::default();
         assert!(
-            open_with::<Kv, _>(dir, identity, KvApplication, &wal_options(), &options).is_err(),
+            StoresBuilder::new(dir, identity)
+                .wal(wal_options())
+                .options(options.clone())
+                .open::<Kv, _>(KvApplication)
+                .is_err(),
             "{steps}"
         );
-        assert!(open_in_redb::<Kv, _>(dir, identity, KvApplication, &options).is_err(), "{steps}");
+        assert!(
+            StoresBuilder::new(dir, identity)
+                .options(options.clone())
+                .open_in_redb::<Kv, _>(KvApplication)
+                .is_err(),
+            "{steps}"
+        );
         // The old release creates this before it fails.
         fs::create_dir_all(dir.join("snapshots")).unwrap();
     }

@@ -214,6 +214,7 @@ fn redb() -> openconsensus_redb::Options {
 }
 
 #[test]
+#[expect(deprecated, reason = "opens the stores as the release did")]
 fn the_wal_and_the_redb_state_of_format_4_open_whole() {
     check("redb-wal", TERMS, |path| {
         openconsensus_redb::open_with_codec_and_options(
@@ -229,6 +230,7 @@ fn the_wal_and_the_redb_state_of_format_4_open_whole() {
 }
 
 #[test]
+#[expect(deprecated, reason = "opens the stores as the release did")]
 fn the_redb_log_of_format_4_opens_whole() {
     check("redb-log", TERMS, |path| {
         openconsensus_redb::open_in_redb_with_codec(path, &identity(), Bank, MessagePackCodec, &redb())

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use openconsensus::{Config, MessagePackCodec, Raft, TokioRuntime};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
-use openconsensus_redb::{Identity, Options, StateReader, open_with_codec_and_options};
+use openconsensus_redb::{Identity, StateReader, StoresBuilder};
 use openconsensus_wal::WalOptions;
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
@@ -49,8 +49,7 @@ async fn serve<R: Release>(release: R, id: u64, dir: &str, address: &str) -> any
     let network = GrpcNetwork::new(GrpcConfig::new("upgrade"), id)?;
     let (identity, wal) =
         (Identity::new("upgrade", id), WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() });
-    let (log, state) =
-        open_with_codec_and_options(dir, &identity, release, MessagePackCodec, &wal, &Options::default())?;
+    let (log, state) = StoresBuilder::new(dir, &identity).codec(MessagePackCodec).wal(wal).open(release)?;
     let reader = state.reader();
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
     let serving = server.serve(network.service(raft.clone()), None);
