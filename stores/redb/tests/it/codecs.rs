@@ -11,8 +11,8 @@ use openconsensus::{
     StoreId, TypeConfig,
 };
 use openconsensus_redb::{
-    Application, Backup, BoxError, OpenError, Options, RedbLog, RedbStateMachine, StateTable, Survivor,
-    Transaction, open_in_redb, open_in_redb_with_codec, open_with_codec_and_options,
+    Application, Backup, BoxError, OpenError, Options, RedbLog, RedbStateMachine, StateTable, StoresBuilder,
+    Survivor, Transaction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +107,7 @@ fn sessions() -> Sessions<Echo> {
 }
 
 fn open_redb(dir: &Path) -> Result<(RedbLog<Echo>, RedbStateMachine<Echo, Echo>), OpenError> {
-    open_in_redb_with_codec(dir, &identity(), Echo, MessagePackCodec, &Options::default())
+    StoresBuilder::new(dir, &identity()).codec(MessagePackCodec).open_in_redb(Echo)
 }
 
 #[test]
@@ -119,7 +119,12 @@ fn untagged_types_survive_with_the_redb_log() {
 fn untagged_types_survive_with_the_write_ahead_log() {
     let (wal, options) = (small_wal(), Options::default());
     assert_everything_survives(|dir| {
-        open_with_codec_and_options(dir, &identity(), Echo, MessagePackCodec, &wal, &options).unwrap()
+        StoresBuilder::new(dir, &identity())
+            .codec(MessagePackCodec)
+            .wal(wal.clone())
+            .options(options.clone())
+            .open(Echo)
+            .unwrap()
     });
 }
 
@@ -127,7 +132,7 @@ fn untagged_types_survive_with_the_write_ahead_log() {
 fn codec_mismatch_error_names_both_codecs() {
     let root = tempfile::tempdir().unwrap();
     let [msgpack, postcard] = ["a", "b"].map(|name| root.path().join(name));
-    let open_postcard = |dir| open_in_redb(dir, &identity(), Echo, &Options::default());
+    let open_postcard = |dir| StoresBuilder::new(dir, &identity()).open_in_redb(Echo);
     let (mut sender, mut receiver) = (open_redb(&msgpack).unwrap().1, open_postcard(&postcard).unwrap().1);
     block_on(sender.build_snapshot()).unwrap();
     let installed =

@@ -101,7 +101,7 @@ pub(crate) fn open<C: StoredConfig, A: Application<C>>(
     identity: &Identity,
     application: A,
 ) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
-    openconsensus_redb::open_in_redb(dir, identity, application, &Options::default())
+    openconsensus_redb::StoresBuilder::new(dir, identity).open_in_redb(application)
 }
 
 /// Small segments, none created in the background.

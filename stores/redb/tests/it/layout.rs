@@ -9,9 +9,9 @@ use futures::executor::block_on;
 use openconsensus::{
     ApplyBatch, EntryCodec, HardState, LogId, MessagePackCodec, RaftLogStorage, RaftStateMachine, StoreId,
 };
+use openconsensus_redb::StoresBuilder;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
-use openconsensus_redb::{Options, open_in_redb_with_codec};
 
 use crate::helpers::{append, entries, identity, membership_entry, open_log, open_state, put};
 
@@ -135,8 +135,7 @@ fn state_and_snapshot_match_the_spec() {
 fn stores_with_a_named_codec_match_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut state) =
-        open_in_redb_with_codec(&dir, &identity(), KvApplication, MessagePackCodec, &Options::default())
-            .unwrap();
+        StoresBuilder::new(&dir, &identity()).codec(MessagePackCodec).open_in_redb(KvApplication).unwrap();
     let hard_state = HardState { term: 3, voted_for: Some(200), commit: 1, store: StoreId::new(7) };
     block_on(log.save_hard_state(hard_state)).unwrap();
     let entry = membership_entry(LogId::new(3, 1));

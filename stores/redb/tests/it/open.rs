@@ -48,7 +48,8 @@ fn reopens_log_and_state() {
 #[test]
 fn default_log_is_the_wal() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || openconsensus_redb::open::<Kv, _>(dir.path(), &identity(), KvApplication);
+    let open =
+        || openconsensus_redb::StoresBuilder::new(dir.path(), &identity()).open::<Kv, _>(KvApplication);
     let (mut log, mut state) = open().unwrap();
     block_on(log.append(entries(1, 1..11), 0)).unwrap();
     apply(&mut state, (0..4).map(|i| put(format!("key {i}"), "value")));
@@ -68,12 +69,16 @@ fn default_log_is_the_wal() {
 fn wrong_log_type_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 0);
-    let error =
-        openconsensus_redb::open::<Kv, _>(dir.path(), &identity(), KvApplication).map(drop).unwrap_err();
+    let error = openconsensus_redb::StoresBuilder::new(dir.path(), &identity())
+        .open::<Kv, _>(KvApplication)
+        .map(drop)
+        .unwrap_err();
     assert!(error.to_string().contains("which `open_in_redb` opens"), "{error}");
 
     let dir = tempfile::tempdir().unwrap();
-    drop(openconsensus_redb::open::<Kv, _>(dir.path(), &identity(), KvApplication).unwrap());
+    drop(
+        openconsensus_redb::StoresBuilder::new(dir.path(), &identity()).open::<Kv, _>(KvApplication).unwrap(),
+    );
     let error = try_open(dir.path()).map(drop).unwrap_err();
     assert!(error.to_string().contains("which `open` opens"), "{error}");
 }

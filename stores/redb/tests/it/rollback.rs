@@ -10,8 +10,8 @@ use openconsensus::{
 };
 use openconsensus_redb::redb::{Database, TableDefinition};
 use openconsensus_redb::{
-    Application, BoxError, OpenError, Options, RedbGroups, RedbStateMachine, StateTable, Survivor,
-    Transaction, open_in_redb, open_with,
+    Application, BoxError, OpenError, Options, RedbGroups, RedbStateMachine, StateTable, StoresBuilder,
+    Survivor, Transaction,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -120,8 +120,16 @@ fn written_by_new(command: Command) -> [TempDir; 4] {
     let [wal, redb] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (identity, options) = (identity(), Options::default());
     [
-        run(wal.path(), open_with(&wal, &identity, New, &small_wal(), &options).unwrap(), command),
-        run(redb.path(), open_in_redb(&redb, &identity, New, &options).unwrap(), command),
+        run(
+            wal.path(),
+            StoresBuilder::new(&wal, &identity).wal(small_wal()).options(options.clone()).open(New).unwrap(),
+            command,
+        ),
+        run(
+            redb.path(),
+            StoresBuilder::new(&redb, &identity).options(options.clone()).open_in_redb(New).unwrap(),
+            command,
+        ),
         wal,
         redb,
     ]
@@ -132,8 +140,8 @@ fn open<C: openconsensus_redb::StoredConfig + Application<C>>(
     program: C,
 ) -> Result<RedbStateMachine<C, C>, OpenError> {
     Ok(match dir.path().join("log").exists() {
-        true => open_with(dir, &identity(), program, &small_wal(), &Options::default())?.1,
-        false => open_in_redb(dir, &identity(), program, &Options::default())?.1,
+        true => StoresBuilder::new(dir, &identity()).wal(small_wal()).open(program)?.1,
+        false => StoresBuilder::new(dir, &identity()).open_in_redb(program)?.1,
     })
 }
 

@@ -35,7 +35,8 @@ fn content(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
 fn nodes(last: u64, applied: u64) -> [tempfile::TempDir; 2] {
     let [wal, redb] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let commands = || (0..applied).map(|i| put(format!("key {i}"), "value"));
-    let (mut log, mut state) = openconsensus_redb::open(wal.path(), &identity(), KvApplication).unwrap();
+    let (mut log, mut state) =
+        openconsensus_redb::StoresBuilder::new(wal.path(), &identity()).open(KvApplication).unwrap();
     block_on(log.append(entries(1, 1..last), 0)).unwrap();
     block_on(log.append(vec![membership_entry(LogId::new(1, last))].into(), 0)).unwrap();
     apply(&mut state, commands());
@@ -91,7 +92,8 @@ fn rejects_survivors_of_different_clusters() {
 #[test]
 fn rejects_running_or_stateless_node() {
     let [wal, redb] = nodes(10, 4);
-    let running = openconsensus_redb::open::<Kv, _>(wal.path(), &identity(), KvApplication).unwrap();
+    let running =
+        openconsensus_redb::StoresBuilder::new(wal.path(), &identity()).open::<Kv, _>(KvApplication).unwrap();
     assert!(matches!(Survivor::<Kv>::look(wal.path()), Err(OpenError::Locked { .. })));
     drop(running);
     inspect(wal.path());

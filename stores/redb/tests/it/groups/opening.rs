@@ -71,7 +71,7 @@ fn rejects_another_owner_codec_version_or_kind() {
         RedbGroups::open_with(dir, &identity(), KvApplication, MessagePackCodec, &options)
     });
     let open_single = |dir: &Path| {
-        openconsensus_redb::open_with(dir, &identity(), KvApplication, &small_wal(), &Options::default())
+        openconsensus_redb::StoresBuilder::new(dir, &identity()).wal(small_wal()).open(KvApplication)
     };
     assert_rejected(&dir, "`RedbGroups` opens", open_single);
     open_single(single.path()).unwrap();
