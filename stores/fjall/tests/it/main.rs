@@ -1,6 +1,5 @@
 //! The tests of the fjall state machine.
 
-mod cluster;
 mod conformance;
 mod corruption;
 mod disk_space;

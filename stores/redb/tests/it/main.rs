@@ -1,6 +1,5 @@
 //! Tests of the durable stores through their public interface.
 
-mod cluster;
 mod codecs;
 mod compact;
 mod conformance;

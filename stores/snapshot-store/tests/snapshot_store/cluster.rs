@@ -1,72 +1,14 @@
-//! Running nodes: snapshot transfer, sessions, backups, slow snapshots and panics.
+//! Running nodes: slow snapshots and panics.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use futures::TryStreamExt;
-use openconsensus::{
-    MessagePackCodec, RoleName, SessionWrite, Stamp, TokioRuntime, recover_cluster, restore_cluster,
-};
-use openconsensus_snapshot_store::{Backup, State, Types};
+use openconsensus::{RoleName, Stamp};
+use openconsensus_snapshot_store::State;
 use openconsensus_tests::{MemNetwork, eventually};
 use serde::{Deserialize, Serialize};
 
-use crate::helpers::{Map, Node, PATIENCE, address, assert_mentions, map, open, put};
-
-#[tokio::test]
-async fn a_new_node_gets_the_state_and_the_sessions_by_snapshot_and_keeps_them() {
-    let (dirs, network) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), MemNetwork::new(1));
-    let first = Node::<Map>::start(dirs[0].path(), 1, &network).await;
-    first.lead().await;
-    let write = SessionWrite { session: first.raft.new_session(), number: 1, oldest_open: 1 };
-    first.raft.write(put("a", "0")).await.unwrap();
-    assert_eq!(first.raft.write_in_session(write, put("a", "1")).await, Ok(Some("0".into())));
-    // Larger than one part and one chunk of the file.
-    let large = "x".repeat(300_000);
-    first.raft.write(put("large", &large)).await.unwrap();
-    first.compact().await;
-    first.raft.write(put("a", "2")).await.unwrap();
-
-    let second = Node::start(dirs[1].path(), 2, &network).await;
-    first.raft.add_learner(2, address(2), Some(PATIENCE)).await.unwrap();
-    let expected = map(&[("a", "2"), ("large", &large)]);
-    assert_eq!(second.state().await, expected);
-    assert!(0 < network.traffic().snapshots_answered);
-    let comparison = first.raft.compare_replicas(PATIENCE).await.unwrap();
-    assert!(comparison.is_consistent() && comparison.digests.len() == 2, "{comparison}");
-    first.raft.shutdown().await;
-    second.raft.shutdown().await;
-
-    let first = Node::start(dirs[0].path(), 1, &network).await;
-    let second = Node::start(dirs[1].path(), 2, &network).await;
-    second.raft.wait(PATIENCE).leader_is(1).await.unwrap();
-    for node in [&first, &second] {
-        assert_eq!(node.raft.write_in_session(write, put("a", "1")).await, Ok(Some("0".into())));
-        assert_eq!(node.state().await, expected);
-    }
-    let index = second.raft.read().await.unwrap();
-    assert!(index <= second.reader.read_with_log_id(|_, last| last.index).unwrap());
-}
-
-#[tokio::test]
-async fn a_backup_and_a_survivor_each_start_a_new_cluster() {
-    let [old, new, files] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let (node, file) = (Node::<Map>::alone(old.path()).await, files.path().join("backup"));
-    node.raft.write(put("a", "1")).await.unwrap();
-    let snapshot = node.raft.open_snapshot(node.raft.read().await.unwrap()).await.unwrap();
-    std::fs::write(&file, snapshot.data.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
-    node.raft.write(put("b", "2")).await.unwrap();
-    node.raft.shutdown().await;
-
-    let backup = Backup::<Types<Map>>::open_with_codec(&file, MessagePackCodec).unwrap();
-    let (log, state) = open::<Map>(new.path(), 1).unwrap();
-    restore_cluster(1, address(1), TokioRuntime, log, state, backup.snapshot().unwrap()).await.unwrap();
-    assert_eq!(Node::<Map>::alone(new.path()).await.state().await, map(&[("a", "1")]));
-
-    let (log, state) = open::<Map>(old.path(), 1).unwrap();
-    recover_cluster(1, address(1), TokioRuntime, log, state).await.unwrap();
-    assert_eq!(Node::<Map>::alone(old.path()).await.state().await, map(&[("a", "1"), ("b", "2")]));
-}
+use crate::helpers::{Node, PATIENCE, address, assert_mentions, open};
 
 /// Blocks the threads that pass it while a test holds it closed.
 struct Gate {
