@@ -13,6 +13,7 @@
 //! - [`everywhere`] is one cluster test for every runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
 //! - [`snapshot_isolation`] checks transaction histories.
+//! - [`directory`] reads and copies the files of a store.
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +21,7 @@ mod any_runtime;
 mod client;
 mod cluster;
 pub mod conformance;
+pub mod directory;
 pub mod engines;
 mod eventually;
 pub mod everywhere;

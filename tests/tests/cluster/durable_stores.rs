@@ -68,7 +68,11 @@ impl fjall::Application<Kv> for Fjall {
         vec![ROWS]
     }
 
-    fn apply(&self, tables: &mut fjall::Transaction<'_>, batch: &ApplyBatch<Kv>) -> Result<Vec<Response>, BoxError> {
+    fn apply(
+        &self,
+        tables: &mut fjall::Transaction<'_>,
+        batch: &ApplyBatch<Kv>,
+    ) -> Result<Vec<Response>, BoxError> {
         let mut responses = Vec::new();
         for (_, command) in batch.commands() {
             let Command::Put { key, value } = command else { return Err("only puts are supported".into()) };
@@ -100,7 +104,8 @@ impl Store for Fjall {
     }
 
     fn assert_installed(dir: &Path) {
-        let mut names = std::fs::read_dir(dir.join("state.fjall")).unwrap().map(|file| file.unwrap().file_name());
+        let mut names =
+            std::fs::read_dir(dir.join("state.fjall")).unwrap().map(|file| file.unwrap().file_name());
         let is_later = |name: &str| name.parse().is_ok_and(|generation: u64| 1 < generation);
         assert!(names.any(|name| is_later(name.to_str().unwrap())), "the first database was not replaced");
     }
@@ -132,7 +137,8 @@ impl Store for InMemory {
 
     fn reader(machine: &Self::Machine) -> Reader {
         let reader = machine.reader();
-        let rows = |state: &Self| state.0.iter().map(|(key, value)| (key.clone(), value.clone().into())).collect();
+        let rows =
+            |state: &Self| state.0.iter().map(|(key, value)| (key.clone(), value.clone().into())).collect();
         Box::new(move || reader.read_with_log_id(|state, last| (last.index, rows(state))).unwrap())
     }
 }
@@ -257,7 +263,8 @@ impl DurableCluster {
 
 async fn run_scenario<S: Store>() {
     let (root, network) = (tempfile::tempdir().unwrap(), MemNetwork::new(1));
-    let mut cluster = DurableCluster { root, network, nodes: BTreeMap::new(), starts: 0, expected: Rows::new() };
+    let mut cluster =
+        DurableCluster { root, network, nodes: BTreeMap::new(), starts: 0, expected: Rows::new() };
     cluster.start::<S>(1..=3).await;
     cluster.nodes[&1].raft.initialize((1..=3).map(|id| (id, address(id))).collect()).await.unwrap();
     cluster.write(0..40, "first").await;
@@ -277,7 +284,8 @@ async fn run_scenario<S: Store>() {
     cluster.network.heal();
     cluster.converge().await;
     let metrics = cluster.nodes[&lagging].raft.metrics();
-    eventually("a later snapshot", || (before < metrics.latest().snapshot.index).then_some(()).ok_or(())).await;
+    eventually("a later snapshot", || (before < metrics.latest().snapshot.index).then_some(()).ok_or(()))
+        .await;
 
     // So do a restarted follower, and a new learner.
     let restarted = cluster.follower().await;

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod churn;
+mod durable_stores;
 mod failover;
 mod grpc;
 mod host_networks;
