@@ -1,7 +1,7 @@
 //! An application, and what the tests do with its files.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -13,6 +13,7 @@ use openconsensus_fjall::{
     Application, BoxError, FjallStateMachine, Identity, OpenError, Options, Table, Tables, Transaction,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
+use openconsensus_tests::directory::{self, Image};
 use tempfile::TempDir;
 
 pub(crate) const PAIRS: Table = Table::new("pairs");
@@ -169,40 +170,22 @@ pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T 
     }
 }
 
-/// All files under `dir`, by relative path. fjall's journal, a large run of zeros, counts as empty.
-pub(crate) fn files(dir: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
-        if entry.file_type()?.is_dir() {
-            found.extend(files(&path)?.into_iter().map(|(path, bytes)| (name.join(path), bytes)));
-        } else if path.extension().is_some_and(|extension| extension == "jnl") {
-            found.insert(name, Vec::new());
-        } else {
-            found.insert(name, fs::read(path)?);
-        }
-    }
-    Ok(found)
+/// fjall's journal is a large run of zeros, so images record it as empty.
+const BLANK: &[&str] = &["jnl"];
+
+/// All files under `dir`, by relative path.
+pub(crate) fn files(dir: &Path) -> io::Result<Image> {
+    directory::read(dir, BLANK)
 }
 
-pub(crate) fn write_files(dir: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) {
-    for (path, bytes) in files {
-        let path = dir.join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, bytes).unwrap();
-    }
+pub(crate) fn write_files(dir: &Path, files: &Image) {
+    directory::write(files, dir).unwrap();
 }
 
-/// What a kill would leave of `dir`: its files at a moment when none changes.
+/// What a killed process would leave of `dir`.
 pub(crate) fn copy_of(dir: &Path) -> TempDir {
     let copy = directory();
-    write_files(
-        copy.path(),
-        &wait_for("stable files", || {
-            files(dir).ok().filter(|first| files(dir).is_ok_and(|second| *first == second))
-        }),
-    );
+    directory::copy(dir, copy.path(), BLANK).unwrap();
     copy
 }
 

@@ -1,6 +1,6 @@
 //! A map as the state, nodes that run on the store, and images of directories.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +10,8 @@ use openconsensus_snapshot_store::{
     Identity, OpenError, Options, State, StateReader, Stores, Types, open_with,
 };
 use openconsensus_tests::MemNetwork;
+use openconsensus_tests::directory;
+pub(crate) use openconsensus_tests::directory::Image;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -90,21 +92,8 @@ pub(crate) fn address(id: u64) -> String {
     format!("node-{id}:7000")
 }
 
-/// The files below a directory, by relative path.
-pub(crate) type Image = BTreeMap<PathBuf, Vec<u8>>;
-
-/// Skips a file that disappears meanwhile.
 pub(crate) fn image(dir: &Path) -> Image {
-    let mut files = Image::new();
-    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
-        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
-        if path.is_dir() {
-            files.extend(image(&path).into_iter().map(|(below, bytes)| (name.join(below), bytes)));
-        } else if let Ok(bytes) = fs::read(&path) {
-            files.insert(name, bytes);
-        }
-    }
-    files
+    directory::read(dir, &[]).unwrap()
 }
 
 pub(crate) fn restore(image: &Image) -> tempfile::TempDir {
@@ -114,10 +103,7 @@ pub(crate) fn restore(image: &Image) -> tempfile::TempDir {
 }
 
 pub(crate) fn write_image(image: &Image, dir: &Path) {
-    for (path, bytes) in image {
-        fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
-        fs::write(dir.join(path), bytes).unwrap();
-    }
+    directory::write(image, dir).unwrap();
 }
 
 pub(crate) fn snapshot_file(dir: &Path) -> PathBuf {

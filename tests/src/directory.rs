@@ -1,0 +1,72 @@
+//! Images of data directories, for tests that compare, corrupt or copy the files of a store.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+/// How long [`copy`] waits for the files to stop changing.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The files in and below a directory, by relative path.
+pub type Image = BTreeMap<PathBuf, Vec<u8>>;
+
+/// Reads all files in and below `dir`, and skips those that are removed meanwhile. Files with one of the `blank` extensions are
+/// recorded as empty, which suits large preallocated files.
+///
+/// # Errors
+///
+/// `dir` is missing, or a file cannot be read.
+pub fn read(dir: &Path, blank: &[&str]) -> io::Result<Image> {
+    let mut image = Image::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
+        let files = if path.is_dir() {
+            read(&path, blank)
+                .map(|below| below.into_iter().map(|(path, bytes)| (name.join(path), bytes)).collect())
+        } else if path.extension().is_some_and(|found| blank.iter().any(|blank| found == *blank)) {
+            Ok(vec![(name, Vec::new())])
+        } else {
+            fs::read(&path).map(|bytes| vec![(name, bytes)])
+        };
+        match files {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            files => image.extend(files?),
+        }
+    }
+    Ok(image)
+}
+
+/// Writes the files of `image` into `dir`, and creates missing directories.
+///
+/// # Errors
+///
+/// A file cannot be written.
+pub fn write(image: &Image, dir: &Path) -> io::Result<()> {
+    for (path, bytes) in image {
+        let path = dir.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(dir))?;
+        fs::write(path, bytes)?;
+    }
+    Ok(())
+}
+
+/// Copies the files of `from` into `to`, at a moment when none changes. For an open store, the copy is what a killed process leaves.
+/// See [`read`] for `blank`.
+///
+/// # Errors
+///
+/// As for [`read`] and [`write()`], or `TimedOut` if the files keep changing for a minute.
+pub fn copy(from: &Path, to: &Path, blank: &[&str]) -> io::Result<()> {
+    let (start, mut previous) = (Instant::now(), read(from, blank)?);
+    // Two equal reads rule out a concurrent background write.
+    while start.elapsed() < COPY_TIMEOUT {
+        let image = read(from, blank)?;
+        if image == previous {
+            return write(&image, to);
+        }
+        previous = image;
+    }
+    Err(io::Error::new(io::ErrorKind::TimedOut, format!("the files in {} keep changing", from.display())))
+}
