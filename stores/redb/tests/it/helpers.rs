@@ -124,13 +124,7 @@ pub(crate) fn files_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Copies a directory. For open stores, the copy is what a killed process leaves.
 pub(crate) fn copy_of(dir: &Path) -> TempDir {
-    // Two equal reads rule out a concurrent background write.
-    let files = std::iter::repeat_with(|| files_of(dir)).find(|files| *files == files_of(dir)).unwrap();
     let copy = tempfile::tempdir().unwrap();
-    for (path, bytes) in files {
-        let path = copy.path().join(path.strip_prefix(dir).unwrap());
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, bytes).unwrap();
-    }
+    openconsensus_tests::directory::copy(dir, copy.path(), &[]).unwrap();
     copy
 }
