@@ -55,7 +55,8 @@ async fn main() -> anyhow::Result<()> {
     for (&id, address) in &nodes {
         let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
         let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counter"), id)?;
-        let (log, state) = StoresBuilder::new(format!("{dir}/{id}"), &identity).wal(wal).open(Counter)?;
+        let (log, state) =
+            StoresBuilder::new(format!("{dir}/{id}"), &identity).wal(wal.clone()).open(Counter)?;
         let reader = state.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
         running.insert(id, (raft.clone(), reader, server.serve(network.service(raft), None)));

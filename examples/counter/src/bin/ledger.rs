@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use openconsensus::{ApplyBatch, Config, InitializeError, MessagePackCodec, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
-use openconsensus_redb::{Application, BoxError, Identity, Options, StateTable, StoresBuilder, Transaction};
+use openconsensus_redb::{Application, BoxError, Identity, StateTable, StoresBuilder, Transaction};
 use openconsensus_wal::WalOptions;
 
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -54,15 +54,14 @@ async fn main() -> anyhow::Result<()> {
     let port: u64 = std::env::args().nth(2).map_or(Ok(7410), |port| port.parse())?;
     let nodes: BTreeMap<u64, _> = [1, 2, 3].map(|id| (id, format!("127.0.0.1:{}", port + id))).into();
     // The log preallocates two segments, of 64 MiB each by default.
-    let (wal, options) = (WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() }, Options::default());
+    let wal = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
     let mut running = Vec::new();
     for (&id, address) in &nodes {
         let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("ledger", id));
         let network = GrpcNetwork::<Ledger, MessagePackCodec>::new(GrpcConfig::new("ledger"), id)?;
         let (log, state) = StoresBuilder::new(format!("{dir}/{id}"), &identity)
             .codec(MessagePackCodec)
-            .wal(wal)
-            .options(options)
+            .wal(wal.clone())
             .open(Ledger)?;
         let reader = state.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
