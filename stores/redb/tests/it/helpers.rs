@@ -12,7 +12,7 @@ use openconsensus::{
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{
-    Application, Identity, OpenError, Options, RedbLog, RedbLogReader, RedbStateMachine, StoredConfig,
+    Application, Identity, OpenError, RedbLog, RedbLogReader, RedbStateMachine, StoredConfig,
 };
 use openconsensus_wal::WalOptions;
 use tempfile::TempDir;
