@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-type Alarm = Box<dyn Fn(io::Error) + Send + Sync>;
+type Callback = Box<dyn Fn(io::Error) + Send + Sync>;
 
 /// The first fatal error that a read or a compaction has met.
 #[derive(Clone, Default)]
 pub(crate) struct Health {
     error: Arc<OnceLock<io::Error>>,
-    alarm: Arc<OnceLock<Alarm>>,
+    callback: Arc<OnceLock<Callback>>,
 }
 
 impl Health {
@@ -19,19 +19,19 @@ impl Health {
 
     pub(crate) fn fail(&self, error: &io::Error) {
         if self.error.set(copy(error)).is_ok() {
-            self.raise();
+            self.notify();
         }
     }
 
-    /// Calls `alarm` with the error, even if that has already happened.
-    pub(crate) fn on_failure(&self, alarm: impl Fn(io::Error) + Send + Sync + 'static) {
-        self.alarm.get_or_init(|| Box::new(alarm));
-        self.raise();
+    /// Calls `callback` with the error, even if that has already happened.
+    pub(crate) fn on_failure(&self, callback: impl Fn(io::Error) + Send + Sync + 'static) {
+        self.callback.get_or_init(|| Box::new(callback));
+        self.notify();
     }
 
-    fn raise(&self) {
-        if let (Some(alarm), Err(error)) = (self.alarm.get(), self.check()) {
-            alarm(error);
+    fn notify(&self) {
+        if let (Some(callback), Err(error)) = (self.callback.get(), self.check()) {
+            callback(error);
         }
     }
 }

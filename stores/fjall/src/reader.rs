@@ -1,4 +1,4 @@
-//! Reads the state beside the state machine that changes it.
+//! Reads the state concurrently with `apply`.
 
 use std::io;
 use std::ops::Deref;
@@ -36,7 +36,7 @@ impl<C: TypeConfig> StateReader<C> {
         Ok(view)
     }
 
-    pub(crate) fn show(&self, view: Option<StateView<C>>) {
+    pub(crate) fn set_view(&self, view: Option<StateView<C>>) {
         let old = std::mem::replace(&mut *self.latest.write().unwrap_or_else(PoisonError::into_inner), view);
         // Outside the lock: this may free a buffer or remove a database.
         drop(old);

@@ -1,4 +1,4 @@
-//! `Application`: what a user writes to have a durable state machine.
+//! `Application`: the trait that a user implements to get a durable state machine.
 
 use std::fmt;
 use std::io;
@@ -99,7 +99,7 @@ pub(crate) fn apply_batch<C: TypeConfig>(
     Ok(responses)
 }
 
-/// Tables of ours begin with this; no table of an application may.
+/// The prefix of the store's own tables, which applications must not use.
 const RESERVED: &str = "openconsensus.";
 
 /// The write transaction in which batches are applied. It opens only the tables of [`Application::tables`], because snapshots
@@ -136,7 +136,7 @@ impl<'a> Transaction<'a> {
         table: TableDefinition<'_, K, V>,
     ) -> Result<Table<'a, K, V>, TableError> {
         if !self.tables.iter().any(|declared| declared.name() == table.name()) {
-            // The only error of redb that fits: for this transaction there is no such table.
+            // redb has no better error: to this transaction the table does not exist.
             let name = format!("{} (Application::tables does not declare it)", table.name());
             return Err(TableError::TableDoesNotExist(name));
         }
@@ -185,17 +185,17 @@ impl StateTable {
         self.table.types()
     }
 
-    /// Whether the table exists; an error when it has other types.
+    /// Whether the table exists. Fails if it has other types.
     pub(crate) fn exists(&self, transaction: &ReadTransaction, scope: Scope) -> Result<bool, TableError> {
         self.table.exists(transaction, &scope.name(&self.name))
     }
 
-    /// Makes the table if it does not exist.
+    /// Creates the table if it does not exist.
     pub(crate) fn create(&self, transaction: &WriteTransaction, scope: Scope) -> Result<(), TableError> {
         self.table.create(transaction, &scope.name(&self.name))
     }
 
-    /// Hands every key with its value to `sink`, as bytes, in order.
+    /// Passes each encoded key and value to `sink`, in key order.
     pub(crate) fn dump(
         &self,
         transaction: &ReadTransaction,
@@ -230,7 +230,7 @@ impl StateTable {
         transaction.rename_table(by_name(&from.name(&self.name)), by_name(&to.name(&self.name)))
     }
 
-    /// Inserts what `source` yields until it has no more.
+    /// Inserts all pairs that `source` yields.
     pub(crate) fn load(
         &self,
         transaction: &WriteTransaction,
@@ -253,10 +253,10 @@ impl fmt::Debug for StateTable {
     }
 }
 
-/// Takes a key and its value.
+/// Receives a key and its value.
 pub(crate) type DumpSink<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
-/// Gives the next key and its value, or `None` at the end.
+/// Yields the next key and its value, or `None` at the end.
 pub(crate) type LoadSource<'a> = dyn FnMut() -> io::Result<Option<(Vec<u8>, Vec<u8>)>> + 'a;
 
 /// The operations that need a table's types.
@@ -269,7 +269,7 @@ trait AnyTable: Send + Sync {
     -> io::Result<()>;
 }
 
-/// Holds a function of the types, so that it can be sent to the thread whatever they are.
+/// The marker is a function type, so that it is `Send` and `Sync` for any `K` and `V`.
 struct TypedTable<K, V>(PhantomData<fn() -> (K, V)>);
 
 impl<K: Key + 'static, V: Value + 'static> AnyTable for TypedTable<K, V> {

@@ -40,7 +40,7 @@ impl Place {
     }
 }
 
-/// How to open a database.
+/// The settings for opening a database.
 pub(crate) struct Opening<'a> {
     /// The name of the format.
     pub(crate) kind: &'static str,
@@ -117,7 +117,7 @@ pub(crate) fn check_format(
         Err(error) => return Err(about.redb(error)),
     };
     let Some(format) = table.get(FORMAT).map_err(|error| about.redb(error))? else {
-        return Err(about.damaged("it does not say which format it has"));
+        return Err(about.damaged("its format record is missing"));
     };
     let Some((found_kind, version)) = format.value().split_last_chunk::<4>() else {
         return Err(about.damaged("its format record is too short"));
@@ -147,7 +147,7 @@ pub(crate) fn check_format(
     required(&transaction, IDENTITY, decode).map_err(|error| about.io(error))
 }
 
-/// Whether nothing was ever written to `database`.
+/// Whether `database` has no tables yet.
 fn is_new(database: &Database) -> io::Result<bool> {
     let transaction = database.begin_read().map_err(io_error)?;
     Ok(transaction.list_tables().map_err(io_error)?.next().is_none())
@@ -171,7 +171,7 @@ pub(crate) fn put_with(
     Ok(())
 }
 
-/// Says what the file is. Not sealed as other records are, so that any version can read it.
+/// Stores the format name and version. This record has no checksum prefix, so that any version can read it.
 pub(crate) fn put_format(transaction: &WriteTransaction, name: &str, version: u32) -> io::Result<()> {
     let mut format = name.as_bytes().to_vec();
     format.extend_from_slice(&version.to_le_bytes());
@@ -185,7 +185,7 @@ pub(crate) fn remove(transaction: &WriteTransaction, key: &str) -> io::Result<()
     Ok(())
 }
 
-/// The record `key`, if there is one.
+/// Reads the record `key`, if it exists.
 pub(crate) fn get<T>(
     transaction: &ReadTransaction,
     key: &str,
@@ -197,7 +197,7 @@ pub(crate) fn get<T>(
     value.map_err(|error| io::Error::new(error.kind(), format!("record {key:?}: {error}")))
 }
 
-/// The record `key`, which every file has.
+/// Reads the record `key`. Its absence is corruption.
 pub(crate) fn required<T>(
     transaction: &ReadTransaction,
     key: &str,

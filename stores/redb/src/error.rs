@@ -1,4 +1,4 @@
-//! How errors of redb become errors of the core's traits, and reasons why a store could not be opened.
+//! Converts the errors of redb and of applications to `io::Error` and `OpenError`.
 
 use std::any::Any;
 use std::io;
@@ -7,9 +7,9 @@ use std::path::Path;
 pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
 use openconsensus_store_state::BoxError;
 
-/// Makes [`OpenError`]s of errors of redb.
+/// Converts redb's errors to [`OpenError`]s.
 pub(crate) trait AboutRedb {
-    /// What `error` means for whoever opens the file.
+    /// Classifies `error` as a lock conflict, an unsupported format, corruption or an I/O error.
     fn redb(self, error: impl Into<redb::Error>) -> OpenError;
 }
 
@@ -44,13 +44,12 @@ impl AboutRedb for About<'_> {
     }
 }
 
-/// Opens a store. redb checks much of what it reads, but not all: on some damage it panics. For the caller that is
-/// damage as any other.
+/// Runs `open`, and reports a panic as corruption: redb panics on some corrupt files.
 pub(crate) fn catch_damage<T>(
     path: &Path,
     open: impl FnOnce() -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
-    // Nothing outlives the closure but what it returns, so nothing half-changed can be seen.
+    // Only the closure's result outlives it, so no partly changed value is observable.
     match std::panic::catch_unwind(std::panic::AssertUnwindSafe(open)) {
         Ok(result) => result,
         Err(panic) => Err(About(path).damaged(format!("redb could not read it: {}", panic_text(&*panic)))),
@@ -62,7 +61,7 @@ pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given")
 }
 
-/// An error of redb as one of the core's traits, with the kind that the operating system gave it.
+/// Converts an error of redb, and keeps the kind of an operating system error.
 pub(crate) fn io_error(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,
@@ -73,7 +72,7 @@ pub(crate) fn io_error(error: impl Into<redb::Error>) -> io::Error {
     }
 }
 
-/// An error of an application as one of the core's traits.
+/// Converts an error of an application, and keeps the kind of an I/O or redb error.
 pub(crate) fn io_error_from_box(error: BoxError) -> io::Error {
     let error = match error.downcast::<io::Error>() {
         Ok(error) => return *error,

@@ -58,7 +58,8 @@ pub struct RedbGroups<C: SendConfig, K: EntryCodec<C> = PostcardCodec> {
     owner: Owner,
 }
 
-/// What the handles and the state machines share. The threads stand first: their tasks use `states`, so they end before it closes.
+/// Shared by the handles and the state machines. The threads are declared first, so that they stop before `states`
+/// closes.
 struct Store<C: SendConfig> {
     /// Builds and loads snapshots.
     pool: Pool,
@@ -164,17 +165,18 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         Ok(())
     }
 
-    /// Each step is idempotent. The first one decides: after it, a restart lists the removal as unfinished.
+    /// Each step is idempotent. Deleting the state is the commit point: after it, a restart lists the removal as
+    /// unfinished.
     async fn remove_claimed(&self, claim: &Claim<C>) -> io::Result<()> {
         let (Store { states, registry, .. }, group) = (&*self.store, claim.group);
         // Fails if the log is still open.
         drop(self.log.group(group).await?);
         let removed = registry.begin_removal(group);
-        self.store.settle(removed).await?;
+        self.store.wait_for_publish(removed).await?;
         let mut entry = registry.entry(group);
         match states.delete(group, entry.encode::<K>()?, Fsync::Yes).await {
             Err(error) if error.kind() == io::ErrorKind::StorageFull && states.fault.check().is_ok() => {
-                let bytes = self.store.make_room(group).await?;
+                let bytes = self.store.free_space_for_removal(group).await?;
                 states.delete(group, entry.encode::<K>()?, Fsync::Urgent { bytes }).await?;
             }
             deleted => deleted?,
@@ -219,7 +221,7 @@ impl<C: SendConfig, K: EntryCodec<C>> Groups<C> for RedbGroups<C, K> {
             Some(replica) => {
                 // The previous state machine may have left a batch or a snapshot in flight.
                 states.write(0, |_| Ok(())).await?;
-                self.store.settle(Some(replica.clone())).await?;
+                self.store.wait_for_publish(Some(replica.clone())).await?;
                 replica
             }
             None => {
@@ -272,7 +274,7 @@ impl<C: SendConfig> Store<C> {
     /// Deletes the snapshots of a group before its removal is durable, and returns the space that deleting its state needs.
     ///
     /// If a crash undoes the removal, the node builds a new snapshot: its state has all that the old one had.
-    async fn make_room(&self, group: GroupId) -> io::Result<u64> {
+    async fn free_space_for_removal(&self, group: GroupId) -> io::Result<u64> {
         let states = self.states.clone();
         self.pool
             .run(move |_| states.remove_snapshots(group).and_then(|()| states.delete_bytes_max(group)))
@@ -280,7 +282,7 @@ impl<C: SendConfig> Store<C> {
     }
 
     /// Waits until no snapshot of `replica` is being published.
-    async fn settle(&self, replica: Option<Arc<Replica<C>>>) -> io::Result<()> {
+    async fn wait_for_publish(&self, replica: Option<Arc<Replica<C>>>) -> io::Result<()> {
         self.run(move |_| {
             drop(replica.as_ref().map(|replica| lock(&replica.snapshots)));
             Ok(())

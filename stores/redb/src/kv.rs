@@ -1,4 +1,4 @@
-//! The key-value store of [`openconsensus_memstore::kv`], durable.
+//! A durable version of the key-value store in [`openconsensus_memstore::kv`].
 
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
@@ -38,10 +38,11 @@ impl Application<Kv> for KvApplication {
     }
 }
 
-/// What consecutive entries have changed, in order.
+/// The key changes of consecutive entries, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyChanges {
-    /// All keys and all new values, one behind the other. A string for each of them would take as long as applying the command.
+    /// All keys, concatenated, as are the new values. An allocation for each would cost as much as applying the
+    /// command.
     keys: String,
     values: Vec<u8>,
     changes: Vec<Change>,
@@ -56,14 +57,14 @@ struct Change {
 }
 
 impl KeyChanges {
-    /// The entry at `index` has given `key` this value, or removed it.
+    /// Records that the entry at `index` set `key` to `value`, or removed it.
     pub fn push(&mut self, index: Index, key: &str, value: Option<&[u8]>) {
         self.keys.push_str(key);
         self.values.extend_from_slice(value.unwrap_or_default());
         self.changes.push(Change { index, key_bytes: key.len(), value_bytes: value.map(<[u8]>::len) });
     }
 
-    /// Each change: the index of its entry, the key, and its new value; `None` where it was removed.
+    /// Yields the entry index, key and new value of each change. The value is `None` for a removal.
     pub fn iter(&self) -> impl Iterator<Item = (Index, &str, Option<&[u8]>)> {
         let (mut keys, mut values) = (&*self.keys, &*self.values);
         self.changes.iter().map(move |change| {
@@ -74,18 +75,18 @@ impl KeyChanges {
         })
     }
 
-    /// Makes room for all that a batch may change: to grow bit by bit copies each value several times.
+    /// Reserves capacity for a whole batch. Growing incrementally would copy each value several times.
     fn reserve(&mut self, batch: &ApplyBatch<Kv>) {
         self.changes.reserve(batch.commands_len());
         self.values.reserve(usize::try_from(batch.entries().size_bytes()).unwrap_or(0));
     }
 
-    /// The last entry that has changed anything, if one has.
+    /// The index of the last change, if any.
     pub fn last(&self) -> Option<Index> {
         self.changes.last().map(|change| change.index)
     }
 
-    /// The memory that they take, in bytes.
+    /// The allocated memory, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.keys.capacity() + self.values.capacity() + size_of::<Change>() * self.changes.capacity()
     }
@@ -150,7 +151,7 @@ impl<F: Fn(&Range<Index>, KeyChanges)> WatchedKv<F> {
     }
 }
 
-/// The open table, and what commands have done to it.
+/// The open table, and the changes made to it.
 struct WatchedPairs<'a> {
     pairs: Pairs<'a>,
     /// The entry whose command is being applied.
@@ -177,7 +178,7 @@ impl KvMap for WatchedPairs<'_> {
     }
 }
 
-/// The open table, as commands see it.
+/// The open table as a [`KvMap`].
 struct Pairs<'a>(Table<'a, &'static str, &'static [u8]>);
 
 impl KvMap for Pairs<'_> {
@@ -215,7 +216,7 @@ impl KvReader {
         Self { state: state_machine.reader() }
     }
 
-    /// The whole state as it is now.
+    /// A consistent view of the current state.
     pub fn view(&self) -> io::Result<KvView> {
         Ok(KvView { state: self.state.view()? })
     }
@@ -261,7 +262,7 @@ impl KvReader {
     }
 }
 
-/// The state of a key-value store at one moment.
+/// A consistent view of a key-value store at one moment.
 #[derive(Debug)]
 pub struct KvView {
     state: StateView<Kv>,
@@ -275,8 +276,7 @@ impl KvView {
         Ok(value.map(|value| value.value().to_vec()))
     }
 
-    /// Keys in `range` with their values, in ascending order, `limit` at most. A range that ends before it begins has
-    /// none.
+    /// Up to `limit` keys in `range` with their values, in ascending order. An inverted range is empty.
     pub fn scan(&self, range: impl RangeBounds<String>, limit: usize) -> io::Result<Vec<(String, Vec<u8>)>> {
         let range = (str_bound(range.start_bound()), str_bound(range.end_bound()));
         if is_inverted(range) {
@@ -298,13 +298,13 @@ impl KvView {
         }
         let mut left = bytes;
         self.collect(range, limit, |key, value| {
-            let is_in = 0 < left;
+            let is_included = 0 < left;
             left = left.saturating_sub(key.len() + value.len());
-            is_in
+            is_included
         })
     }
 
-    /// Keys that begin with `prefix` with their values, in ascending order, `limit` at most.
+    /// Up to `limit` keys that begin with `prefix` with their values, in ascending order.
     pub fn scan_prefix(&self, prefix: &str, limit: usize) -> io::Result<Vec<(String, Vec<u8>)>> {
         self.collect((Bound::Included(prefix), Bound::Unbounded), limit, |key, _| key.starts_with(prefix))
     }
@@ -313,13 +313,13 @@ impl KvView {
         &self,
         range: (Bound<&str>, Bound<&str>),
         limit: usize,
-        mut is_in: impl FnMut(&str, &[u8]) -> bool,
+        mut is_included: impl FnMut(&str, &[u8]) -> bool,
     ) -> io::Result<Vec<(String, Vec<u8>)>> {
         let pairs = self.state.open_table(PAIRS)?;
         let mut found = Vec::new();
         for pair in pairs.range::<&str>(range).map_err(io_error)?.take(limit) {
             let (key, value) = pair.map_err(io_error)?;
-            if !is_in(key.value(), value.value()) {
+            if !is_included(key.value(), value.value()) {
                 break;
             }
             found.push((key.value().to_owned(), value.value().to_vec()));
@@ -327,12 +327,12 @@ impl KvView {
         Ok(found)
     }
 
-    /// How many keys there are.
+    /// The number of keys.
     pub fn len(&self) -> io::Result<u64> {
         self.state.open_table(PAIRS)?.len().map_err(io_error)
     }
 
-    /// Whether there is none.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -348,13 +348,13 @@ impl KvView {
         Ok(checksum.finish())
     }
 
-    /// The last entry whose effect is in this state.
+    /// The last applied entry in this view.
     pub fn last_applied(&self) -> io::Result<LogId> {
         self.state.last_applied()
     }
 }
 
-/// Whether a range ends before it begins, where redb expects none.
+/// Whether a range ends before it begins. redb does not accept such a range.
 fn is_inverted((start, end): (Bound<&str>, Bound<&str>)) -> bool {
     match (start, end) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

@@ -1,4 +1,4 @@
-//! Reads the state beside the state machine that changes it.
+//! Reads the state concurrently with `apply`.
 
 use std::io;
 use std::pin::pin;
@@ -37,16 +37,16 @@ pub struct StateReader<C: SendConfig> {
 #[derive(Clone)]
 pub(crate) enum Source {
     Whole {
-        /// Whether something was applied that is not committed.
-        unseen: Arc<AtomicBool>,
-        show: Arc<Show>,
+        /// Whether an applied batch is uncommitted.
+        has_uncommitted: Arc<AtomicBool>,
+        commit_pending: Arc<CommitPending>,
     },
     /// A group commits each batch before it responds.
     Group { group: GroupId, is_removed: Arc<AtomicBool> },
 }
 
-/// Lets the state machine commit what it has applied.
-pub(crate) type Show = dyn Fn() -> Call<()> + Send + Sync;
+/// Asks the state machine to commit its pending batches.
+pub(crate) type CommitPending = dyn Fn() -> Call<()> + Send + Sync;
 
 impl<C: SendConfig> StateReader<C> {
     pub(crate) fn new(
@@ -62,28 +62,30 @@ impl<C: SendConfig> StateReader<C> {
     ///
     /// If applied batches are still in an open transaction, it blocks until the state machine has committed that.
     pub fn view(&self) -> io::Result<StateView<C>> {
-        if let Some(shown) = self.show() {
-            wait(shown)?;
+        if let Some(committed) = self.commit_pending() {
+            block_on(committed)?;
         }
-        self.shown()
+        self.committed_view()
     }
 
     /// As [`view`](Self::view), without blocking the thread.
     pub async fn fresh_view(&self) -> io::Result<StateView<C>> {
-        if let Some(shown) = self.show() {
-            shown.await?;
+        if let Some(committed) = self.commit_pending() {
+            committed.await?;
         }
-        self.shown()
+        self.committed_view()
     }
 
-    fn show(&self) -> Option<Call<()>> {
+    fn commit_pending(&self) -> Option<Call<()>> {
         match &self.source {
-            Source::Whole { unseen, show } => unseen.load(Ordering::Acquire).then(|| show()),
+            Source::Whole { has_uncommitted, commit_pending } => {
+                has_uncommitted.load(Ordering::Acquire).then(|| commit_pending())
+            }
             Source::Group { .. } => None,
         }
     }
 
-    fn shown(&self) -> io::Result<StateView<C>> {
+    fn committed_view(&self) -> io::Result<StateView<C>> {
         self.integrity.check()?;
         let database = self.database.upgrade();
         let database = database.ok_or_else(|| io::Error::other("the state machine is closed"))?;
@@ -103,8 +105,8 @@ impl<C: SendConfig> StateReader<C> {
     }
 }
 
-/// Blocks the thread until the future is there. It may be within an executor, whatever that is.
-pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
+/// Blocks the thread on `future`. Unlike an executor's `block_on`, it may be called from within any executor.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(Thread);
 
     impl Wake for Unpark {
@@ -140,7 +142,7 @@ impl<C: SendConfig> std::fmt::Debug for StateReader<C> {
     }
 }
 
-/// The state at one moment.
+/// A consistent view of the state at one moment.
 #[doc(alias = "read transaction")]
 pub struct StateView<C: SendConfig> {
     transaction: ReadTransaction,
@@ -157,12 +159,12 @@ impl<C: SendConfig> StateView<C> {
         self.transaction.open_table(TableDefinition::new(&self.scope.name(table.name()))).map_err(io_error)
     }
 
-    /// The last entry whose effect is in this state, and the membership at it.
+    /// The last applied entry in this view, and the membership at that entry.
     pub fn applied_state(&self) -> io::Result<AppliedState<C>> {
         get_applied(&self.transaction, self.scope, self.codec)
     }
 
-    /// The last entry whose effect is in this state.
+    /// The last applied entry in this view.
     pub fn last_applied(&self) -> io::Result<LogId> {
         Ok(self.applied_state()?.last_applied)
     }

@@ -1,4 +1,4 @@
-//! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a folder of snapshots.
+//! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a snapshot directory.
 
 mod checked;
 pub(crate) mod content;
@@ -128,12 +128,17 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let (opened, codec, integrity) =
             (checked.opened.clone(), checked.codec, checked.verified.integrity());
         let state = catch_damage(&path, || State::accept(checked))?;
-        let (database, unseen) = (Arc::downgrade(state.database()), state.unseen().clone());
+        let (database, has_uncommitted) = (Arc::downgrade(state.database()), state.has_uncommitted().clone());
         let name = path.display().to_string();
         let thread = StateThread::spawn("redb", &name, state).map_err(|error| about.io(error))?;
         let handle = thread.handle().clone();
-        let show = Arc::new(move || handle.call(|state| state.show()));
-        let reader = StateReader::new(database, Source::Whole { unseen, show }, integrity.clone(), codec);
+        let commit_pending = Arc::new(move || handle.call(|state| state.commit_pending()));
+        let reader = StateReader::new(
+            database,
+            Source::Whole { has_uncommitted, commit_pending },
+            integrity.clone(),
+            codec,
+        );
         let handle = thread.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
         Ok(Self { thread, reader, opened, integrity, identity })

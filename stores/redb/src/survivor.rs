@@ -1,4 +1,4 @@
-//! `Survivor`: what is left of a node, found out without changing anything.
+//! `Survivor`: read-only inspection of a stopped node's data directory.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::error::{About, OpenError};
 use crate::log::CheckedLog;
 use crate::state_machine::inspect_state;
 
-/// How much of a log that is only looked at is kept in memory.
+/// The page cache of a log that is only inspected.
 const CACHE_BYTES: usize = 32 << 20;
 
 /// The data directory of a stopped node, inspected without changing it. After permanent quorum loss, [`latest`](Self::latest) picks
@@ -27,6 +27,7 @@ const CACHE_BYTES: usize = 32 << 20;
 #[doc(alias = "disaster recovery", alias = "quorum loss")]
 pub struct Survivor<C: SendConfig> {
     /// The data directory.
+    #[doc(alias = "directory")]
     pub folder: PathBuf,
     /// The owner of the directory.
     pub identity: Identity,
@@ -34,9 +35,9 @@ pub struct Survivor<C: SendConfig> {
     pub cluster: ClusterId,
     /// The state of the log. If the log is lost or ends before the applied entry: an empty log, purged up to that entry.
     pub log: LogState<C>,
-    /// Why its log is lost, if it is. The state is intact, but lacks what only the log had. To make a new cluster of it, open a copy of
-    /// `state.redb` and `snapshots/` with [`RedbStateMachine`](crate::RedbStateMachine), and an empty log with
-    /// [`WalLog`](openconsensus_wal::WalLog).
+    /// Why the log is lost, if it is. The state is intact, but lacks the entries that only the log had. To recover a
+    /// cluster from it, open a copy of `state.redb` and `snapshots/` with
+    /// [`RedbStateMachine`](crate::RedbStateMachine), and an empty log with [`WalLog`](openconsensus_wal::WalLog).
     pub log_lost: Option<OpenError>,
 }
 
@@ -67,14 +68,14 @@ impl<C: SendConfig> Survivor<C> {
             (true, true) => {
                 return Err(About(&redb).foreign("a node has one log, and there is another one in `log/`"));
             }
-            (false, true) => (&redb, look_at_redb(&redb, &identity, codec)),
-            (true, false) => (&wal, look_at_wal::<C, K>(&wal, &identity)),
+            (false, true) => (&redb, inspect_redb_log(&redb, &identity, codec)),
+            (true, false) => (&wal, inspect_wal::<C, K>(&wal, &identity)),
             (false, false) => (&wal, Err(About(&wal).damaged("the log is missing"))),
         };
         let found = found.and_then(|found| opened.check_log(&state, path, Some(&found.0)).map(|()| found));
         let (log, cluster, log_lost) = match found {
             Ok((log, cluster)) => (log, cluster, None),
-            // Another program, or a later attempt, can read it.
+            // The log is not lost: another program version, or a later attempt, can read it.
             Err(
                 error @ (OpenError::Io { .. }
                 | OpenError::Locked { .. }
@@ -85,7 +86,7 @@ impl<C: SendConfig> Survivor<C> {
             }
             Err(error) => (LogState::default(), None, Some(error)),
         };
-        let log = if log.last.index < applied.index { begun_behind(applied, log.hard_state) } else { log };
+        let log = if log.last.index < applied.index { empty_log_after(applied, log.hard_state) } else { log };
         let cluster = cluster.unwrap_or_else(|| opened.applied.membership.membership.cluster());
         Ok(Self { folder, identity, cluster, log, log_lost })
     }
@@ -96,8 +97,8 @@ impl<C: SendConfig> Survivor<C> {
     ///
     /// [`OpenError::Foreign`] if the survivors belong to different clusters.
     pub fn latest(survivors: &[Self]) -> Result<Option<LatestLog>, OpenError> {
-        for (place, survivor) in survivors.iter().enumerate() {
-            if let Some(other) = survivors[..place].iter().find(|other| !survivor.is_of_cluster_of(other)) {
+        for (position, survivor) in survivors.iter().enumerate() {
+            if let Some(other) = survivors[..position].iter().find(|other| !survivor.is_same_cluster(other)) {
                 return Err(About(&other.folder).foreign(format!(
                     "it is of {}, but {} of {}, and only one of the two was in use last",
                     other.cluster_name(),
@@ -114,8 +115,8 @@ impl<C: SendConfig> Survivor<C> {
             .map(|latest| LatestLog { place: with_log(latest.last).unwrap_or(latest.place), ..latest }))
     }
 
-    /// Whether both can have been members of one cluster.
-    fn is_of_cluster_of(&self, other: &Self) -> bool {
+    /// Whether both nodes may have been members of the same cluster.
+    fn is_same_cluster(&self, other: &Self) -> bool {
         let is_same_id = self.cluster == other.cluster || self.cluster.is_none() || other.cluster.is_none();
         self.identity.cluster == other.identity.cluster && is_same_id
     }
@@ -125,21 +126,21 @@ impl<C: SendConfig> Survivor<C> {
     }
 }
 
-/// An empty log that begins behind a state.
-fn begun_behind<C: SendConfig>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
+/// An empty log that is purged up to `applied`.
+fn empty_log_after<C: SendConfig>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
     let HardState { term, commit, .. } = hard_state;
     let hard_state =
         HardState { term: term.max(applied.term), commit: commit.max(applied.index), ..hard_state };
     LogState { hard_state, purged: applied, last: applied }
 }
 
-/// What a log has, and the cluster that its last membership names.
-type Found<C> = (LogState<C>, Option<ClusterId>);
+/// The state of a log, and the cluster id in its last membership.
+type InspectedLog<C> = (LogState<C>, Option<ClusterId>);
 
-fn look_at_wal<C: SendConfig, K: EntryCodec<C>>(
+fn inspect_wal<C: SendConfig, K: EntryCodec<C>>(
     path: &Path,
     identity: &Identity,
-) -> Result<Found<C>, OpenError> {
+) -> Result<InspectedLog<C>, OpenError> {
     let disk = ReadOnly::new(path);
     verify_owned(&disk, identity, K::NAME)?;
     let found = verify_decodable::<C, K>(&disk)?;
@@ -166,16 +167,16 @@ fn look_at_wal<C: SendConfig, K: EntryCodec<C>>(
     Ok((log, cluster))
 }
 
-/// The cluster that the last membership among `entries` names.
+/// The cluster id in the last membership among `entries`.
 fn last_cluster<C: SendConfig>(entries: &Entries<C>) -> Option<ClusterId> {
     entries.iter().rev().find_map(|entry| Some(entry.payload.membership()?.cluster()))
 }
 
-fn look_at_redb<C: SendConfig>(
+fn inspect_redb_log<C: SendConfig>(
     path: &Path,
     identity: &Identity,
     codec: &'static Codec<C>,
-) -> Result<Found<C>, OpenError> {
+) -> Result<InspectedLog<C>, OpenError> {
     let log = CheckedLog::open(Place::File(path.into()), identity, codec, CACHE_BYTES)?;
     Ok((log.state(), log.last_cluster().map_err(|error| About(path).io(error))?))
 }

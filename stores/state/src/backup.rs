@@ -1,4 +1,4 @@
-//! A snapshot in a file of its own: a backup, which outlives the cluster.
+//! `Backup`: a snapshot saved to a file outside any data directory.
 
 use std::fs::File;
 use std::future::ready;
@@ -27,8 +27,8 @@ impl<C: StoredConfig> Backup<C> {
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the file is corrupt, truncated or no backup; `Unsupported` if it has another format version or codec; or the
-    /// error of reading it.
+    /// `InvalidData` if the file is corrupt, truncated or not a backup; `Unsupported` if it has another format version
+    /// or codec; or the error of reading it.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         Self::open_with_codec(path, PostcardCodec)
     }

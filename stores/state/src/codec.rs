@@ -21,7 +21,7 @@ pub const VERSION_NAMED_CODEC: u32 = 4;
 /// The name of the postcard codec.
 pub const POSTCARD: &str = "postcard/2";
 
-/// The most that follows an embedded value: varints of 64 and of 128 bits.
+/// The maximum size of the fields after an embedded value: a 64-bit and a 128-bit varint.
 const TAIL_BYTES_MAX: usize = 10 + 19;
 
 /// The stored rows of the sessions, in key order.
@@ -224,7 +224,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_postcard_hard_state_has_the_bytes_that_serde_derives() {
+    fn postcard_hard_state_matches_derived_encoding() {
         let numbers = [0, 1, 127, 128, 1 << 14, u64::MAX];
         for voted_for in numbers.map(Some).into_iter().chain([None]) {
             for commit in numbers {
@@ -246,7 +246,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_entry_is_laid_out_as_documented() {
+    fn entry_layout_matches_format() {
         let mut record = Vec::new();
         postcard().encode_entry(&mut record, &entry()).unwrap();
         // Term 3, time 5, kind 1, then postcard: variant 0 (`Put`), a string of 1 byte, a list of 1 byte.
@@ -259,16 +259,16 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_record_with_any_bit_changed_or_any_byte_missing_is_refused() {
+    fn corrupt_or_truncated_entry_is_rejected() {
         let mut record = Vec::new();
         postcard().encode_entry(&mut record, &entry()).unwrap();
         for bit in 0..record.len() * 8 {
-            let mut wrong = record.clone();
-            wrong[bit / 8] ^= 1 << (bit % 8);
-            assert!(postcard().decode_entry(0x0102, &wrong).is_err(), "bit {bit}");
+            let mut corrupt = record.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(postcard().decode_entry(0x0102, &corrupt).is_err(), "bit {bit}");
         }
         for len in 0..record.len() {
-            assert!(postcard().decode_entry(0x0102, &record[..len]).is_err(), "cut to {len} bytes");
+            assert!(postcard().decode_entry(0x0102, &record[..len]).is_err(), "truncated to {len} bytes");
         }
         assert!(postcard().decode_entry(0x0103, &record).is_err(), "under another index");
     }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parent_of_a_data_directory_is_recognised_until_it_has_a_store() {
+    fn nested_store_is_found_until_parent_has_one() {
         let (parent, kind) = (tempfile::tempdir().unwrap(), StoreKind::Fjall);
         let inner = parent.path().join("1");
         fs::create_dir_all(inner.join(kind.marker())).unwrap();

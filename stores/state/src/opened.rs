@@ -1,4 +1,4 @@
-//! What a state records of itself, and whether a log and a snapshot belong to it.
+//! The metadata of a recovered state, and the checks that a log and a snapshot belong to it.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::config::SendConfig;
 use crate::error::{About, OpenError};
 use crate::snapshot::{Current, Folder};
 
-/// What was found when a state was opened.
+/// The metadata that a state had when it was opened.
 #[derive(Clone, Debug)]
 pub struct Opened<C: SendConfig> {
     /// Its applied state.
@@ -22,7 +22,7 @@ pub struct Opened<C: SendConfig> {
 impl<C: SendConfig> Opened<C> {
     /// Checks the current snapshot of a state that is stored apart from it.
     ///
-    /// A corrupt or missing snapshot is no error: the state contains all that it covers, so the node builds another.
+    /// A corrupt or missing snapshot is only logged: the state contains all that it covers, so the node builds another.
     pub fn check_snapshot(
         &self,
         about: About<'_>,
@@ -32,7 +32,9 @@ impl<C: SendConfig> Opened<C> {
         let Some(current) = &self.current else { return Ok(()) };
         let (last, applied) = (current.last(), self.applied.last_applied);
         if applied.index < last.index {
-            return Err(about.damaged(format!("its snapshot goes up to {last}, the state only to {applied}")));
+            return Err(about.damaged(format!(
+                "its snapshot ends at entry {last}, but it has only applied entry {applied}"
+            )));
         }
         let path = folder.path(&current.name);
         match current.open(folder, codec) {
@@ -60,7 +62,7 @@ impl<C: SendConfig> Opened<C> {
             return Err(About(state)
                 .damaged(format!("it is of entry {applied}, but the log is purged up to entry {purged}")));
         }
-        // A crash right after a snapshot was installed finds the state ahead of the log, and only that.
+        // The state may be ahead of the log only after a crash between installing a snapshot and purging the log.
         if found.last.index < applied.index && self.current.as_ref().map(Current::last) != Some(applied) {
             let last = found.last;
             return Err(

@@ -7,24 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{invalid_data, unsupported};
 
-/// Bytes of the checksum at the start of every record.
-const SEAL_BYTES: usize = 4;
+/// The size of the checksum at the start of every record.
+const CHECKSUM_BYTES: usize = 4;
 
-/// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum covers `key` too, so that a
-/// record that turns up under another key is not taken for good.
+/// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum also covers `key`, so a record
+/// that is stored under another key fails verification.
 pub fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     buffer.clear();
-    buffer.extend_from_slice(&[0; SEAL_BYTES]);
+    buffer.extend_from_slice(&[0; CHECKSUM_BYTES]);
     let result = write(buffer);
-    let sum = checksum(key, &buffer[SEAL_BYTES..]);
-    buffer[..SEAL_BYTES].copy_from_slice(&sum.to_le_bytes());
+    let sum = checksum(key, &buffer[CHECKSUM_BYTES..]);
+    buffer[..CHECKSUM_BYTES].copy_from_slice(&sum.to_le_bytes());
     result
 }
 
-/// The body of a record that [`seal`] made under `key`.
+/// Verifies a record that [`seal`] made for `key`, and returns its body.
 pub fn unseal<'a>(record: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
-    let Some((sum, body)) = record.split_first_chunk::<SEAL_BYTES>() else {
-        return Err(invalid_data(format!("a record of {} bytes is too short to be one", record.len())));
+    let Some((sum, body)) = record.split_first_chunk::<CHECKSUM_BYTES>() else {
+        return Err(invalid_data(format!("a record of {} bytes is shorter than its checksum", record.len())));
     };
     if u32::from_le_bytes(*sum) != checksum(key, body) {
         return Err(invalid_data("the checksum of a record is wrong"));
@@ -41,7 +41,7 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
 
 /// Appends `value` as postcard.
 pub fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
-    // `to_extend` takes the buffer and gives it back: nothing is copied.
+    // `to_extend` returns the same buffer, so nothing is copied.
     let taken = std::mem::take(buffer);
     *buffer = postcard::to_extend(value, taken).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be encoded: {error}"))

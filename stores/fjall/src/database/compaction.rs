@@ -1,6 +1,6 @@
 //! Decides when the whole database is compacted, and when flushes wait.
 //!
-//! fjall's leveled compaction looks only at the sizes of its levels. It leaves hundreds of megabytes of overwritten rows in a small
+//! fjall's leveled compaction considers only the sizes of its levels. It leaves hundreds of megabytes of overwritten rows in a small
 //! database, and never rewrites the last level because rows in it were deleted.
 
 /// Up to this size, a full compaction takes no longer than a leveled one can.

@@ -24,7 +24,7 @@ use super::checked::Checked;
 use super::content::{SnapshotRows, applied_row, dump, load_sessions};
 use super::tree::Tree;
 
-/// How often an idle state looks whether its flush has ended.
+/// How often an idle state checks whether its flush has ended.
 const FLUSH_POLL: Duration = Duration::from_millis(20);
 
 /// The state of an application.
@@ -65,7 +65,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             codec,
             options,
         };
-        state.show();
+        state.update_reader();
         Ok(state)
     }
 
@@ -96,7 +96,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             transaction.put(SESSIONS, &row.key, row.value.as_deref())?;
         }
         self.applied = batch.applied_state().clone();
-        self.show();
+        self.update_reader();
         Ok(responses)
     }
 
@@ -105,19 +105,19 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     }
 
     /// Gives readers the current state, and lets go of older layers.
-    fn show(&self) {
-        self.reader.show(Some(StateView::new(self.tables(), self.applied.clone())));
+    fn update_reader(&self) {
+        self.reader.set_view(Some(StateView::new(self.tables(), self.applied.clone())));
     }
 
     fn begin_flush(&mut self) -> io::Result<()> {
         self.tree.begin_flush(applied_row(&self.applied, self.codec)?, self.applied.last_applied.index)?;
-        self.show();
+        self.update_reader();
         Ok(())
     }
 
     fn finish_flush(&mut self) -> io::Result<()> {
         self.tree.finish_flush()?;
-        self.show();
+        self.update_reader();
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
         self.tree.layers().stored.database.keep(false);
         self.tree = Tree::start(layers, current.last().index).map_err(Failure::Fatal)?;
         self.applied = current.applied;
-        self.show();
+        self.update_reader();
         Ok(())
     }
 
@@ -233,6 +233,6 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
 
 impl<C: SendConfig, A> Drop for State<C, A> {
     fn drop(&mut self) {
-        self.reader.show(None);
+        self.reader.set_view(None);
     }
 }

@@ -28,7 +28,7 @@ fn largest_table(dir: &Path) -> PathBuf {
     dir.join(KEYSPACE).join(files.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap().0)
 }
 
-fn damage_each_file(flips: usize) {
+fn corrupt_each_file(flips: usize) {
     let (dir, expected) = written(100);
     let intact = files(dir.path()).unwrap();
     let mut detected = 0;
@@ -38,12 +38,12 @@ fn damage_each_file(flips: usize) {
             bytes[at] ^= 1 << fastrand::u8(..8);
             (format!("byte {at} is {}", bytes[at]), Some(bytes))
         });
-        for (how, damaged) in flipped
+        for (how, corrupt) in flipped
             .chain([("truncated".into(), Some(bytes[..bytes.len() / 2].into())), ("missing".into(), None)])
         {
             let (mut image, copy) = (intact.clone(), directory());
             image.remove(path);
-            image.extend(damaged.map(|bytes| (path.clone(), bytes)));
+            image.extend(corrupt.map(|bytes| (path.clone(), bytes)));
             write_files(copy.path(), &image);
             let found = open(copy.path())
                 .map_err(io::Error::from)
@@ -68,13 +68,13 @@ fn damage_each_file(flips: usize) {
 
 #[test]
 fn a_corrupt_truncated_or_missing_file_is_detected_or_harmless() {
-    damage_each_file(1);
+    corrupt_each_file(1);
 }
 
 #[test]
 #[ignore = "needs a long run"]
 fn many_corrupt_files_are_detected_or_harmless() {
-    damage_each_file(10);
+    corrupt_each_file(10);
 }
 
 #[test]
@@ -97,9 +97,9 @@ fn flip_each_byte(bytes: usize) {
     for (path, intact) in files(dir.path()).unwrap() {
         let path = dir.path().join(path);
         for at in intact.len().saturating_sub(bytes)..intact.len() {
-            let mut damaged = intact.clone();
-            damaged[at] ^= 0x80;
-            fs::write(&path, damaged).unwrap();
+            let mut corrupt = intact.clone();
+            corrupt[at] ^= 0x80;
+            fs::write(&path, corrupt).unwrap();
             match open(dir.path()).map(|machine| contents(&machine.reader().view().unwrap())) {
                 Ok(Ok(found)) => assert!(found == expected, "{path:?}, byte {at}: wrong rows"),
                 Ok(Err(error)) => assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{path:?}, byte {at}"),
@@ -125,9 +125,9 @@ fn a_corrupt_section_count_is_an_error_that_names_the_file() {
     tables.retain(|path, _| path.parent().unwrap().ends_with("tables"));
     assert!(2 <= tables.len());
     for (path, intact) in tables {
-        let (path, mut damaged) = (dir.path().join(path), intact.clone());
-        damaged[intact.windows(4).rposition(|bytes| bytes == b"TOC!").unwrap() + 7] ^= 0x80;
-        fs::write(&path, damaged).unwrap();
+        let (path, mut corrupt) = (dir.path().join(path), intact.clone());
+        corrupt[intact.windows(4).rposition(|bytes| bytes == b"TOC!").unwrap() + 7] ^= 0x80;
+        fs::write(&path, corrupt).unwrap();
         let error = open(dir.path()).unwrap_err();
         assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
         let name = Path::new("tables").join(path.file_name().unwrap());

@@ -73,7 +73,7 @@ fn an_install_that_cannot_write_the_header_leaves_the_old_state() {
 
 #[test]
 #[cfg(unix)]
-fn without_room_snapshots_fail_and_the_node_goes_on() {
+fn full_disk_fails_snapshots_but_not_node() {
     let [from, to] = [directory(), directory()];
     let mut full = Options::default();
     full.free_bytes_min = u64::MAX;

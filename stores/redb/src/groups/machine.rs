@@ -24,7 +24,7 @@ use crate::state_machine::tables::read_sessions;
 pub struct GroupStateMachine<C: SendConfig> {
     store: Arc<Store<C>>,
     replica: Arc<Replica<C>>,
-    /// Includes a batch in flight.
+    /// Includes the batch in flight, if any.
     last_applied: LogId,
     _claim: Claim<C>,
 }

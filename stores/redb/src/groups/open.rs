@@ -141,7 +141,7 @@ impl<C: SendConfig> Checked<C> {
             path: path.clone(),
             folder: Folder::new(&dir, options.free_bytes_min),
             options: options.clone(),
-            unsynced: Unsynced::nothing(&path),
+            unsynced: Unsynced::new(&path),
         };
         let idle = Duration::from_millis(options.state_sync_idle_ms);
         let writer = GroupCommit::spawn("redb groups", database.clone(), fault.clone(), writer, idle);
@@ -191,7 +191,7 @@ fn clean_snapshots<C: SendConfig>(
     Ok(())
 }
 
-/// Other files are not the store's, and stay.
+/// The snapshot directory of each group. Ignores other files, which are not the store's.
 fn snapshot_dirs(snapshots: &Path) -> Result<Vec<(GroupId, PathBuf)>, OpenError> {
     let files = fs::read_dir(snapshots).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let of_group = |file: fs::DirEntry| {

@@ -58,7 +58,7 @@ impl<C: SendConfig> Replica<C> {
     }
 }
 
-/// What the host knows of a group.
+/// The present and removed nodes of a group on this host.
 #[derive(Clone)]
 pub(super) struct Entry<C: SendConfig> {
     pub(super) node: Option<Arc<Replica<C>>>,
@@ -128,7 +128,7 @@ impl<C: SendConfig> Registry<C> {
         for row in transaction.open_table(META).map_err(io_error)?.iter().map_err(io_error)? {
             let (key, _) = row.map_err(io_error)?;
             if let Some((group, NODES)) = key.value().split_once('/') {
-                let group = group.parse().map_err(|_| unsupported(format!("{group:?} is no group id")))?;
+                let group = group.parse().map_err(|_| unsupported(format!("{group:?} is not a group id")))?;
                 let decode = |bytes: &[u8]| Entry::decode::<K>(group, bytes);
                 entries.insert(group, database::required(transaction, key.value(), decode)?);
             }

@@ -17,7 +17,7 @@ use super::registry::Replica;
 use super::states::States;
 use crate::application::Transaction;
 use crate::error::{io_error, io_error_from_box};
-use crate::reader::wait;
+use crate::reader::block_on;
 use crate::scope::Scope;
 use crate::state_machine::content;
 use crate::state_machine::records::{get_applied, get_current, put_applied, put_current};
@@ -25,8 +25,8 @@ use crate::state_machine::tables::{read_sessions, store_sessions};
 use crate::state_machine::unsynced::tables_bytes_max;
 
 /// An install writes about this much in one transaction, so that the batches of other groups run in between.
-const PIECE_BYTES: u64 = 1 << 20;
-/// What a pair takes in memory beside its bytes.
+const BATCH_BYTES: u64 = 1 << 20;
+/// The memory overhead of one pair.
 const PAIR_BYTES: u64 = 64;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -58,7 +58,7 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
         Ok(protocol::publish(self, built, None)?)
     }
 
-    /// Replaces the state by what `fill` writes, with a snapshot of it.
+    /// Replaces the state with the rows that `fill` writes, and publishes a snapshot of them.
     pub(super) fn import(
         &mut self,
         applied: AppliedState<C>,
@@ -67,7 +67,7 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
     ) -> io::Result<()> {
         let staged = Staged::create(self.states)?;
         let (group, scope, tables) = (self.replica.group, staged.scope, self.states.tables.clone());
-        wait(self.states.write(0, move |transaction| {
+        block_on(self.states.write(0, move |transaction| {
             fill(&Transaction::new(transaction, &tables).of_group(group, scope))
                 .map_err(io_error_from_box)?;
             store_sessions(transaction, scope, sessions.iter().map(|row| (row.key, row.value.clone())))
@@ -119,12 +119,12 @@ impl<'a, C: SendConfig> Backend<C> for Snapshots<'a, C> {
         let (scope, mut content) = (staged.scope, TableReader::new(content)?);
         while let Some(head) = content.next_table()? {
             let table = content::position(&self.states.tables, &head)?;
-            while let Some((pairs, bytes)) = next_piece(&mut content)? {
+            while let Some((pairs, bytes)) = next_batch(&mut content)? {
                 self.check_wanted()?;
                 // Other groups use up free space meanwhile.
                 self.dir.folder().check_room(tables_bytes_max(bytes))?;
                 let tables = self.states.tables.clone();
-                wait(self.states.write(bytes, move |transaction| {
+                block_on(self.states.write(bytes, move |transaction| {
                     let mut pairs = pairs.iter().cloned();
                     tables[table].load(transaction, scope, &mut || Ok(pairs.next()))
                 }))?;
@@ -138,7 +138,7 @@ impl<'a, C: SendConfig> Backend<C> for Snapshots<'a, C> {
     fn commit(&mut self, current: Current<C>, staged: Option<Self::Staged>) -> Result<(), Failure> {
         let (scope, tables, codec) = (self.scope, self.states.tables.clone(), self.states.codec);
         let from = staged.as_ref().map(|staged| staged.scope);
-        wait(self.states.write_durably(move |transaction| {
+        block_on(self.states.write_durably(move |transaction| {
             if let Some(from) = from {
                 tables
                     .iter()
@@ -170,9 +170,9 @@ impl<'a, C: SendConfig> Backend<C> for Snapshots<'a, C> {
 }
 
 /// The next pairs of the current table and their size, or `None` at its end.
-fn next_piece(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs, u64)>> {
+fn next_batch(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs, u64)>> {
     let (mut pairs, mut bytes) = (Vec::new(), 0);
-    while bytes < PIECE_BYTES
+    while bytes < BATCH_BYTES
         && let Some((key, value)) = content.next_pair()?
     {
         bytes += PAIR_BYTES + (key.len() + value.len()) as u64;
@@ -191,7 +191,7 @@ impl<'a, C: SendConfig> Staged<'a, C> {
     fn create(states: &'a States<C>) -> io::Result<Self> {
         let (scope, tables) =
             (Scope::Staged(states.staged.fetch_add(1, Ordering::Relaxed)), states.tables.clone());
-        wait(states.write(0, move |transaction| {
+        block_on(states.write(0, move |transaction| {
             tables.iter().try_for_each(|table| table.create(transaction, scope)).map_err(io_error)
         }))?;
         Ok(Self { states, scope })

@@ -23,7 +23,7 @@ use crate::state_machine::unsynced::Unsynced;
 /// A write that is committed entirely or not at all. It runs again if another job of its transaction fails.
 pub(super) struct Job<C: SendConfig> {
     work: Work<C>,
-    /// Of the latest run.
+    /// The result of the latest run.
     outcome: io::Result<Vec<C::Response>>,
     respond: oneshot::Sender<io::Result<Vec<C::Response>>>,
 }
@@ -66,7 +66,7 @@ pub(super) struct Writer<C: SendConfig> {
     pub(super) codec: &'static Codec<C>,
     pub(super) fault: Fault,
     pub(super) path: PathBuf,
-    /// Measures the free space.
+    /// Only used to measure free space.
     pub(super) folder: Folder,
     pub(super) options: Options,
     pub(super) unsynced: Unsynced,
@@ -85,7 +85,7 @@ impl<C: SendConfig> Committer for Writer<C> {
         let is_wanted = jobs.is_empty()
             || jobs.iter().any(Job::is_durable)
             || self.unsynced.is_due(&self.options, || self.folder.free_bytes());
-        if is_wanted && (self.unsynced.has_room(&self.folder) || self.has_room_for_urgent(jobs)) {
+        if is_wanted && (self.unsynced.has_space(&self.folder) || self.has_space_for_urgent(jobs)) {
             self.unsynced.clear();
             return true;
         }
@@ -123,7 +123,8 @@ impl<C: SendConfig> Committer for Writer<C> {
 
     fn finish(&mut self, jobs: Vec<Job<C>>, committed: io::Result<()>) {
         if let Err(error) = committed {
-            // A job that met the disk error first has its cause; redb then reports only that there was one.
+            // The job that hit the disk error has the cause. Afterwards redb only reports that an earlier operation
+            // failed.
             let cause = jobs.iter().find_map(|job| job.outcome.as_ref().err()?.raw_os_error());
             let error = cause.map_or(error, io::Error::from_raw_os_error);
             self.fault.set(&io::Error::new(error.kind(), format!("{}: {error}", self.path.display())));
@@ -137,10 +138,11 @@ impl<C: SendConfig> Committer for Writer<C> {
 }
 
 impl<C: SendConfig> Writer<C> {
-    fn has_room_for_urgent(&self, jobs: &[Job<C>]) -> bool {
+    fn has_space_for_urgent(&self, jobs: &[Job<C>]) -> bool {
         let bytes = jobs.iter().filter_map(Job::urgent_bytes).reduce(u64::saturating_add);
-        bytes
-            .is_some_and(|bytes| bytes.saturating_add(self.unsynced.room_bytes()) <= self.folder.free_bytes())
+        bytes.is_some_and(|bytes| {
+            bytes.saturating_add(self.unsynced.space_bytes()) <= self.folder.free_bytes()
+        })
     }
 
     fn run(&self, transaction: &WriteTransaction, work: &Work<C>) -> io::Result<Vec<C::Response>> {

@@ -79,13 +79,13 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
         })
     }
 
-    /// A corrupt or missing snapshot is no error: the state contains all that it covers, so the node builds another.
+    /// A corrupt or missing snapshot is only logged: the state contains all that it covers, so the node builds another.
     fn check_snapshot(&self, about: About<'_>) -> Result<(), OpenError> {
         self.opened.check_snapshot(about, &self.folder, self.codec)
     }
 }
 
-/// A missing state that has snapshots is lost, not new.
+/// Rejects a missing state that has snapshots: it was lost, and must not be created again.
 fn check_not_lost(place: &Place, folder: &Folder) -> Result<(), OpenError> {
     let Place::File(path) = place else { return Ok(()) };
     let about = About(path);

@@ -10,7 +10,7 @@ use crate::application::StateTable;
 use crate::error::io_error;
 use crate::scope::Scope;
 
-/// Writes all `tables`. Ends early, with an error, when `is_wanted` says no.
+/// Writes all `tables`. Fails soon after `is_wanted` returns false.
 pub(crate) fn dump(
     tables: &[StateTable],
     transaction: &ReadTransaction,
@@ -41,7 +41,7 @@ pub(crate) fn digest(
     Ok(digest.finish())
 }
 
-/// Replaces what is in `tables` by the content of a snapshot. A table that the snapshot does not have becomes empty. An
+/// Replaces the rows of `tables` with the content of a snapshot. A table that the snapshot lacks becomes empty. An
 /// empty table in the snapshot need not be declared.
 pub(crate) fn load(
     tables: &[StateTable],

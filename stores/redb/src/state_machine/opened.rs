@@ -1,4 +1,4 @@
-//! Reads what a state records of itself.
+//! Reads the metadata of a stored state.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::verified::VerifiedDatabase;
 
 use super::records::{KIND, get_applied, get_current};
 
-/// How much of a state that is only looked at is kept in memory.
+/// The page cache of a state that is only inspected.
 const CACHE_BYTES: usize = 32 << 20;
 
 pub(crate) fn read_opened<C: SendConfig>(
@@ -35,7 +35,7 @@ pub(crate) fn inspect_state<C: SendConfig>(
 ) -> Result<(Identity, Opened<C>), OpenError> {
     let about = About(path);
     if files::len(path)?.is_none() {
-        return Err(about.foreign("there is no such file, but each node has one"));
+        return Err(about.foreign("the file is missing, so this is not the data directory of a node"));
     }
     let verified = VerifiedDatabase::open(path, CACHE_BYTES)?;
     let identity = check_format(verified.database(), KIND, codec.name, about)?;

@@ -28,21 +28,23 @@ use super::unsynced::{Unsynced, tables_bytes_max};
 
 /// The state of an application. Owned by one thread.
 ///
-/// Invariant: `applied` is that of `open`, or of the last transaction where there is none; `current` is that of the last
-/// transaction, and what it covers is synced. `unseen` is true while `open` holds what was applied, and for ever when that
-/// was lost.
+/// Invariants:
+///
+/// - `applied` is the applied state of `pending`, or of the last commit if there is no pending transaction.
+/// - `current` is committed, and the entries that it covers are fsynced.
+/// - `has_uncommitted` is true while `pending` holds applied batches, and stays true if they are rolled back.
 pub(super) struct State<C: SendConfig, A> {
     database: Arc<Database>,
     integrity: Integrity,
     codec: &'static Codec<C>,
-    /// Batches go on in one transaction until somebody wants to see the state: pages that they change again and again are
-    /// copied once, and most of what a commit costs is paid once for all of them.
-    open: Option<WriteTransaction>,
-    /// What `open` is to store of the sessions. Most rows change with each batch, so they are stored when it is committed.
+    /// Batches share one transaction until a reader needs them. Pages that they change repeatedly are then copied once,
+    /// and the fixed cost of a commit is paid once.
+    pending: Option<WriteTransaction>,
+    /// The session rows that `pending` changes. Most change with every batch, so they are only written at the commit.
     session_rows: BTreeMap<[u8; 24], Option<Vec<u8>>>,
-    unseen: Arc<AtomicBool>,
+    has_uncommitted: Arc<AtomicBool>,
     application: A,
-    /// In the order of their names.
+    /// Sorted by name.
     tables: Arc<[StateTable]>,
     applied: AppliedState<C>,
     current: Option<Current<C>>,
@@ -63,9 +65,9 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             database: Arc::new(database),
             integrity,
             codec: checked.codec,
-            open: None,
+            pending: None,
             session_rows: BTreeMap::new(),
-            unseen: Arc::default(),
+            has_uncommitted: Arc::default(),
             application: checked.application,
             tables,
             applied: opened.applied,
@@ -77,7 +79,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
                 options.snapshots_kept,
             ),
             options,
-            unsynced: Unsynced::nothing(&path),
+            unsynced: Unsynced::new(&path),
         })
     }
 
@@ -85,10 +87,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         &self.database
     }
 
-    /// Whether something was applied that no transaction shows yet. Whoever learns from an answer that an entry is applied,
-    /// and finds this false afterwards, sees it.
-    pub(super) fn unseen(&self) -> &Arc<AtomicBool> {
-        &self.unseen
+    /// Whether an applied batch is uncommitted. A client that has the response to an entry, and then reads `false`
+    /// here, sees that entry in a new read transaction.
+    pub(super) fn has_uncommitted(&self) -> &Arc<AtomicBool> {
+        &self.has_uncommitted
     }
 
     pub(super) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
@@ -97,28 +99,27 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         if first.index != before.index + 1 {
             return Err(misuse(format!("entry {first} cannot be applied after entry {before}")));
         }
-        // When anything below fails, all that is not committed is given up; it will be applied again from the log.
-        let transaction = match self.open.take() {
+        // An error below rolls back all uncommitted batches. The node applies them again from the log after a restart.
+        let transaction = match self.pending.take() {
             Some(transaction) => transaction,
             None => self.begin_volatile()?,
         };
-        let changing = Transaction::new(&transaction, &self.tables);
-        let responses = apply_batch(&self.application, &changing, batch);
+        let tables = Transaction::new(&transaction, &self.tables);
+        let responses = apply_batch(&self.application, &tables, batch);
         // The application may have ignored a failed read.
         self.integrity.check()?;
         let responses = responses?;
         let rows = (self.codec.session_rows)(batch, &responses)?;
         self.session_rows.extend(rows.into_iter().map(|row| (row.key, row.value)));
         self.applied = batch.applied_state().clone();
-        self.open = Some(transaction);
-        self.unseen.store(true, Ordering::Release);
+        self.pending = Some(transaction);
+        self.has_uncommitted.store(true, Ordering::Release);
         self.unsynced.add(batch);
         Ok(responses)
     }
 
-    /// The sessions as they are stored now.
     pub(super) fn sessions(&mut self) -> io::Result<Sessions<C>> {
-        self.show()?;
+        self.commit_pending()?;
         read_sessions(&self.database.begin_read().map_err(io_error)?, Scope::Whole, self.codec)
     }
 
@@ -128,9 +129,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(transaction)
     }
 
-    /// Lets readers see everything that was applied. An error loses it, so it must be one of the store.
-    pub(super) fn show(&mut self) -> io::Result<()> {
-        match self.open.take() {
+    /// Commits the pending batches without an fsync, so that readers see them. An error loses them, so it must fail the
+    /// store.
+    pub(super) fn commit_pending(&mut self) -> io::Result<()> {
+        match self.pending.take() {
             Some(transaction) => self.commit_applied(transaction),
             None => Ok(()),
         }
@@ -140,19 +142,19 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         store_sessions(&transaction, Scope::Whole, std::mem::take(&mut self.session_rows))?;
         put_applied(&transaction, Scope::Whole, self.codec, &self.applied)?;
         transaction.commit().map_err(io_error)?;
-        self.unseen.store(false, Ordering::Release);
+        self.has_uncommitted.store(false, Ordering::Release);
         Ok(())
     }
 
-    /// Makes everything that was applied durable, if there is room. It can wait, because the log has all of it; a write that
-    /// finds no room would end the store.
-    fn sync_if_room(&mut self) -> io::Result<()> {
-        if self.unsynced.has_room(self.snapshots.folder()) { self.sync() } else { Ok(()) }
+    /// Fsyncs the state if the disk has space. Otherwise the fsync can wait, because the log has every entry, while a
+    /// write that runs out of space would fail the store.
+    fn sync_if_space(&mut self) -> io::Result<()> {
+        if self.unsynced.has_space(self.snapshots.folder()) { self.sync() } else { Ok(()) }
     }
 
-    /// Makes everything that was applied durable.
+    /// Makes all applied batches durable.
     fn sync(&mut self) -> io::Result<()> {
-        let Some(mut transaction) = self.open.take() else {
+        let Some(mut transaction) = self.pending.take() else {
             let transaction = self.begin_durable()?;
             return self.commit_durably(transaction);
         };
@@ -163,12 +165,12 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(())
     }
 
-    /// Begins a transaction whose commit makes all before it durable, too. Not the open one: what is begun here may be
-    /// given up without harm, and what was applied may not.
+    /// Begins a transaction whose commit also makes all earlier ones durable. It commits the pending batches first,
+    /// because the caller may abort the new transaction.
     fn begin_durable(&mut self) -> io::Result<WriteTransaction> {
-        self.show()?;
+        self.commit_pending()?;
         let mut transaction = self.database.begin_write().map_err(io_error)?;
-        // Commits of this kind are rare, so they can afford what makes opening after a crash quick.
+        // Durable commits are rare, so they can afford to save the allocator state, which speeds up crash recovery.
         transaction.set_quick_repair(true);
         Ok(transaction)
     }
@@ -181,7 +183,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
 
     /// Begins a read transaction that sees every applied batch.
     fn begin_read(&mut self) -> Result<ReadTransaction, Failure> {
-        self.show().map_err(Failure::Fatal)?;
+        self.commit_pending().map_err(Failure::Fatal)?;
         Ok(self.database.begin_read().map_err(io_error)?)
     }
 
@@ -209,7 +211,7 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
     }
 
     fn install_bytes(&self, size_bytes: u64) -> u64 {
-        tables_bytes_max(size_bytes).saturating_add(self.unsynced.room_bytes())
+        tables_bytes_max(size_bytes).saturating_add(self.unsynced.space_bytes())
     }
 
     fn stage(
@@ -231,7 +233,7 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
 
     /// The commit also writes all unsynced batches, and running out of space then would be fatal.
     fn before_publish(&mut self, _: LogId) -> Result<(), Failure> {
-        Ok(self.snapshots.folder().check_room_for_state(self.unsynced.room_bytes())?)
+        Ok(self.snapshots.folder().check_room_for_state(self.unsynced.space_bytes())?)
     }
 
     fn commit(&mut self, current: Current<C>, staged: Option<WriteTransaction>) -> Result<(), Failure> {
@@ -266,23 +268,23 @@ impl<C: SendConfig, A: Application<C>> ThreadBackend<C> for State<C, A> {
 
 impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
     fn idle_after(&self) -> Option<Duration> {
-        (!self.unsynced.is_nothing()).then(|| Duration::from_millis(self.options.state_sync_idle_ms))
+        (!self.unsynced.is_empty()).then(|| Duration::from_millis(self.options.state_sync_idle_ms))
     }
 
     fn idle(&mut self) -> io::Result<()> {
-        self.sync_if_room()
+        self.sync_if_space()
     }
 
     fn after_call(&mut self) -> io::Result<()> {
         let is_due = self.unsynced.is_due(&self.options, || self.snapshots.folder().free_bytes());
-        if is_due { self.sync_if_room() } else { Ok(()) }
+        if is_due { self.sync_if_space() } else { Ok(()) }
     }
 
     fn stop(&mut self) {
-        if !self.unsynced.is_nothing()
-            && let Err(error) = self.sync_if_room()
+        if !self.unsynced.is_empty()
+            && let Err(error) = self.sync_if_space()
         {
-            // Nothing is lost: it is in the log and will be applied again.
+            // The next start applies the unsynced entries again from the log.
             tracing::warn!(%error, "the state could not be fsynced at shutdown");
         }
     }

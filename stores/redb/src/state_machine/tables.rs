@@ -1,4 +1,4 @@
-//! The tables that an application declares, the one of its sessions, and those that a file has.
+//! The declared tables, the session table, and their comparison with the tables in a file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,13 +17,13 @@ use crate::database::META;
 use crate::error::{About, AboutRedb, OpenError, io_error};
 use crate::scope::Scope;
 
-/// What the state machine stores of sessions. It is part of the state, as the application's own tables are.
+/// The session rows. They are part of the state, like the application's tables.
 pub(crate) const SESSIONS: TableDefinition<'_, &[u8; 24], &[u8]> =
     TableDefinition::new("openconsensus.sessions");
 
 type SessionTable<'a> = TableDefinition<'a, &'static [u8; 24], &'static [u8]>;
 
-/// All that belong to the state, in the order of their names.
+/// The application's tables and the session table, sorted by name.
 pub(crate) fn declared_tables<C: SendConfig, A: Application<C>>(application: &A) -> Arc<[StateTable]> {
     let mut tables = application.tables();
     tables.push(StateTable::of(SESSIONS));
@@ -142,7 +142,7 @@ pub(crate) fn read_sessions<C: SendConfig>(
     load_sessions(&table.map_err(io_error)?, codec)
 }
 
-/// The sessions as they are stored.
+/// Decodes the sessions in `table`.
 pub(crate) fn load_sessions<C: SendConfig>(
     table: &impl ReadableTable<&'static [u8; 24], &'static [u8]>,
     codec: &Codec<C>,

@@ -8,7 +8,7 @@ use openconsensus_snapshot_store::State;
 use openconsensus_tests::{MemNetwork, eventually};
 use serde::{Deserialize, Serialize};
 
-use crate::helpers::{Node, PATIENCE, address, assert_mentions, open};
+use crate::helpers::{Node, TIMEOUT, address, assert_mentions, open};
 
 /// Blocks the threads that pass it while a test holds it closed.
 struct Gate {
@@ -26,7 +26,7 @@ impl Gate {
 
     fn pass(&self) {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + TIMEOUT;
         while self.lock.try_lock().is_err() {
             assert!(std::time::Instant::now() < deadline, "the gate stays closed");
             std::thread::sleep(std::time::Duration::from_millis(1)); // paces the attempts
@@ -77,7 +77,7 @@ async fn a_slow_snapshot_stalls_neither_elections_nor_reads_and_only_its_clone_s
     let second = Node::<Slow>::start(dirs[1].path(), 2, &network).await;
     first.raft.initialize([1, 2].map(|id| (id, address(id))).into()).await.unwrap();
     first.raft.session().write(&1).await.unwrap();
-    let leader = first.raft.wait(PATIENCE).leader().await.unwrap();
+    let leader = first.raft.wait(TIMEOUT).leader().await.unwrap();
     let (leader, follower) = if leader == 1 { (first, second) } else { (second, first) };
     follower.raft.read().await.unwrap();
 
@@ -88,11 +88,11 @@ async fn a_slow_snapshot_stalls_neither_elections_nor_reads_and_only_its_clone_s
     assert_eq!(follower.reader.read(|sum| sum.0).unwrap(), 1);
     leader.raft.pause_elections(true).unwrap();
     follower.raft.force_campaign().unwrap();
-    follower.raft.wait(PATIENCE).role(RoleName::Leader).await.unwrap();
+    follower.raft.wait(TIMEOUT).role(RoleName::Leader).await.unwrap();
 
     drop(cloning);
     ENCODING.is_reached().await;
-    leader.raft.wait(PATIENCE).leader_is(follower.raft.id()).await.unwrap();
+    leader.raft.wait(TIMEOUT).leader_is(follower.raft.id()).await.unwrap();
     assert_eq!(follower.raft.session().write(&2).await, Ok(3));
     assert!(!snapshot.is_finished());
 

@@ -14,7 +14,7 @@ use openconsensus_tests::directory;
 pub(crate) use openconsensus_tests::directory::Image;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Map(pub(crate) HashMap<String, String>);
@@ -73,7 +73,7 @@ impl<S: State> Node<S> {
             Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
             Err(error) => panic!("{error}"),
         }
-        self.raft.wait(PATIENCE).role(RoleName::Leader).await.unwrap();
+        self.raft.wait(TIMEOUT).role(RoleName::Leader).await.unwrap();
     }
 
     pub(crate) async fn state(&self) -> S {

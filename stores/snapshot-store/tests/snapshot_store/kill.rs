@@ -9,7 +9,7 @@ use openconsensus::Stamp;
 use openconsensus_snapshot_store::State;
 use serde::{Deserialize, Serialize};
 
-use crate::helpers::{Node, PATIENCE};
+use crate::helpers::{Node, TIMEOUT};
 
 /// Makes the test the process that is killed.
 const CHILD_DIR: &str = "SNAPSHOT_STORE_CHILD_DIR";
@@ -47,7 +47,7 @@ async fn write_and_compact(dir: &Path) {
 #[tokio::test]
 async fn a_killed_node_keeps_every_acknowledged_write_once() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
-        return tokio::time::timeout(PATIENCE, write_and_compact(dir.as_ref())).await.unwrap();
+        return tokio::time::timeout(TIMEOUT, write_and_compact(dir.as_ref())).await.unwrap();
     }
     let dir = tempfile::tempdir().unwrap();
     let rounds = std::env::var("KILLS").map_or(12, |kills| kills.parse().unwrap());

@@ -155,9 +155,9 @@ impl<R: Read> TableReader<R> {
             }
         }
         if self.tag != END {
-            return Err(invalid_data(format!("a snapshot has no part of the kind {}", self.tag)));
+            return Err(invalid_data(format!("the snapshot has a record with the unknown tag {}", self.tag)));
         }
-        // Reads the end of the file, which has the checksum of the whole.
+        // This read consumes the trailer, and so verifies the checksum of the whole file.
         if self.input.read(&mut [0])? != 0 {
             return Err(invalid_data("the snapshot continues after its last table"));
         }
@@ -177,15 +177,15 @@ impl<R: Read> TableReader<R> {
 
 fn take_tag(input: &mut impl Read) -> io::Result<u8> {
     let mut tag = [0];
-    exactly(input, &mut tag)?;
+    read_exact(input, &mut tag)?;
     Ok(tag[0])
 }
 
 fn take(input: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut len = [0; 4];
-    exactly(input, &mut len)?;
+    read_exact(input, &mut len)?;
     let len = u32::from_le_bytes(len);
-    // Grows with what is there: a wrong length alone must not ask for all memory.
+    // The buffer grows with the data read, so that a corrupt length cannot exhaust memory.
     let mut bytes = Vec::new();
     if input.take(len.into()).read_to_end(&mut bytes)? < len as usize {
         return Err(invalid_data("the snapshot ends within a record"));
@@ -193,7 +193,7 @@ fn take(input: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn exactly(input: &mut impl Read, bytes: &mut [u8]) -> io::Result<()> {
+fn read_exact(input: &mut impl Read, bytes: &mut [u8]) -> io::Result<()> {
     input.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => invalid_data("the snapshot ends within a record"),
         _ => error,

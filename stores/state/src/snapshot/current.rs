@@ -19,7 +19,7 @@ pub struct Current<C: SendConfig> {
     pub number: u64,
     /// The name of the file in its [`Folder`].
     pub name: String,
-    /// The applied state that the snapshot has.
+    /// The applied state at which the snapshot was taken.
     pub applied: AppliedState<C>,
     /// The length of the file.
     pub size_bytes: u64,

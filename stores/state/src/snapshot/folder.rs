@@ -1,4 +1,4 @@
-//! The folder of snapshot files: what is unfinished, what is current, what is left over.
+//! The snapshot directory: temporary files, numbered snapshots and their cleanup.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::error::{About, OpenError};
 use openconsensus_store_common::{files, room};
 
-/// How much of a snapshot is written before it is looked again whether there is room for more.
-const LOOK_BYTES: u64 = 4 << 20;
+/// Free space is checked again after this many bytes of a snapshot.
+const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
 const FINISHED: &str = "snapshot";
 const UNFINISHED: &str = "tmp";
 
 /// The directory of the snapshot files of one state.
 #[derive(Clone, Debug)]
+#[doc(alias = "directory")]
 pub struct Folder {
     dir: PathBuf,
-    /// What must stay free on its disk.
+    /// The disk space that snapshots must leave free.
     free_bytes_min: u64,
 }
 
@@ -42,18 +43,19 @@ impl Folder {
         files::sync_dir(&self.dir)
     }
 
-    /// An error of the kind `StorageFull` unless there is room for `bytes` more.
+    /// Fails with `StorageFull` unless `bytes` more fit on the disk.
+    #[doc(alias = "free space")]
     pub fn check_room(&self, bytes: u64) -> io::Result<()> {
         room::check_room(&self.dir, bytes, self.free_bytes_min)
     }
 
-    /// As [`check_room`](Self::check_room), for what the state writes: it may take some of what snapshots must leave free,
-    /// and leaves the rest to the log.
+    /// As [`check_room`](Self::check_room), for writes of the state. They may use three quarters of the reserve; the
+    /// last quarter is for the log.
     pub fn check_room_for_state(&self, bytes: u64) -> io::Result<()> {
         room::check_room(&self.dir, bytes, self.free_bytes_min / 4)
     }
 
-    /// How much room there is; where that is not known, there is enough.
+    /// The free disk space, or `u64::MAX` if it is unknown.
     pub fn free_bytes(&self) -> u64 {
         room::free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
@@ -63,19 +65,19 @@ impl Folder {
         self.dir.join(name)
     }
 
-    /// The name of the `number`th snapshot, which goes up to entry `index`.
+    /// The name of the `number`th snapshot, which ends at entry `index`.
     pub fn name(number: u64, index: u64) -> String {
         format!("{number:08}-at-{index}.{FINISHED}")
     }
 
-    /// A new file that nobody else writes to.
+    /// Creates a temporary file with a unique name.
     pub fn unfinished(&self) -> io::Result<Unfinished> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = self.path(&format!("{}-{number}.{UNFINISHED}", std::process::id()));
-        // Only a process that is gone can have left one of this name.
+        // An existing file of this name is from a dead process with the same pid.
         let file = files::private().create(true).truncate(true).open(&path)?;
-        Ok(Unfinished { file: Some(file), path, folder: self.clone(), unlooked_bytes: 0 })
+        Ok(Unfinished { file: Some(file), path, folder: self.clone(), unchecked_bytes: 0 })
     }
 
     /// Whether there is a finished snapshot, current or not.
@@ -104,9 +106,8 @@ impl Folder {
         Ok(finished)
     }
 
-    /// Removes all snapshots but the `kept` latest up to `current`, the number of the current one, and what was left
-    /// unfinished. Other files are not ours, and stay. To be called when nothing is being built or received, and the current
-    /// snapshot is durable.
+    /// Removes temporary files, and then [old snapshots](Self::remove_old). Files with other extensions stay. Call it
+    /// only while no snapshot is being built or received, and the current one is durable.
     pub fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
@@ -121,9 +122,9 @@ impl Folder {
         self.remove_old(current, kept)
     }
 
-    /// Removes all snapshots but the `kept` latest up to `current`. What reads one of them goes on reading.
+    /// Removes all snapshots but the `kept` latest up to the number `current`. Open files stay readable.
     pub fn remove_old(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
-        // One behind the current one was finished just before a crash, and nothing names it.
+        // A snapshot with a higher number was renamed but never committed.
         let is_older = |number: Option<u64>| number.is_some_and(|number| Some(number) <= current);
         let mut left = kept.max(1);
         for (number, path) in self.finished()?.into_iter().rev() {
@@ -144,21 +145,22 @@ fn number_of(path: &Path) -> Option<u64> {
 
 /// A snapshot file that is being written. Removed when dropped.
 #[derive(Debug)]
+#[doc(alias = "temporary file")]
 pub struct Unfinished {
     file: Option<File>,
     path: PathBuf,
     folder: Folder,
-    /// What has been written since it was looked whether there is room.
-    unlooked_bytes: u64,
+    /// The bytes written since the last check of free space.
+    unchecked_bytes: u64,
 }
 
 impl Unfinished {
     /// The open file.
     pub fn file(&mut self) -> &mut File {
-        self.file.as_mut().expect("the file is there until it is finished")
+        self.file.as_mut().expect("only `finish` and `drop` take the file")
     }
 
-    /// Gives the file, which has been synced, its name, durably.
+    /// Durably renames the file to `name`. The caller has fsynced it.
     pub fn finish(mut self, name: &str) -> io::Result<()> {
         files::rename(&self.path, &self.folder.path(name))?;
         self.file = None;
@@ -166,16 +168,16 @@ impl Unfinished {
     }
 }
 
-/// Writes to the file as long as that leaves enough room for others.
+/// A write fails with `StorageFull` rather than use the reserved space.
 impl Write for Unfinished {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unlooked_bytes == 0 {
-            self.folder.check_room(LOOK_BYTES)?;
+        if self.unchecked_bytes == 0 {
+            self.folder.check_room(SPACE_CHECK_BYTES)?;
         }
         let written = self.file().write(bytes)?;
-        self.unlooked_bytes += written as u64;
-        if LOOK_BYTES <= self.unlooked_bytes {
-            self.unlooked_bytes = 0;
+        self.unchecked_bytes += written as u64;
+        if SPACE_CHECK_BYTES <= self.unchecked_bytes {
+            self.unchecked_bytes = 0;
         }
         Ok(written)
     }
@@ -188,7 +190,7 @@ impl Write for Unfinished {
 impl Drop for Unfinished {
     fn drop(&mut self) {
         if self.file.take().is_some() {
-            // If it fails the next start removes the file.
+            // If this fails, the next start removes the file.
             let _ = fs::remove_file(&self.path);
         }
     }

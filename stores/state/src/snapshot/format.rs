@@ -1,4 +1,4 @@
-//! The format of a snapshot file, which is also what is sent to peers: a header, chunks, an end, all checksummed.
+//! The format of a snapshot, on disk and on the wire: a header, chunks and a trailer, each with a checksum.
 //!
 //! `FORMAT.md` of `openconsensus-redb` specifies the layout.
 
@@ -15,18 +15,18 @@ use crate::record::{encode, take};
 
 const MAGIC: [u8; 8] = *b"OCSNAP\r\n";
 
-/// How much of the content a chunk holds.
+/// The content size of a full chunk.
 const CHUNK_BYTES: usize = 128 << 10;
-/// The longest chunk and the longest header that are read: a damaged length must not ask for all memory.
+/// The longest chunk and header that a reader accepts, so that a corrupt length cannot exhaust memory.
 const CHUNK_BYTES_MAX: u32 = 1 << 20;
 const HEADER_BYTES_MAX: u32 = 16 << 20;
 
-/// What a snapshot is of.
+/// The header of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header<C: SendConfig> {
-    /// The cluster whose state it is.
+    /// The name of the cluster.
     pub cluster: String,
-    /// How far the state has come.
+    /// The applied state at which the snapshot was taken.
     pub applied: AppliedState<C>,
 }
 
@@ -69,11 +69,11 @@ fn other_version(cause: impl std::fmt::Display) -> io::Error {
     unsupported(format!("cannot decode the snapshot: {cause}; use the program version that wrote it"))
 }
 
-/// Writes a snapshot file. What is written to it is the content.
+/// Writes a snapshot file. Bytes written to it become the content.
 pub struct ChunkWriter<W> {
     output: W,
     chunk: Vec<u8>,
-    /// Of all bytes that have gone to `output`.
+    /// The checksum of all bytes written to `output`.
     sum: Hasher,
     file_bytes: u64,
     content_bytes: u64,
@@ -95,7 +95,7 @@ impl<W: Write> ChunkWriter<W> {
         Ok(writer)
     }
 
-    /// Writes the end, and returns the output with the number of bytes that it got.
+    /// Writes the trailer, and returns the output and the size of the file.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         self.put_chunk()?;
         self.put(&0_u32.to_le_bytes())?;
@@ -142,17 +142,17 @@ impl<W: Write> Write for ChunkWriter<W> {
     }
 }
 
-/// A part of a snapshot file that has been checked.
+/// A verified chunk or trailer.
 #[derive(Debug)]
 pub struct Frame {
-    /// As it stands in the file.
+    /// Its bytes as stored, with length and checksum.
     pub raw: Bytes,
-    /// Where in `raw` the content is.
+    /// The range of the content in `raw`.
     content: std::ops::Range<usize>,
 }
 
-/// Reads a snapshot file part by part. Nothing that it returns has failed its checksum; only what has been read to the
-/// end is the whole snapshot.
+/// Reads a snapshot file frame by frame, and verifies each before returning it. Only the trailer proves that the frames
+/// are complete and in order.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     input: R,
@@ -162,7 +162,7 @@ pub struct FrameReader<R> {
 }
 
 impl<R: Read> FrameReader<R> {
-    /// Reads the header: what the snapshot is of, and its bytes.
+    /// Reads the header, and returns it both decoded and raw.
     pub fn begin<C: SendConfig>(input: R, codec: &Codec<C>) -> io::Result<(Header<C>, Bytes, Self)> {
         let mut reader = Self { input, sum: Hasher::new(), content_bytes: 0, is_at_end: false };
         let mut raw = BytesMut::new();
@@ -184,7 +184,7 @@ impl<R: Read> FrameReader<R> {
         Ok((header, raw.freeze(), reader))
     }
 
-    /// The next part, or `None` behind the end.
+    /// The next frame, or `None` after the trailer.
     pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         if self.is_at_end {
             return Ok(None);
@@ -197,8 +197,8 @@ impl<R: Read> FrameReader<R> {
             len => {
                 self.take(&mut raw, 4 + len as usize)?;
                 if crc32fast::hash(&raw[8..]) != u32_at(&raw, 4) {
-                    let place = self.content_bytes;
-                    return Err(invalid_data(format!("the checksum of the chunk at byte {place} is wrong")));
+                    let offset = self.content_bytes;
+                    return Err(invalid_data(format!("the checksum of the chunk at byte {offset} is wrong")));
                 }
                 self.content_bytes += u64::from(len);
                 let content = 8..raw.len();
@@ -238,34 +238,34 @@ impl<R: Read> FrameReader<R> {
     }
 }
 
-fn u32_at(bytes: &[u8], place: usize) -> u32 {
-    bytes[place..place + 4].iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte))
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    bytes[offset..offset + 4].iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte))
 }
 
-/// The content of a snapshot file.
+/// Reads the content of a snapshot file, without its framing.
 pub struct ContentReader<R> {
     frames: FrameReader<R>,
-    /// What of the last chunk has not been read.
-    rest: Bytes,
+    /// The unread part of the current chunk.
+    unread: Bytes,
 }
 
 impl<R: Read> ContentReader<R> {
     /// Reads the content of the remaining `frames`.
     pub fn new(frames: FrameReader<R>) -> Self {
-        Self { frames, rest: Bytes::new() }
+        Self { frames, unread: Bytes::new() }
     }
 }
 
 impl<R: Read> Read for ContentReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty() {
+        while self.unread.is_empty() {
             match self.frames.next_frame()? {
-                Some(frame) => self.rest = frame.raw.slice(frame.content),
+                Some(frame) => self.unread = frame.raw.slice(frame.content),
                 None => return Ok(0),
             }
         }
-        let len = buffer.len().min(self.rest.len());
-        buffer[..len].copy_from_slice(&self.rest.split_to(len));
+        let len = buffer.len().min(self.unread.len());
+        buffer[..len].copy_from_slice(&self.unread.split_to(len));
         Ok(len)
     }
 }

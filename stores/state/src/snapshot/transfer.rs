@@ -70,7 +70,7 @@ impl Received {
             let chunk = match chunk {
                 Ok(chunk) => chunk,
                 Err(error) => {
-                    // The file is removed on the thread of the store, before the next call.
+                    // Removes the file on the store's thread, before its next call.
                     drop(worker.read(move |_| self.remove()));
                     return Err(error);
                 }
@@ -115,7 +115,7 @@ impl Received {
 #[derive(Debug)]
 pub struct SnapshotFrames {
     path: PathBuf,
-    /// To be sent first.
+    /// The raw header, until it is sent.
     header: Option<Bytes>,
     frames: FrameReader<BufReader<File>>,
 }
@@ -140,7 +140,7 @@ impl SnapshotFrames {
         ContentReader::new(self.frames)
     }
 
-    /// The next verified part of the file, and the rest.
+    /// Returns the next verified part of the file together with the reader, or `None` at the end.
     pub fn next_part(mut self) -> io::Result<Option<(Bytes, Self)>> {
         if let Some(header) = self.header.take() {
             return Ok(Some((header, self)));

@@ -1,4 +1,4 @@
-//! The format, byte by byte, and that no damage to it goes unnoticed.
+//! The byte layout of a snapshot file, and the detection of corruption.
 
 use openconsensus_memstore::kv::Kv;
 
@@ -30,7 +30,7 @@ fn read(file: &[u8]) -> io::Result<(Header<Kv>, Vec<u8>)> {
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn content_round_trips() {
     for content in [vec![], vec![7], vec![1; CHUNK_BYTES], content()] {
         let (found_header, found) = read(&file(&content)).unwrap();
         assert_eq!(found_header, header());
@@ -39,7 +39,7 @@ fn what_was_written_is_read() {
 }
 
 #[test]
-fn the_parts_are_the_file() {
+fn raw_frames_reproduce_file() {
     let file = file(&content());
     let (_, raw, mut frames) = FrameReader::begin(&*file, postcard()).unwrap();
     let mut joined = raw.to_vec();
@@ -51,10 +51,11 @@ fn the_parts_are_the_file() {
 }
 
 #[test]
-fn a_file_is_laid_out_as_documented() {
+fn file_layout_matches_format() {
     let file = file(&[7, 8]);
     assert_eq!(file[..16], *b"OCSNAP\r\n\x03\0\0\0\x11\0\0\0");
-    // Cluster, last, its time, the entry of the membership, and what is in it: five empty lists, no cluster, and no stores.
+    // The cluster name, the last entry, its time, the membership's log id, and the membership: five empty lists, no
+    // cluster id and no stores.
     assert_eq!(file[16..33], *b"\x04test\x03\x46\0\0\0\0\0\0\0\0\0\0");
     assert_eq!(file[33..37], crc32fast::hash(&file[..33]).to_le_bytes());
     assert_eq!(file[37..41], [2, 0, 0, 0]);
@@ -65,34 +66,34 @@ fn a_file_is_laid_out_as_documented() {
 }
 
 #[test]
-fn any_bit_changed_is_noticed() {
+fn every_bit_flip_is_detected() {
     let file = file(&content()[..200]);
     for bit in 0..file.len() * 8 {
-        let mut wrong = file.clone();
-        wrong[bit / 8] ^= 1 << (bit % 8);
-        let error = read(&wrong).unwrap_err();
+        let mut corrupt = file.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        let error = read(&corrupt).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "bit {bit}: {error}");
     }
 }
 
 #[test]
-fn a_file_that_is_cut_off_anywhere_is_noticed() {
+fn every_truncation_is_detected() {
     let file = file(&content()[..200]);
     for len in 0..file.len() {
         let error = read(&file[..len]).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "cut to {len}: {error}");
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "truncated to {len}: {error}");
     }
 }
 
 #[test]
-fn bytes_behind_the_end_are_noticed() {
+fn trailing_bytes_are_detected() {
     let mut file = file(&[1, 2, 3]);
     file.push(0);
     assert!(read(&file).unwrap_err().to_string().contains("after the end"));
 }
 
 #[test]
-fn chunks_that_are_whole_but_in_the_wrong_order_are_noticed() {
+fn reordered_chunks_are_detected() {
     let file = file(&content());
     let (_, header, mut frames) = FrameReader::begin(&*file, postcard()).unwrap();
     let parts: Vec<_> = std::iter::from_fn(|| frames.next_frame().unwrap()).map(|frame| frame.raw).collect();
@@ -102,7 +103,7 @@ fn chunks_that_are_whole_but_in_the_wrong_order_are_noticed() {
 }
 
 #[test]
-fn a_later_version_is_refused_with_both_versions() {
+fn newer_version_is_unsupported() {
     let mut file = file(&[]);
     file[8] = 5;
     let checksum = crc32fast::hash(&file[..33]);
