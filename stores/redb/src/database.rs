@@ -117,7 +117,7 @@ pub(crate) fn check_format(
         Err(error) => return Err(about.redb(error)),
     };
     let Some(format) = table.get(FORMAT).map_err(|error| about.redb(error))? else {
-        return Err(about.damaged("its format record is missing"));
+        return Err(about.damaged("it does not say which format it has"));
     };
     let Some((found_kind, version)) = format.value().split_last_chunk::<4>() else {
         return Err(about.damaged("its format record is too short"));

@@ -24,7 +24,10 @@ pub fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>
 /// Verifies a record that [`seal`] made for `key`, and returns its body.
 pub fn unseal<'a>(record: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
     let Some((sum, body)) = record.split_first_chunk::<CHECKSUM_BYTES>() else {
-        return Err(invalid_data(format!("a record of {} bytes is shorter than its checksum", record.len())));
+        return Err(invalid_data(format!(
+            "a record of {} bytes is too short for its checksum",
+            record.len()
+        )));
     };
     if u32::from_le_bytes(*sum) != checksum(key, body) {
         return Err(invalid_data("the checksum of a record is wrong"));
