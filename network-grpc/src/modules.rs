@@ -1,55 +1,36 @@
 // The modules and exports of the crate.
 
-mod backoff;
-mod calls;
 pub mod cluster;
-mod codec;
 mod config;
-mod connections;
-mod connector;
-mod dialer;
-mod endpoint;
-mod frames;
-mod guarded;
-mod hello;
-mod keepalive;
-mod lane;
-mod message;
+mod connection;
 mod network;
-mod peer;
 pub mod proto;
-mod queue;
-mod refused;
-mod report;
-mod routes;
-mod server;
-mod service;
-mod services;
-mod snapshot_receive;
-mod snapshot_send;
-mod tcp;
+mod receive;
+mod send;
 #[cfg(test)]
 mod testing;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(not(feature = "tls"))]
-#[path = "no_tls.rs"]
+#[path = "tls/disabled.rs"]
 mod tls;
-mod undecodable;
-mod versions;
+mod wire;
+
+// The generated stubs refer to `crate::codec`.
+use wire::codec;
 
 pub use config::GrpcConfig;
-pub use connector::{ByteStream, Connector};
-pub use dialer::Dialer;
-pub use endpoint::{AddressError, Endpoint};
+pub use connection::client_dialer::Dialer;
+pub use connection::connector::{ByteStream, Connector};
+pub use connection::endpoint::{AddressError, Endpoint};
 pub use network::{GrpcNetwork, NewNetworkError};
-pub use peer::{PeerError, PeerErrorKind, PeerStatus};
-pub use refused::RefusedCalls;
-pub use server::{BindError, GrpcServer, Serving};
-pub use service::GrpcService;
-pub use services::Services;
+pub use receive::listener::{BindError, GrpcServer, Serving};
+pub use receive::raft_service::GrpcService;
+pub use receive::rejections::RefusedCalls;
+pub use receive::router::Services;
+pub use send::peer::{PeerError, PeerErrorKind, PeerStatus};
 #[cfg(feature = "tls")]
 pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus};
-pub use versions::{WIRE_VERSION, WIRE_VERSIONS};
+pub use wire::versions::{WIRE_VERSION, WIRE_VERSIONS};
 
 pub use openconsensus::{CodecError, EntryCodec, PostcardCodec, Receiver};

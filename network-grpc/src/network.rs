@@ -15,18 +15,18 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::calls::Calls;
 use crate::config::GrpcConfig;
-use crate::connector::Connector;
-use crate::endpoint::{AddressError, Endpoint};
-use crate::hello::Local;
-use crate::lane::LaneTask;
-use crate::peer::{Lane, Peer, PeerError, PeerStatus};
-use crate::refused::{Refused, RefusedCalls};
-use crate::report::Reporter;
-use crate::routes::Routes;
-use crate::service::GrpcService;
-use crate::snapshot_send::SnapshotTransfer;
+use crate::connection::connector::Connector;
+use crate::connection::endpoint::{AddressError, Endpoint};
+use crate::receive::calls::Calls;
+use crate::receive::raft_service::GrpcService;
+use crate::receive::rejections::{Refused, RefusedCalls};
+use crate::send::lane::LaneTask;
+use crate::send::peer::{Lane, Peer, PeerError, PeerStatus};
+use crate::send::reporter::Reporter;
+use crate::send::routes::Routes;
+use crate::send::snapshot::SnapshotTransfer;
+use crate::wire::handshake::Local;
 
 /// The sending side of the transport, and the maker of the receiving side. Cheap to clone; all clones share the
 /// connections, which are closed when the last clone and the last [`GrpcService`] are gone.

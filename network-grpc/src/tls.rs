@@ -28,9 +28,9 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::connector::{ByteStream, Connector, Dial};
-use crate::guarded::Guarded;
-use crate::tcp::Tcp;
+use crate::connection::connector::{ByteStream, Connector, Dial};
+use crate::connection::dns::Tcp;
+use crate::connection::guarded::Guarded;
 use chain::Side;
 use files::Loaded;
 

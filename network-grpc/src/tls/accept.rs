@@ -15,8 +15,8 @@ use tonic::Status;
 
 use super::chain::Side;
 use super::{Subject, Tls, explain, names};
-use crate::connector::ByteStream;
-use crate::refused::Refused;
+use crate::connection::connector::ByteStream;
+use crate::receive::rejections::Refused;
 
 /// The first byte of every TLS connection. HTTP/2 begins with a `P`.
 const HANDSHAKE: u8 = 22;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use tonic::transport::{Channel, Uri};
 
 use crate::config::GrpcConfig;
-use crate::connector::Connector;
-use crate::keepalive::Keepalive;
-use crate::peer::PeerErrorKind;
+use crate::connection::connector::Connector;
+use crate::connection::keepalive::Keepalive;
+use crate::send::peer::PeerErrorKind;
 
 /// A [`TypeConfig::Node`](openconsensus::TypeConfig::Node) that contains a gRPC address. For `String`, anything after a
 /// `/` is ignored and may hold, for example, a client address. Implement it to store other details in the membership.

@@ -11,7 +11,7 @@ use futures::channel::mpsc;
 use openconsensus::{Message, TypeConfig};
 use tokio::sync::{OwnedMutexGuard, watch};
 
-use crate::peer::Lane;
+use crate::send::peer::Lane;
 
 /// The calls that are listened to.
 #[derive(Debug)]

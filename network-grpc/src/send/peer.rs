@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::config::GrpcConfig;
 use crate::proto;
-use crate::queue::{Queue, WhenFull};
-use crate::versions::Negotiated;
+use crate::send::queue::{Queue, WhenFull};
+use crate::wire::versions::Negotiated;
 
 /// What went wrong with a peer last.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -114,8 +114,8 @@ mod tests {
     use openconsensus::{ClusterId, PostcardCodec, Recipient, StoreId};
 
     use super::*;
-    use crate::frames::request;
-    use crate::message::tests::bodies;
+    use crate::send::frames::request;
+    use crate::wire::message::tests::bodies;
 
     #[test]
     fn every_message_has_the_bytes_of_the_generated_encoder() {

@@ -17,7 +17,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::connector::{ByteStream, Connector};
+use crate::connection::connector::{ByteStream, Connector};
 
 /// The head start of a lookup over its previous result, and of each IP address over the next.
 const HEAD_START: Duration = Duration::from_millis(200);

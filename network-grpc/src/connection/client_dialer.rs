@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint};
 
-use crate::connector::ByteStream;
-use crate::keepalive::Keepalive;
-use crate::tcp::Tcp;
+use crate::connection::connector::ByteStream;
+use crate::connection::dns::Tcp;
+use crate::connection::keepalive::Keepalive;
 #[cfg(feature = "tls")]
 use crate::tls::{Subject, Tls};
 

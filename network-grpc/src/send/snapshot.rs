@@ -12,12 +12,13 @@ use tokio::sync::oneshot;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::hello::Local;
-use crate::lane::{self, describe};
-use crate::peer::Lane;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind};
-use crate::{frames, versions};
+use crate::send::frames;
+use crate::send::lane::{self, describe};
+use crate::send::peer::Lane;
+use crate::wire::handshake::Local;
+use crate::wire::versions;
 
 /// A snapshot on its way to a peer. The connection is its own so that it takes no room in the flow of appends, and so
 /// that nothing of it is left when it is given up.

@@ -10,8 +10,8 @@ use openconsensus::TypeConfig;
 use tokio::time::Instant;
 
 use crate::config::GrpcConfig;
-use crate::peer::{Lane, Peer, PeerStatus};
-use crate::undecodable::Undecodable;
+use crate::receive::undecodable::Undecodable;
+use crate::send::peer::{Lane, Peer, PeerStatus};
 
 /// A route is closed when only other routes have been used for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(60);

@@ -19,9 +19,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::batch::{BatchEncoder, EncodedBatch, Rejected};
-use crate::codec::{Encode, RequestCodec};
-use crate::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::proto::{self, MessagesRequest, MessagesResponse, RaftMessage, messages_request::Kind};
+use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
+use crate::wire::codec::{Encode, RequestCodec};
 
 /// Messages are taken from the queue and encoded in portions of about this size: enough to make the cost per request
 /// vanish, little enough that the queue and not this stream holds what the peer is not ready for.

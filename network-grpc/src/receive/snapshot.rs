@@ -9,8 +9,8 @@ use openconsensus::{SnapshotStream, snapshot_stream};
 use tokio::sync::watch;
 use tonic::{Code, Status, Streaming};
 
-use crate::lane::describe;
 use crate::proto::{InstallSnapshotRequest, SnapshotEnd, install_snapshot_request::Kind};
+use crate::send::lane::describe;
 
 /// The receiving end of a transfer. Nothing is buffered in here: the peer sends when more is asked for.
 pub(crate) struct Incoming {

@@ -13,8 +13,8 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::config::GrpcConfig;
-use crate::connector::{ByteStream, Dial};
-use crate::guarded::{Guarded, Traffic};
+use crate::connection::connector::{ByteStream, Dial};
+use crate::connection::guarded::{Guarded, Traffic};
 
 /// Disables the ping timeout of the HTTP/2 library.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);

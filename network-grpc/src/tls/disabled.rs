@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tonic::Status;
 
-use crate::refused::Refused;
+use crate::receive::rejections::Refused;
 
 /// There is none.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
-use crate::connections::Caller;
+use crate::receive::admission::Caller;
 
 type Request = http::Request<Body>;
 type Answer = BoxFuture<http::Response<Body>, Infallible>;

@@ -12,9 +12,9 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Extensions, Status};
 
 use crate::config::GrpcConfig;
-use crate::guarded::Guarded;
-use crate::keepalive::Keepalive;
-use crate::refused::Refused;
+use crate::connection::guarded::Guarded;
+use crate::connection::keepalive::Keepalive;
+use crate::receive::rejections::Refused;
 use crate::tls::{self, Proof, Tls, Transport};
 
 /// Places beside those of clients, for peers and for new connections that have made no call yet. So a peer finds a place

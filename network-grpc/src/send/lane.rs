@@ -10,16 +10,17 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::backoff::Backoff;
-use crate::endpoint::Chain;
-use crate::frames::{self, Frame, Frames};
-use crate::hello::Local;
-use crate::peer::{Lane, Link, Peer, PeerErrorKind};
+use crate::connection::endpoint::Chain;
+use crate::connection::keepalive;
 use crate::proto::{Hello, MessagesRequest, MessagesResponse, MessagesStart, Welcome, messages_request};
-use crate::report::Reporter;
-use crate::routes::Routes;
-use crate::versions::{self, Negotiated, WIRE_VERSION};
-use crate::{keepalive, undecodable};
+use crate::receive::undecodable;
+use crate::send::backoff::Backoff;
+use crate::send::frames::{self, Frame, Frames};
+use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
+use crate::send::reporter::Reporter;
+use crate::send::routes::Routes;
+use crate::wire::handshake::Local;
+use crate::wire::versions::{self, Negotiated, WIRE_VERSION};
 
 /// Carries the messages of one lane to one address of a peer, until the route or the network is gone.
 pub(crate) struct LaneTask<C: TypeConfig, K> {

@@ -15,12 +15,12 @@ use tokio::task::JoinHandle;
 use tonic::transport::Server;
 
 use crate::config::GrpcConfig;
-use crate::connections::{Connection, Connections};
-use crate::endpoint::Chain;
-use crate::keepalive::PING_TIMEOUT;
-use crate::refused::Refused;
-use crate::service::GrpcService;
-use crate::services::{Port, Services};
+use crate::connection::endpoint::Chain;
+use crate::connection::keepalive::PING_TIMEOUT;
+use crate::receive::admission::{Connection, Connections};
+use crate::receive::raft_service::GrpcService;
+use crate::receive::rejections::Refused;
+use crate::receive::router::{Port, Services};
 use crate::tls::Tls;
 
 /// A bound listener. Connections wait in its backlog until it is served.

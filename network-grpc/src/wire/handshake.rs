@@ -10,12 +10,12 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Status};
 
 use crate::config::GrpcConfig;
-use crate::connections::Caller;
-use crate::connector::Connector;
-use crate::endpoint::{self, ConnectError};
+use crate::connection::connector::Connector;
+use crate::connection::dns::Tcp;
+use crate::connection::endpoint::{self, ConnectError};
 use crate::proto;
-use crate::tcp::Tcp;
-use crate::versions::{self, WIRE_VERSION};
+use crate::receive::admission::Caller;
+use crate::wire::versions::{self, WIRE_VERSION};
 
 type Resolver<C> = Arc<dyn Fn(<C as TypeConfig>::NodeId, &str) -> Option<String> + Send + Sync>;
 

@@ -12,7 +12,7 @@ use generated::{CompareRequest, CompareStatus, CompareVerdict, Extension};
 /// Private, so that the schema can grow.
 #[allow(unreachable_pub, unused_qualifications, dead_code, clippy::all, clippy::use_self)]
 mod generated {
-    include!("../../proto/openconsensus.extension.v1.rs");
+    include!("../../../proto/openconsensus.extension.v1.rs");
 }
 
 pub(super) fn is_envelope(request: &ChangeRequest) -> bool {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::peer::{PeerError, PeerErrorKind, Trouble};
+use crate::send::peer::{PeerError, PeerErrorKind, Trouble};
 
 /// Calls that this node has refused at their first words: they came from another cluster, were for another node, or their
 /// callers could not prove who they are. Somebody has a wrong address, name or certificate. A connection without a good

@@ -18,21 +18,23 @@ use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use crate::calls::Call;
 use crate::config::GrpcConfig;
-use crate::connections::Caller;
-use crate::lane::describe;
+use crate::connection::keepalive;
 use crate::network::Shared;
-use crate::peer::Lane;
 use crate::proto::raft_server::{Raft, RaftServer};
 use crate::proto::{
     Batch, Hello, InstallSnapshotRequest, InstallSnapshotResponse, MessagesRequest, MessagesResponse,
     RaftMessage, Welcome, install_snapshot_request, messages_request,
 };
-use crate::refused::Refused;
-use crate::routes::Routes;
-use crate::snapshot_receive::Incoming;
-use crate::{keepalive, undecodable, versions};
+use crate::receive::admission::Caller;
+use crate::receive::calls::Call;
+use crate::receive::rejections::Refused;
+use crate::receive::snapshot::Incoming;
+use crate::receive::undecodable;
+use crate::send::lane::describe;
+use crate::send::peer::Lane;
+use crate::send::routes::Routes;
+use crate::wire::versions;
 
 /// The receiving side of the transport, made by [`GrpcNetwork::service`](crate::GrpcNetwork::service): checks who
 /// speaks, decodes, and hands to the node. Cheap to clone; clones are one service.

@@ -2,7 +2,7 @@
 
 mod change;
 mod extension;
-mod rest;
+mod multi_raft;
 mod snapshot;
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ impl RaftMessage {
     ///
     /// When something of the application's cannot be encoded.
     pub fn new<C: TypeConfig, K: EntryCodec<C>>(message: &Message<C>) -> Result<Self, CodecError> {
-        let (from, to) = rest::encode_between::<C, K>(message.between)?;
+        let (from, to) = multi_raft::encode_between::<C, K>(message.between)?;
         Ok(Self { from, to, ..Self::without_ids::<C, K>(message)? })
     }
 
@@ -75,7 +75,7 @@ impl RaftMessage {
     /// When no node would send this, or something of the application's cannot be decoded.
     pub fn into_message<C: TypeConfig, K: EntryCodec<C>>(self) -> Result<Message<C>, CodecError> {
         let body = self.body.ok_or_else(|| missing("what the message says"))?;
-        let between = rest::decode_between::<C, K>(self.from, self.to)?;
+        let between = multi_raft::decode_between::<C, K>(self.from, self.to)?;
         Ok(Message {
             recipient: decode_store(self.recipient),
             between,
@@ -149,7 +149,7 @@ fn encode_body<C: TypeConfig, K: EntryCodec<C>>(body: &Body<C>) -> Result<raft_m
         }),
         &Body::IdentityRequest { question } => Proto::IdentityRequest(proto::IdentityRequest { question }),
         &Body::IdentityResponse { question, who } => Proto::IdentityResponse(introduction(question, who)),
-        &Body::Rest(rest) => Proto::Rest(rest::encode(rest)),
+        &Body::Rest(rest) => Proto::Rest(multi_raft::encode(rest)),
         Body::Compare(message) => Proto::ChangeRequest(extension::encode(message)?),
         // It has no place here, or none in the schema.
         other => change::encode::<C, K>(other)?,
@@ -223,7 +223,7 @@ fn decode_body<C: TypeConfig, K: EntryCodec<C>>(body: raft_message::Body) -> Res
             campaign: removed.campaign,
             membership: LogId::new(removed.membership_term, removed.membership_index),
         },
-        Proto::Rest(rest) => Body::Rest(rest::decode(rest)?),
+        Proto::Rest(rest) => Body::Rest(multi_raft::decode(rest)?),
         Proto::IdentityRequest(proto::IdentityRequest { question }) => Body::IdentityRequest { question },
         Proto::IdentityResponse(proto::IdentityResponse { question, who, is_founding }) => {
             let Recipient { cluster, store, .. } = decode_store(who);
