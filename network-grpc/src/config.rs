@@ -1,4 +1,4 @@
-//! `GrpcConfig`: limits and times of the transport; validated once, when the network is made.
+//! `GrpcConfig`: the limits and timeouts of the transport, validated when the network is created.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -63,11 +63,11 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
 
-/// What a vote, a heartbeat or an answer takes.
+/// An upper bound on the size of a vote, a heartbeat or a response.
 const SMALL_MESSAGE_BYTES: u64 = 256;
 
 impl GrpcConfig {
-    /// The defaults, for the cluster of this name.
+    /// The default settings for the named cluster.
     pub fn new(cluster: impl Into<String>) -> Self {
         Self {
             cluster: cluster.into(),
@@ -94,30 +94,30 @@ impl GrpcConfig {
         self
     }
 
-    /// Checks every value. [`GrpcNetwork::new`](crate::GrpcNetwork::new) does it too.
+    /// Checks every setting. [`GrpcNetwork::new`](crate::GrpcNetwork::new) also calls this.
     ///
     /// # Errors
     ///
-    /// The first value that is wrong, with the reason and the range that is allowed.
+    /// The first invalid setting, with the reason and the allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.cluster.is_empty() {
             return Err(ConfigError {
                 name: "cluster (length)",
                 value: 0,
-                reason: "without a name nodes of different clusters could not tell each other apart",
+                reason: "nodes need the name to reject peers from other clusters",
                 allowed: "1 or more characters".into(),
             });
         }
         self.check_limits()?;
-        self.check_times()
+        self.check_timeouts()
     }
 
     /// An upper bound on the send and receive buffers for `peers` peers. Each snapshot transfer adds a few chunks.
     pub fn memory_bytes_max(&self, peers: u64) -> u64 {
         let urgent = self.queue_bytes_max.min(self.queue_messages_max.saturating_mul(SMALL_MESSAGE_BYTES));
         let bulk = self.queue_bytes_max.max(self.message_bytes_max);
-        // In each lane: one portion that is being sent, one request that is put together of what has arrived, and the
-        // windows of both directions.
+        // Each lane holds one batch being sent, one request being reassembled, and a flow control window in each
+        // direction.
         let lane = self
             .message_bytes_max
             .saturating_mul(2)
@@ -126,7 +126,7 @@ impl GrpcConfig {
     }
 
     fn check_limits(&self) -> Result<(), ConfigError> {
-        let memory = "a limit must let one message through and fit into memory";
+        let memory = "the limit must admit one message and fit in memory";
         check("queue_messages_max", self.queue_messages_max, 1..=1_000_000, memory)?;
         check("queue_bytes_max", self.queue_bytes_max, KIB..=TIB, memory)?;
         check("message_bytes_max", self.message_bytes_max, KIB..=GIB, memory)?;
@@ -134,36 +134,36 @@ impl GrpcConfig {
             "stream_window_bytes",
             self.stream_window_bytes,
             64 * KIB..=GIB,
-            "HTTP/2 starts with 64 KiB, and what is in flight must fit into memory",
+            "the initial HTTP/2 window is 64 KiB, and the bytes in flight must fit in memory",
         )?;
         check(
             "client_connections_max",
             self.client_connections_max,
             1..=1_000_000,
-            "each takes a file descriptor",
+            "each connection takes a file descriptor",
         )?;
         check(
             "snapshot_chunk_bytes",
             self.snapshot_chunk_bytes,
-            // A chunk travels in a request, beside a few bytes that frame it.
+            // A request holds one chunk and a few bytes of framing.
             512..=self.message_bytes_max / 2,
             "a chunk must fit into a request",
         )
     }
 
-    fn check_times(&self) -> Result<(), ConfigError> {
-        let attempts = "attempts that are too frequent burden the peer, rare ones delay its return";
+    fn check_timeouts(&self) -> Result<(), ConfigError> {
+        let attempts = "frequent attempts burden the peer, and rare ones delay reconnection";
         check("connect_timeout_ms", self.connect_timeout_ms, 10..=600_000, attempts)?;
         check("backoff_ms_min", self.backoff_ms_min, 1..=60_000, attempts)?;
         check("backoff_ms_max", self.backoff_ms_max, self.backoff_ms_min..=600_000, attempts)?;
-        let tests = "frequent pings burden the peer, and rare ones detect a dead connection late";
-        check("keepalive_interval_ms", self.keepalive_interval_ms, 10..=3_600_000, tests)?;
-        check("keepalive_timeout_ms", self.keepalive_timeout_ms, 10..=3_600_000, tests)?;
+        let pings = "frequent pings burden the peer, and rare ones detect a dead connection late";
+        check("keepalive_interval_ms", self.keepalive_interval_ms, 10..=3_600_000, pings)?;
+        check("keepalive_timeout_ms", self.keepalive_timeout_ms, 10..=3_600_000, pings)?;
         check(
             "shutdown_grace_ms",
             self.shutdown_grace_ms,
             0..=3_600_000,
-            "a shutdown that takes longer would look like one that hangs",
+            "a longer shutdown would appear to hang",
         )
     }
 
@@ -171,7 +171,7 @@ impl GrpcConfig {
         Duration::from_millis(self.connect_timeout_ms)
     }
 
-    /// The longest that an attempt to connect may take, however many have failed before.
+    /// The cap on the connect timeout, which doubles after each timeout.
     pub(crate) fn connect_timeout_max(&self) -> Duration {
         self.connect_timeout().max(self.keepalive_timeout())
     }
@@ -184,13 +184,12 @@ impl GrpcConfig {
         Duration::from_millis(self.keepalive_timeout_ms)
     }
 
-    /// [`message_bytes_max`](Self::message_bytes_max) for interfaces that count in `usize`.
+    /// [`message_bytes_max`](Self::message_bytes_max) as a `usize`.
     pub(crate) fn message_bytes_max_usize(&self) -> usize {
         usize::try_from(self.message_bytes_max).unwrap_or(usize::MAX)
     }
 
-    /// [`stream_window_bytes`](Self::stream_window_bytes) for interfaces that count in `u32`: at most 1 GiB, so it
-    /// always fits.
+    /// [`stream_window_bytes`](Self::stream_window_bytes) as a `u32`. It is at most 1 GiB, so it fits.
     pub(crate) fn stream_window_u32(&self) -> u32 {
         u32::try_from(self.stream_window_bytes).unwrap_or(u32::MAX / 4)
     }
@@ -214,12 +213,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid() {
+    fn default_is_valid() {
         assert_eq!(GrpcConfig::new("c").validate(), Ok(()));
     }
 
     #[test]
-    fn the_window_admits_the_bytes_in_flight() {
+    fn window_covers_inflight_limit() {
         assert_eq!(GrpcConfig::new("c").for_tuning(&Tuning::default()), GrpcConfig::new("c"));
         for (inflight_bytes_max, window) in [(64 * MIB, 64 * MIB), (u64::MAX, GIB)] {
             let config = GrpcConfig::new("c").for_tuning(&Tuning { inflight_bytes_max, ..Tuning::default() });
@@ -228,15 +227,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_the_reason_and_the_allowed_range() {
-        let wrong = GrpcConfig { backoff_ms_max: 1, ..GrpcConfig::new("c") };
+    fn invalid_setting_reports_reason_and_range() {
+        let invalid = GrpcConfig { backoff_ms_max: 1, ..GrpcConfig::new("c") };
         assert_eq!(
-            wrong.validate().unwrap_err().to_string(),
-            "backoff_ms_max is 1: attempts that are too frequent burden the peer, rare ones delay its return; \
+            invalid.validate().unwrap_err().to_string(),
+            "backoff_ms_max is 1: frequent attempts burden the peer, and rare ones delay reconnection; \
              allowed: 20 to 600000"
         );
-        type Spoil = fn(&mut GrpcConfig);
-        let wrong: [(&str, Spoil); 13] = [
+        type Mutation = fn(&mut GrpcConfig);
+        let invalid: [(&str, Mutation); 13] = [
             ("cluster (length)", |c| c.cluster.clear()),
             ("queue_messages_max", |c| c.queue_messages_max = 0),
             ("queue_bytes_max", |c| c.queue_bytes_max = 0),
@@ -251,9 +250,9 @@ mod tests {
             ("keepalive_timeout_ms", |c| c.keepalive_timeout_ms = 0),
             ("shutdown_grace_ms", |c| c.shutdown_grace_ms = u64::MAX),
         ];
-        for (name, spoil) in wrong {
+        for (name, mutate) in invalid {
             let mut config = GrpcConfig::new("c");
-            spoil(&mut config);
+            mutate(&mut config);
             assert_eq!(config.validate().unwrap_err().name, name);
         }
     }

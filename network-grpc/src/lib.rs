@@ -1,6 +1,7 @@
-//! Messages and snapshots of openconsensus over gRPC.
+//! A gRPC transport for the messages and snapshots of openconsensus.
 //!
-//! [`GrpcNetwork`] sends, [`GrpcService`] receives, [`GrpcServer`] gives it a port, which the application may share.
+//! [`GrpcNetwork`] sends, and [`GrpcService`] receives. [`GrpcServer`] serves it on a port, which the application may
+//! share.
 //!
 //! ```
 //! # use openconsensus::{Raft, RaftLogStorage, RaftStateMachine, TokioRuntime, TypeConfig};
@@ -50,8 +51,9 @@
 //! | `openconsensus-schema` | `orders/1-2`: see [`Schema`](openconsensus::Schema) | undeclared, version 1 |
 //! | `openconsensus-keepalive-ms` | `2000`: the caller asks for empty responses at this interval | none are sent |
 //!
-//! A node rejects a peer that has another cluster name or codec, means another node, or has no wire or schema version in common. The
-//! error names both values. Both sides log it, and keep it for [`GrpcNetwork::last_error`] and [`GrpcNetwork::refused_calls`].
+//! A node rejects a peer that has another cluster name or codec, expects another node id, or has no wire or schema
+//! version in common. The error names both values. Both sides log it, and keep it for [`GrpcNetwork::last_error`] and
+//! [`GrpcNetwork::refused_calls`].
 //!
 //! A follower that cannot decode its leader's entries ignores that leader for the rest of the term, so the leader shows it as inactive.
 //! It sends the reason as the response metadata `openconsensus-undecodable-bin`.

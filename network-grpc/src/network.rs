@@ -1,4 +1,4 @@
-//! `GrpcNetwork`: the sending side.
+//! `GrpcNetwork`: implements `RaftNetwork`, and owns the state that the sending and receiving sides share.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,52 +20,51 @@ use crate::connection::connector::Connector;
 use crate::connection::endpoint::{AddressError, Endpoint};
 use crate::receive::calls::Calls;
 use crate::receive::raft_service::GrpcService;
-use crate::receive::rejections::{Refused, RefusedCalls};
+use crate::receive::rejections::{RefusedCalls, Rejections};
 use crate::send::lane::LaneTask;
 use crate::send::peer::{Lane, Peer, PeerError, PeerStatus};
 use crate::send::reporter::Reporter;
 use crate::send::routes::Routes;
 use crate::send::snapshot::SnapshotTransfer;
-use crate::wire::handshake::Local;
+use crate::wire::handshake::LocalNode;
 
-/// The sending side of the transport, and the maker of the receiving side. Cheap to clone; all clones share the
-/// connections, which are closed when the last clone and the last [`GrpcService`] are gone.
+/// The sending side of the transport. [`service`](Self::service) creates the receiving side. Cheap to clone. Clones
+/// share the connections, which close when the last clone and the last [`GrpcService`] are dropped.
 ///
-/// Each peer is sent to over two connections, opened when there is something to send: one for appends, one for all
-/// other messages. A snapshot has a third one while it travels.
+/// There are two connections to each peer, opened on demand: one for appends, and one for all other messages. A
+/// snapshot transfer opens a third.
 pub struct GrpcNetwork<C: TypeConfig, K = PostcardCodec> {
     shared: Arc<Shared<C>>,
     codec: PhantomData<fn() -> K>,
 }
 
-/// What the network and its service have in common.
+/// The state that the network shares with its service.
 pub(crate) struct Shared<C: TypeConfig> {
-    pub(crate) local: Arc<Local<C>>,
+    pub(crate) local: Arc<LocalNode<C>>,
     peers: Mutex<BTreeMap<C::NodeId, Arc<Routes<C>>>>,
-    /// Of those who speak to this node.
+    /// The inbound calls of peers.
     pub(crate) calls: Arc<Calls<C>>,
-    pub(crate) refused: Arc<Refused>,
+    pub(crate) rejections: Arc<Rejections>,
     reporter: Arc<Reporter<C>>,
     runtime: Handle,
-    /// Dropped with this, which ends the tasks.
+    /// Dropping this ends the lane tasks.
     alive: watch::Sender<()>,
 }
 
-/// Peers that are in no membership are remembered up to this number, so that nobody can fill the memory by
-/// introducing himself under many names.
+/// An inbound call adds a peer only below this count, so that a caller cannot exhaust memory by claiming many ids.
 const PEERS_MAX: usize = 4096;
 
-/// Why there is no network. Nothing has been started.
+/// Why a [`GrpcNetwork`] cannot be created. No task has been started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NewNetworkError {
-    /// A value of the configuration is wrong. Correct it.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The codec cannot encode the id of this node. Correct the codec.
+    /// The codec cannot encode the id of this node.
     #[error("the id of this node cannot be encoded: {0}")]
     Codec(#[from] CodecError),
-    /// There is no tokio runtime. Call it inside one.
+    /// The constructor was called outside a tokio runtime.
     #[error("GrpcNetwork::new must be called inside a tokio runtime")]
     NoRuntime,
     /// Never returned: the constructor takes no address.
@@ -75,9 +74,7 @@ pub enum NewNetworkError {
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
-    /// The network of node `id`.
-    ///
-    /// Its tasks run on the tokio runtime that it is called in.
+    /// Creates the network of node `id`. Its tasks run on the current tokio runtime.
     ///
     /// # Errors
     ///
@@ -86,7 +83,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         Self::start(config, None, id)
     }
 
-    /// As [`new`](Self::new), with connections that `connector` makes.
+    /// Like [`new`](Self::new), but opens connections through `connector`.
     ///
     /// # Errors
     ///
@@ -132,10 +129,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         config.validate()?;
         let runtime = Handle::try_current().map_err(|_| NewNetworkError::NoRuntime)?;
         let shared = Shared {
-            local: Arc::new(Local::new::<K>(config, connector, id)?),
+            local: Arc::new(LocalNode::new::<K>(config, connector, id)?),
             peers: Mutex::default(),
             calls: Arc::default(),
-            refused: Arc::default(),
+            rejections: Arc::default(),
             reporter: Arc::new(Reporter::new()),
             runtime,
             alive: watch::Sender::new(()),
@@ -143,31 +140,33 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         Ok(Self { shared: Arc::new(shared), codec: PhantomData })
     }
 
-    /// The receiving side, which hands to `receiver` what peers send: a [`Raft`](openconsensus::Raft), usually. From
-    /// now on `receiver` is told which peers cannot be reached, too.
+    /// Creates the receiving side, which delivers inbound messages to `receiver`, usually a
+    /// [`Raft`](openconsensus::Raft). From now on the network also reports unreachable peers to `receiver`.
     ///
-    /// The service holds `receiver` until it is [closed](GrpcService::close) or dropped, and the network does not. So
-    /// a node that was given as [`Raft`](openconsensus::Raft) stops when the service is closed and the application has
-    /// dropped its own handles; one given by [`downgrade`](openconsensus::Raft::downgrade) stops with the latter alone.
+    /// The service holds `receiver` until it is [closed](GrpcService::close) or dropped, and the network holds only a
+    /// weak reference. A node passed as a [`Raft`](openconsensus::Raft) therefore stops once the service is closed and
+    /// the application has dropped its handles. A node passed through [`downgrade`](openconsensus::Raft::downgrade)
+    /// stops when the application drops its handles.
     pub fn service(&self, receiver: impl Receiver<C>) -> GrpcService<C, K> {
         let receiver: Arc<dyn Receiver<C>> = Arc::new(receiver);
         self.shared.reporter.attach(Arc::downgrade(&receiver));
         GrpcService::new(self.shared.clone(), receiver)
     }
 
-    /// The status of every peer that this node has sent to or heard from.
+    /// The status of every peer that this node has sent to or received from.
     pub fn peers(&self) -> BTreeMap<C::NodeId, PeerStatus> {
         self.shared.peers().iter().map(|(id, peer)| (*id, peer.status())).collect()
     }
 
-    /// What went wrong with `peer` last, unless a later success has made it obsolete.
+    /// The latest error with `peer`, unless a later success has cleared it.
     pub fn last_error(&self, peer: C::NodeId) -> Option<PeerError> {
         self.shared.peers().get(&peer)?.status().last_error
     }
 
-    /// Calls to this node that were refused, and who made the last of them.
+    /// The number of inbound calls that this node has rejected, and the latest rejection.
+    #[doc(alias = "rejected_calls")]
     pub fn refused_calls(&self) -> RefusedCalls {
-        self.shared.refused.calls()
+        self.shared.rejections.calls()
     }
 
     fn route(&self, peer: C::NodeId, address: &str) -> (Arc<Routes<C>>, Arc<Peer<C>>) {
@@ -194,11 +193,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
 }
 
 impl<C: TypeConfig> Shared<C> {
-    /// A peer that has introduced itself. `None` when there are too many already.
-    pub(crate) fn introduced(&self, id: C::NodeId) -> Option<Arc<Routes<C>>> {
+    /// Registers a peer that has completed the handshake. Returns `None` if there are too many peers.
+    pub(crate) fn register_inbound(&self, id: C::NodeId) -> Option<Arc<Routes<C>>> {
         let mut peers = self.peers();
-        let has_room = peers.len() < PEERS_MAX || peers.contains_key(&id);
-        has_room.then(|| self.peer(&mut peers, id))
+        let has_capacity = peers.len() < PEERS_MAX || peers.contains_key(&id);
+        has_capacity.then(|| self.peer(&mut peers, id))
     }
 
     fn peer(&self, peers: &mut BTreeMap<C::NodeId, Arc<Routes<C>>>, id: C::NodeId) -> Arc<Routes<C>> {
@@ -218,12 +217,13 @@ where
 {
     fn send(&self, peer: C::NodeId, node: Option<&C::Node>, mut messages: Vec<Message<C>>) {
         let Some(node) = node else {
-            return self.shared.calls.answer(peer, &messages);
+            return self.shared.calls.respond(peer, &messages);
         };
         let (routes, peer) = self.route(peer, node.endpoint());
         if routes.is_connected_elsewhere(&peer) && peer.link(Lane::Urgent).has_failed() {
-            // The lane does not report such a peer as unreachable, so the node makes no copies for the inbound route.
-            self.shared.calls.answer(peer.id, &messages);
+            // The lane does not report this peer as unreachable, so the node will not fall back to the inbound route by
+            // itself.
+            self.shared.calls.respond(peer.id, &messages);
         }
         if !messages.iter().all(Message::is_bulk) {
             peer.link(Lane::Urgent).queue.push(messages.extract_if(.., |message| !message.is_bulk()));

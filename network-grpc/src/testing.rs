@@ -2,7 +2,7 @@
 
 use openconsensus::TypeConfig;
 
-/// Commands are text, nodes are addresses.
+/// Commands are strings, and nodes are addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Text;
 

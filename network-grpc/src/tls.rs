@@ -1,7 +1,8 @@
 //! `Tls`: mutual TLS between nodes, and between nodes and their clients.
 //!
-//! rustls checks the issuer, validity period and revocation on both sides. The connecting side also checks the node's name in the
-//! handshake. The accepting side learns the caller's id later, so [`Proof`] checks it at the start of each call.
+//! rustls checks the issuer, validity period and revocation on both sides. The connecting side also checks the node's
+//! name in the handshake. The accepting side learns the caller's id later, so [`Credentials`] checks it at the start of
+//! each call.
 
 mod accept;
 mod certificate;
@@ -29,12 +30,12 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::connection::connector::{ByteStream, Connector, Dial};
-use crate::connection::dns::Tcp;
+use crate::connection::dns::TcpConnector;
 use crate::connection::guarded::Guarded;
 use chain::Side;
 use files::Loaded;
 
-pub(crate) use accept::{Proof, Transport, accept};
+pub(crate) use accept::{Credentials, Transport, accept};
 pub use files::TlsError;
 pub use names::Subject;
 pub use status::TlsStatus;
@@ -130,14 +131,14 @@ pub struct Tls {
 
 struct Shared {
     config: TlsConfig,
-    tcp: Tcp,
+    tcp: TcpConnector,
     state: Mutex<State>,
 }
 
 struct State {
     loaded: Arc<Loaded>,
-    /// Why the files as they are now cannot be used. It was written to the log once.
-    trouble: Option<String>,
+    /// Why the current files cannot be used. Kept so that each error is logged only once.
+    load_error: Option<String>,
 }
 
 impl Tls {
@@ -150,8 +151,8 @@ impl Tls {
         config.validate()?;
         names::check_label("cluster", &config.cluster).map_err(TlsError::Name)?;
         let loaded = Arc::new(Loaded::read(&config)?);
-        let state = Mutex::new(State { loaded, trouble: None });
-        Ok(Self { shared: Arc::new(Shared { config, tcp: Tcp::default(), state }) })
+        let state = Mutex::new(State { loaded, load_error: None });
+        Ok(Self { shared: Arc::new(Shared { config, tcp: TcpConnector::default(), state }) })
     }
 
     /// The configuration.
@@ -195,7 +196,7 @@ impl Tls {
         Duration::from_millis(self.config().connection_age_ms_max)
     }
 
-    /// The configuration for a new connection.
+    /// Reloads the files, and returns the configuration for a new connection.
     async fn loaded(&self) -> io::Result<Arc<Loaded>> {
         let tls = self.clone();
         // A slow disk must not block other connections.
@@ -205,18 +206,18 @@ impl Tls {
     fn reload(&self) -> Result<Arc<Loaded>, TlsError> {
         let before = self.state().loaded.clone();
         let reloaded = before.reload(self.config());
-        let trouble =
+        let load_error =
             reloaded.as_ref().map_or_else(Some, |(_, warning)| warning.as_ref()).map(TlsError::to_string);
         let mut state = self.state();
-        match &trouble {
-            _ if trouble == state.trouble => {}
+        match &load_error {
+            _ if load_error == state.load_error => {}
             Some(text) if reloaded.is_err() => {
                 tracing::error!("new TLS connections fail until the CA file is fixed: {text}");
             }
             Some(text) => tracing::warn!("cannot reload a TLS file, keeping its previous version: {text}"),
             None => tracing::info!("the TLS files are valid again"),
         }
-        state.trouble = trouble;
+        state.load_error = load_error;
         let (loaded, _) = reloaded?;
         if !Arc::ptr_eq(&loaded, &before) {
             tracing::info!("reloaded the TLS files: new connections use them");
@@ -226,7 +227,7 @@ impl Tls {
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        // Replaced as a whole: nobody can leave it half changed.
+        // Each field is replaced by one assignment, so the state is consistent even if the lock is poisoned.
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -262,32 +263,37 @@ impl Tls {
                     tls.invalidated(&chain, Side::Server).await
                 })))
             }
-            Err(Failed::Handshake(error)) if self.config().optional && !explain::is_refusal(&error) => {
+            Err(OpenError::Handshake(error)) if self.config().optional && !explain::is_rejection(&error) => {
                 tracing::debug!("{address} does not speak TLS yet: {error}");
                 Ok(Box::new(self.shared.tcp.open(address).await?))
             }
-            Err(Failed::Handshake(error)) => Err(self.explain(&error)),
-            Err(Failed::Unreachable(error)) => Err(error),
+            Err(OpenError::Handshake(error)) => Err(self.explain(&error)),
+            Err(OpenError::Unreachable(error)) => Err(error),
         }
     }
 
-    async fn open(&self, name: ServerName<'static>, address: &str) -> Result<TlsStream<TcpStream>, Failed> {
-        let loaded = self.loaded().await.map_err(Failed::Unreachable)?;
-        let stream = self.shared.tcp.open(address).await.map_err(Failed::Unreachable)?;
-        let mut stream = loaded.connector().connect(name, stream).await.map_err(Failed::Handshake)?;
-        // A server looks at the certificate of this side when the handshake is over for this side. Only what it says then
-        // shows that it has accepted it: an HTTP/2 server speaks first. So a refusal is one before anything was asked for.
-        let first = stream.fill_buf().await.map_err(Failed::Handshake)?;
+    async fn open(
+        &self,
+        name: ServerName<'static>,
+        address: &str,
+    ) -> Result<TlsStream<TcpStream>, OpenError> {
+        let loaded = self.loaded().await.map_err(OpenError::Unreachable)?;
+        let stream = self.shared.tcp.open(address).await.map_err(OpenError::Unreachable)?;
+        let mut stream = loaded.connector().connect(name, stream).await.map_err(OpenError::Handshake)?;
+        // In TLS 1.3 the server verifies the client's certificate after the client has finished its handshake. An
+        // HTTP/2 server sends first, so its first bytes show that it accepted the certificate. Waiting for them reports
+        // a rejection before any request is sent.
+        let first = stream.fill_buf().await.map_err(OpenError::Handshake)?;
         if first.is_empty() {
-            return Err(Failed::Handshake(io::ErrorKind::UnexpectedEof.into()));
+            return Err(OpenError::Handshake(io::ErrorKind::UnexpectedEof.into()));
         }
         Ok(stream)
     }
 }
 
-enum Failed {
+enum OpenError {
     Unreachable(io::Error),
-    /// Somebody answered, and that was no TLS or a refusal.
+    /// The TCP connection opened, but the remote end does not use TLS or a certificate was rejected.
     Handshake(io::Error),
 }
 

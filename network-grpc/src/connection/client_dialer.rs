@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::connection::connector::ByteStream;
-use crate::connection::dns::Tcp;
+use crate::connection::dns::TcpConnector;
 use crate::connection::keepalive::Keepalive;
 #[cfg(feature = "tls")]
 use crate::tls::{Subject, Tls};
@@ -17,7 +17,7 @@ use crate::tls::{Subject, Tls};
 /// these results.
 #[derive(Clone, Debug)]
 pub struct Dialer {
-    tcp: Tcp,
+    tcp: TcpConnector,
     #[cfg(feature = "tls")]
     tls: Option<Tls>,
     keepalive: Keepalive,
@@ -26,7 +26,7 @@ pub struct Dialer {
 impl Default for Dialer {
     fn default() -> Self {
         Self {
-            tcp: Tcp::default(),
+            tcp: TcpConnector::default(),
             #[cfg(feature = "tls")]
             tls: None,
             keepalive: Keepalive::new(Duration::from_secs(5), Duration::from_secs(5)),

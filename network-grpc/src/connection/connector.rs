@@ -1,4 +1,4 @@
-//! `Connector`: how connections to nodes are made, for those who do not want plain TCP.
+//! `Connector`: the extension point for transports other than plain TCP.
 
 use std::io;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// A connector and whom it shall reach, in the form that tonic takes.
+/// Adapts a dial function to the `Service` that tonic expects of a connector.
 pub(crate) struct Dial<F>(pub(crate) Arc<F>);
 
 impl<F, Fut> Service<Uri> for Dial<F>

@@ -1,4 +1,4 @@
-//! TCP connections that tolerate slow or failing DNS.
+//! A TCP connector that tolerates slow or failing DNS.
 //!
 //! Every attempt looks the name up again. The lookup is a task that outlives the attempt, so even one that exceeds every timeout serves
 //! a later attempt. While it is slow or fails, the previous result is used.
@@ -27,7 +27,7 @@ type Lookup = BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
 /// Clones share the results of lookups.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tcp {
+pub(crate) struct TcpConnector {
     names: Arc<Mutex<HashMap<String, watch::Sender<Name>>>>,
 }
 
@@ -41,7 +41,7 @@ struct Name {
     pending: Option<Instant>,
 }
 
-impl Tcp {
+impl TcpConnector {
     pub(crate) async fn open(&self, address: &str) -> io::Result<TcpStream> {
         if let Ok(address) = address.parse() {
             return connect_any(&[address]).await;
@@ -66,7 +66,7 @@ impl Tcp {
         })
     }
 
-    /// Starts `lookup`, unless one is in flight. Returns when that began.
+    /// Starts `lookup`, unless one is in flight. Returns the start time of the lookup in flight.
     fn refresh(&self, address: &str, lookup: Lookup) -> (watch::Receiver<Name>, Instant) {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         if NAMES_MAX <= names.len() && !names.contains_key(address) {
@@ -117,7 +117,7 @@ async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
 }
 
 #[async_trait]
-impl Connector for Tcp {
+impl Connector for TcpConnector {
     async fn connect(&self, _id: &str, address: &str) -> io::Result<Box<dyn ByteStream>> {
         Ok(Box::new(self.open(address).await?))
     }
@@ -136,13 +136,13 @@ mod tests {
         (listener, address)
     }
 
-    async fn reached(tcp: &Tcp, lookup: Lookup) -> io::Result<SocketAddr> {
+    async fn reached(tcp: &TcpConnector, lookup: Lookup) -> io::Result<SocketAddr> {
         timeout(Duration::from_secs(30), tcp.open_with("node:1", lookup)).await??.peer_addr()
     }
 
     #[tokio::test]
-    async fn a_lookup_that_outlasts_its_attempt_serves_the_next() {
-        let (tcp, (_listener, address)) = (Tcp::default(), listen());
+    async fn slow_lookup_serves_next_attempt() {
+        let (tcp, (_listener, address)) = (TcpConnector::default(), listen());
         let (respond, response) = tokio::sync::oneshot::channel();
         assert!(tcp.open_with("node:1", response.map(Result::unwrap).boxed()).now_or_never().is_none());
         respond.send(Ok(vec![address])).unwrap();
@@ -150,8 +150,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_latest_result_is_used_while_lookups_fail_or_hang() {
-        let (tcp, (_old, old), (_new, new)) = (Tcp::default(), listen(), listen());
+    async fn last_result_is_used_while_lookups_fail_or_hang() {
+        let (tcp, (_old, old), (_new, new)) = (TcpConnector::default(), listen(), listen());
         let failure = || ready(Err(io::Error::other("no such name"))).boxed();
         assert!(reached(&tcp, failure()).await.unwrap_err().to_string().contains("no such name"));
         assert_eq!(reached(&tcp, ready(Ok(vec![old])).boxed()).await.unwrap(), old);

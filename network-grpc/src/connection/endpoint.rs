@@ -1,4 +1,4 @@
-//! Where a node is reached: `Endpoint`, and connections to it.
+//! Node addresses: the `Endpoint` trait, validation, and opening a channel to a peer.
 
 use std::error::Error;
 use std::fmt;
@@ -38,20 +38,20 @@ pub struct AddressError {
 
 /// Checks that `address` is `host:port`.
 pub(crate) fn parse(address: &str) -> Result<Uri, AddressError> {
-    let wrong = |reason| AddressError { address: address.to_owned(), reason };
+    let invalid = |reason| AddressError { address: address.to_owned(), reason };
     if address.contains(['/', '@', '?', '#']) {
-        return Err(wrong("it has more than a host and a port"));
+        return Err(invalid("it has more than a host and a port"));
     }
-    let uri: Uri = format!("http://{address}").parse().map_err(|_| wrong("it cannot be parsed"))?;
+    let uri: Uri = format!("http://{address}").parse().map_err(|_| invalid("it cannot be parsed"))?;
     if uri.host().is_none_or(str::is_empty) {
-        return Err(wrong("the host is missing"));
+        return Err(invalid("the host is missing"));
     }
     let host: Option<IpAddr> = uri.host().and_then(|host| host.trim_matches(['[', ']']).parse().ok());
     if host.is_some_and(|host| host.is_unspecified()) {
-        return Err(wrong("a wildcard address cannot be dialled"));
+        return Err(invalid("a wildcard address cannot be dialled"));
     }
     match uri.port_u16() {
-        None | Some(0) => Err(wrong("it has no port from 1 to 65535")),
+        None | Some(0) => Err(invalid("it has no port from 1 to 65535")),
         Some(_) => Ok(uri),
     }
 }
@@ -77,17 +77,17 @@ pub(crate) async fn connect(
     Ok(Keepalive::to_peer(config).connect(endpoint, dial).await?)
 }
 
-/// Why there is no connection.
+/// Why a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("{}", Chain(.0))]
+    #[error("{}", ErrorChain(.0))]
     Transport(#[from] tonic::transport::Error),
 }
 
 impl ConnectError {
-    /// What kind of failure it is: somebody may have answered, and refused.
+    /// `Refused` if a side rejected the other's identity, and otherwise `Unreachable`.
     pub(crate) fn kind(&self) -> PeerErrorKind {
         let mut next: Option<&(dyn Error + 'static)> = Some(self);
         while let Some(error) = next {
@@ -103,20 +103,20 @@ impl ConnectError {
     }
 }
 
-/// An error and what caused it, down to the first cause: "transport error" alone helps nobody.
-pub(crate) struct Chain<'a>(pub(crate) &'a dyn Error);
+/// Displays an error with all its sources. The top-level text of tonic is only "transport error".
+pub(crate) struct ErrorChain<'a>(pub(crate) &'a dyn Error);
 
-impl fmt::Display for Chain<'_> {
+impl fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut said = self.0.to_string();
-        f.write_str(&said)?;
+        let mut printed = self.0.to_string();
+        f.write_str(&printed)?;
         let mut next = self.0.source();
         while let Some(error) = next {
             let text = error.to_string();
-            // Wrappers often repeat what they wrap.
-            if !said.contains(&text) {
+            // A wrapper often includes the text of its source.
+            if !printed.contains(&text) {
                 write!(f, ": {text}")?;
-                said = text;
+                printed = text;
             }
             next = error.source();
         }
@@ -129,17 +129,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_do_not_look_at_what_stands_behind_an_address() {
+    fn endpoint_ignores_suffix_after_slash() {
         assert_eq!("10.0.0.1:7000".to_owned().endpoint(), "10.0.0.1:7000");
         assert_eq!("10.0.0.1:7000/192.168.0.1:80".to_owned().endpoint(), "10.0.0.1:7000");
     }
 
     #[test]
-    fn addresses_are_host_and_port() {
-        for right in ["10.0.0.1:7000", "node-1.example:80", "[::1]:7000"] {
-            assert!(parse(right).is_ok(), "{right}");
+    fn address_must_be_host_and_port() {
+        for valid in ["10.0.0.1:7000", "node-1.example:80", "[::1]:7000"] {
+            assert!(parse(valid).is_ok(), "{valid}");
         }
-        for (wrong, reason) in [
+        for (invalid, reason) in [
             ("10.0.0.1", "it has no port from 1 to 65535"),
             ("10.0.0.1:0", "it has no port from 1 to 65535"),
             ("http://10.0.0.1:7000", "it has more than a host and a port"),
@@ -151,7 +151,7 @@ mod tests {
             ("a b:7000", "it cannot be parsed"),
             ("10.0.0.1:70000", "it has no port from 1 to 65535"),
         ] {
-            assert_eq!(parse(wrong).unwrap_err().reason, reason, "{wrong}");
+            assert_eq!(parse(invalid).unwrap_err().reason, reason, "{invalid}");
         }
         assert_eq!(
             parse("host").unwrap_err().to_string(),

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What a stream has carried since its guard last reset these.
+/// The activity on a stream since its guard last reset these fields.
 #[derive(Default)]
 pub(crate) struct Traffic {
     pub(crate) has_read: AtomicBool,
@@ -23,7 +23,7 @@ pub(crate) struct Guarded<S, T = ()> {
     guard: BoxFuture<'static, String>,
     lingers: bool,
     is_shut_down: bool,
-    /// Lives as long as the stream.
+    /// A value that is dropped together with the stream.
     pub(crate) attachment: T,
 }
 

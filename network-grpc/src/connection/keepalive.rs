@@ -1,8 +1,10 @@
-//! Tells a dead connection from a slow one.
+//! Distinguishes a dead connection from a slow one.
 //!
-//! An HTTP/2 ping queues after the data in socket buffers and tunnels, so its round trip says nothing about liveness. Pings here only
-//! cause traffic on idle connections, and any received byte proves liveness. A node that only sends receives empty responses, which it
-//! requests from its peer. Calls of applications have none, so there a sender allows time for what it has sent.
+//! An HTTP/2 ping queues after the data in socket buffers and tunnels, so a late response does not imply a dead
+//! connection. Pings here only create traffic on idle connections, and any received byte proves liveness.
+//!
+//! A node that only sends asks its peer for periodic empty responses. Application calls have no such responses, so
+//! their sender extends the timeout by the time that its data may need to arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +36,7 @@ pub(crate) struct Keepalive {
 }
 
 impl Keepalive {
-    /// For a connection whose other side may be silent while it receives.
+    /// For a connection whose remote end may send nothing while it receives.
     pub(crate) fn new(interval: Duration, timeout: Duration) -> Self {
         let [interval, timeout] =
             [interval, timeout].map(|time| time.clamp(Duration::from_millis(10), PING_TIMEOUT));
@@ -74,11 +76,11 @@ impl Keepalive {
 
     /// Resolves when the connection is dead. It counts steps instead of reading the clock, so a pause of this process is one step.
     pub(crate) async fn dead(self, traffic: Arc<Traffic>) -> String {
-        let mut left = self.silence_max;
-        while !left.is_zero() {
+        let mut remaining = self.silence_max;
+        while !remaining.is_zero() {
             tokio::time::sleep(self.step()).await;
             let has_read = traffic.has_read.swap(false, Ordering::Relaxed);
-            left = self.after_step(left, has_read, traffic.written.swap(0, Ordering::Relaxed));
+            remaining = self.after_step(remaining, has_read, traffic.written.swap(0, Ordering::Relaxed));
         }
         format!("keepalive timed out: nothing was received for {} ms", self.silence_max.as_millis())
     }
@@ -87,10 +89,10 @@ impl Keepalive {
         self.silence_max / 8
     }
 
-    fn after_step(self, left: Duration, has_read: bool, written: usize) -> Duration {
+    fn after_step(self, remaining: Duration, has_read: bool, written: usize) -> Duration {
         let allowance = ALLOWANCE_PER_BYTE * u32::try_from(written).unwrap_or(u32::MAX);
-        let left = (left + allowance.min(self.allowance_max)).saturating_sub(self.step());
-        left.clamp(
+        let remaining = (remaining + allowance.min(self.allowance_max)).saturating_sub(self.step());
+        remaining.clamp(
             if has_read { self.silence_max } else { Duration::ZERO },
             self.silence_max + self.allowance_max,
         )
@@ -115,15 +117,18 @@ pub(crate) fn requested(metadata: &MetadataMap) -> impl Stream<Item = ()> + Send
 mod tests {
     use super::*;
 
-    /// The seconds that a connection survives without reading, if it writes `first` bytes and then `later` bytes a second.
+    /// The seconds that a connection survives without reading, if it writes `first` bytes and then `later` bytes a
+    /// second.
     fn survives(keepalive: Keepalive, first: usize, later: usize) -> usize {
-        let left = keepalive.after_step(keepalive.silence_max, true, first);
-        let steps = std::iter::successors(Some(left), |left| Some(keepalive.after_step(*left, false, later)));
-        steps.take(1000).take_while(|left| !left.is_zero()).count()
+        let remaining = keepalive.after_step(keepalive.silence_max, true, first);
+        let steps = std::iter::successors(Some(remaining), |remaining| {
+            Some(keepalive.after_step(*remaining, false, later))
+        });
+        steps.take(1000).take_while(|remaining| !remaining.is_zero()).count()
     }
 
     #[test]
-    fn sent_data_extends_the_timeout_within_a_bound_and_never_for_peers() {
+    fn sent_data_extends_timeout_only_for_clients() {
         let config = GrpcConfig { keepalive_interval_ms: 3000, ..GrpcConfig::new("c") };
         let client = Keepalive::new(config.keepalive_interval(), config.keepalive_timeout());
         assert_eq!(survives(client, 0, 0), 8);

@@ -1,4 +1,5 @@
-//! The connections of a server: how many there may be, and which of them gives way to a new one.
+//! Admission control: limits the inbound connections, and evicts one that has made no call when a new one needs its
+//! slot.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,67 +15,68 @@ use tonic::{Extensions, Status};
 use crate::config::GrpcConfig;
 use crate::connection::guarded::Guarded;
 use crate::connection::keepalive::Keepalive;
-use crate::receive::rejections::Refused;
-use crate::tls::{self, Proof, Tls, Transport};
+use crate::receive::rejections::Rejections;
+use crate::tls::{self, Credentials, Tls, Transport};
 
-/// Places beside those of clients, for peers and for new connections that have made no call yet. So a peer finds a place
-/// however many clients there are.
-const PLACES_FOR_PEERS: usize = 64;
+/// Connection slots in addition to the client limit, for peers and for connections that have made no call yet. They let
+/// a peer connect however many clients there are.
+const PEER_SLOTS: usize = 64;
 
-/// Gives places to connections.
-pub(crate) struct Connections {
-    places: Arc<Semaphore>,
+/// Assigns slots to inbound connections.
+pub(crate) struct Admission {
+    slots: Arc<Semaphore>,
     clients: Arc<Semaphore>,
     clients_max: u64,
-    silence_max: Duration,
+    first_call_timeout: Duration,
     keepalive: Keepalive,
     tls: Option<Tls>,
-    refused: Arc<Refused>,
-    /// The oldest first. Some of them may be known or gone by now.
-    newcomers: VecDeque<Weak<Caller>>,
+    rejections: Arc<Rejections>,
+    /// Connections that had made no call when last checked, oldest first. Some may have made one or closed since.
+    unidentified: VecDeque<Weak<Caller>>,
 }
 
-impl Connections {
-    pub(crate) fn new(config: &GrpcConfig, tls: Option<Tls>, refused: Arc<Refused>) -> Self {
+impl Admission {
+    pub(crate) fn new(config: &GrpcConfig, tls: Option<Tls>, rejections: Arc<Rejections>) -> Self {
         let clients = usize::try_from(config.client_connections_max).unwrap_or(Semaphore::MAX_PERMITS / 2);
         Self {
-            places: Arc::new(Semaphore::new(clients + PLACES_FOR_PEERS)),
+            slots: Arc::new(Semaphore::new(clients + PEER_SLOTS)),
             clients: Arc::new(Semaphore::new(clients)),
             clients_max: config.client_connections_max,
-            silence_max: config.keepalive_timeout(),
+            first_call_timeout: config.keepalive_timeout(),
             keepalive: Keepalive::new(config.keepalive_interval(), config.keepalive_timeout()),
             tls,
-            refused,
-            newcomers: VecDeque::new(),
+            rejections,
+            unidentified: VecDeque::new(),
         }
     }
 
-    /// Waits for a place. If there is none, the connection that has been open longest without a call is closed.
+    /// Waits for a slot. If none is free, evicts the oldest connection that has made no call.
     pub(crate) async fn admit(&mut self, stream: TcpStream) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
-        self.newcomers.retain(|caller| caller.upgrade().is_some_and(|caller| caller.role.get().is_none()));
-        if self.places.available_permits() == 0
-            && let Some(oldest) = self.newcomers.pop_front().and_then(|caller| caller.upgrade())
+        self.unidentified.retain(|caller| caller.upgrade().is_some_and(|caller| caller.role.get().is_none()));
+        if self.slots.available_permits() == 0
+            && let Some(oldest) = self.unidentified.pop_front().and_then(|caller| caller.upgrade())
         {
-            oldest.dismissed.notify_one();
+            oldest.evicted.notify_one();
         }
-        let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let slot = self.slots.clone().acquire_owned().await.map_err(io::Error::other)?;
         let address = stream.connect_info();
-        let (transport, proof) = tls::accept(stream, self.tls.as_ref(), &self.refused);
+        let (transport, credentials) = tls::accept(stream, self.tls.as_ref(), &self.rejections);
         let caller = Arc::new(Caller {
             address,
-            proof,
+            credentials,
             clients: self.clients.clone(),
             clients_max: self.clients_max,
             role: OnceLock::new(),
-            dismissed: Notify::new(),
+            evicted: Notify::new(),
         });
-        self.newcomers.push_back(Arc::downgrade(&caller));
-        let (silence_max, keepalive, refused) = (self.silence_max, self.keepalive, self.refused.clone());
-        Ok(Guarded::new(transport, (caller.clone(), place), |traffic| async move {
-            let silent = async {
-                // Until its first call, a connection can be dismissed.
-                drop(tokio::time::timeout(silence_max, caller.dismissed.notified()).await);
+        self.unidentified.push_back(Arc::downgrade(&caller));
+        let (first_call_timeout, keepalive, rejections) =
+            (self.first_call_timeout, self.keepalive, self.rejections.clone());
+        Ok(Guarded::new(transport, (caller.clone(), slot), |traffic| async move {
+            let timed_out = async {
+                // A connection can be evicted only until its first call.
+                drop(tokio::time::timeout(first_call_timeout, caller.evicted.notified()).await);
                 match caller.role.get() {
                     Some(_) => keepalive.dead(traffic).await,
                     None => "no call was made in time".into(),
@@ -82,79 +84,80 @@ impl Connections {
             };
             tokio::select! {
                 biased;
-                reason = caller.proof.invalidated() => {
-                    refused.add(caller.address.remote_addr(), &reason);
+                reason = caller.credentials.invalidated() => {
+                    rejections.add(caller.address.remote_addr(), &reason);
                     reason
                 }
-                reason = silent => reason,
+                reason = timed_out => reason,
             }
         })
         .lingering())
     }
 }
 
-/// Who is at the other end of a connection. Every request carries it.
+/// The remote end of an inbound connection. It is attached to every request as an extension.
 pub(crate) struct Caller {
     address: TcpConnectInfo,
-    proof: Arc<Proof>,
+    credentials: Arc<Credentials>,
     clients: Arc<Semaphore>,
     clients_max: u64,
-    /// Not known before the first call.
+    /// Set by the first call.
     role: OnceLock<Role>,
-    dismissed: Notify,
+    evicted: Notify,
 }
 
 enum Role {
     Peer,
-    Client { _place: OwnedSemaphorePermit },
+    Client { _slot: OwnedSemaphorePermit },
 }
 
 impl Caller {
-    /// Where a request comes from, if whoever accepted its connection says so.
+    /// The remote address of a request, if the server that accepted the connection recorded it.
     pub(crate) fn address(request: &Extensions) -> Option<SocketAddr> {
         let accepted_here = request.get::<Arc<Self>>().map(|caller| &caller.address);
         accepted_here.or_else(|| request.get::<TcpConnectInfo>())?.remote_addr()
     }
 
-    /// Refuses a request on a connection that should be encrypted and is not. The first thing to look at.
+    /// Rejects a request on a plaintext connection if TLS is required. Call this before reading the request.
     pub(crate) fn check_encrypted(request: &Extensions) -> Result<(), Status> {
-        request.get::<Arc<Self>>().map_or(Ok(()), |caller| caller.proof.check_encrypted())
+        request.get::<Arc<Self>>().map_or(Ok(()), |caller| caller.credentials.check_encrypted())
     }
 
-    /// Holds what a peer says of itself against what its connection proves. A connection that this crate has not accepted
-    /// proves nothing here: [`GrpcService::with_check`](crate::GrpcService::with_check) is for whoever accepted it.
+    /// Checks the id that a peer claims against its certificate. Connections that another server accepted pass, and
+    /// that server should use [`GrpcService::with_check`](crate::GrpcService::with_check).
     pub(crate) fn check_peer(request: &Extensions, id: &str) -> Result<(), Status> {
-        request.get::<Arc<Self>>().map_or(Ok(()), |caller| caller.proof.check_node(id))
+        request.get::<Arc<Self>>().map_or(Ok(()), |caller| caller.credentials.check_node(id))
     }
 
-    /// The connection that carried a request is that of a peer: it has introduced itself.
-    pub(crate) fn note_peer(request: &Extensions) {
+    /// Marks the request's connection as a peer connection, after a successful handshake.
+    pub(crate) fn mark_as_peer(request: &Extensions) {
         if let Some(caller) = request.get::<Arc<Self>>() {
             caller.role.get_or_init(|| Role::Peer);
         }
     }
 
-    /// The connection that carries a request is that of a client, if there may be one more.
+    /// Marks the request's connection as a client connection. Fails if its certificate is not a client's, or the client
+    /// limit is reached.
     pub(crate) fn admit_client(request: &mut Extensions) -> Result<(), Status> {
         let Some(caller) = request.get::<Arc<Self>>().cloned() else { return Ok(()) };
-        caller.proof.check_client()?;
+        caller.credentials.check_client()?;
         if caller.role.get().is_none() {
-            let place = caller.clients.clone().try_acquire_owned().map_err(|_| {
+            let slot = caller.clients.clone().try_acquire_owned().map_err(|_| {
                 Status::resource_exhausted(format!(
-                    "this node has {} connections of clients, as many as it may: close some, share them, or ask \
+                    "this node has reached its limit of {} client connections: close or share some, or use \
                      another node",
                     caller.clients_max
                 ))
             })?;
-            caller.role.get_or_init(|| Role::Client { _place: place });
+            caller.role.get_or_init(|| Role::Client { _slot: slot });
         }
-        // Where tonic looks for it.
+        // `Request::remote_addr` of tonic reads this extension.
         request.insert(caller.address.clone());
         Ok(())
     }
 }
 
-/// A connection that has a place.
+/// An admitted connection, which holds its slot until it is dropped.
 pub(crate) type Connection = Guarded<Transport, (Arc<Caller>, OwnedSemaphorePermit)>;
 
 impl Connected for Connection {

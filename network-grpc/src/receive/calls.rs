@@ -1,8 +1,8 @@
-//! At most one call of each lane of each sender is listened to, the latest; it waits until the one before it has
-//! ended, so that the order of a lane holds across reconnections.
+//! Tracks the inbound `Messages` calls. Only the latest call of each sender and lane is read. It waits for its
+//! predecessor to end, which keeps the lane in order across reconnections.
 //!
-//! A sender is a process and not an id: another cluster may have a node of the same id, and it must not take the place of
-//! the member. What is to go back the way it came goes on the calls of all who have that id.
+//! A sender is identified by its process as well as its id. A node of another cluster may have a member's id, and must
+//! not displace that member's call. Responses that use the inbound route go to every process with the id.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::send::peer::Lane;
 
-/// The calls that are listened to.
+/// The open inbound calls.
 #[derive(Debug)]
 pub(crate) struct Calls<C: TypeConfig> {
     state: Mutex<State<C>>,
@@ -25,33 +25,34 @@ struct State<C: TypeConfig> {
     current: BTreeMap<Key<C>, Current<C>>,
 }
 
-/// What a node calls itself, which process it is, and the lane.
+/// The sender's id, its process, and the lane.
 type Key<C> = (<C as TypeConfig>::NodeId, u64, Lane);
 
 #[derive(Debug)]
 struct Current<C: TypeConfig> {
     number: u64,
-    /// Held by the call that may deliver.
-    turn: Arc<tokio::sync::Mutex<()>>,
-    /// Dropped when a later call takes its place.
+    /// Held by the call that may deliver messages.
+    delivery_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Dropped when a later call replaces this one.
     _valid: watch::Sender<()>,
-    answers: mpsc::Sender<Message<C>>,
+    responses: mpsc::Sender<Message<C>>,
 }
 
-/// One call. It is over when this is dropped.
+/// An inbound call. Dropping it unregisters the call.
 #[derive(Debug)]
 pub(crate) struct Call<C: TypeConfig> {
     calls: Arc<Calls<C>>,
     key: Key<C>,
     number: u64,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    delivery_lock: Arc<tokio::sync::Mutex<()>>,
     /// Released when the call is dropped.
-    held: Option<OwnedMutexGuard<()>>,
+    delivery_guard: Option<OwnedMutexGuard<()>>,
     valid: watch::Receiver<()>,
 }
 
-/// Answers that wait on one call: as many as a leader has appends under way. Whoever asks faster than it reads asks again.
-const ANSWERS_MAX: usize = 256;
+/// The maximum responses queued on one call: as many as a leader has appends in flight. Further ones are dropped, and
+/// the sender retries its requests.
+const QUEUED_RESPONSES_MAX: usize = 256;
 
 impl<C: TypeConfig> Default for Calls<C> {
     fn default() -> Self {
@@ -60,8 +61,8 @@ impl<C: TypeConfig> Default for Calls<C> {
 }
 
 impl<C: TypeConfig> Calls<C> {
-    /// A new call, and what is answered on it until it is over. One that is open in the same lane is told that it is
-    /// replaced.
+    /// Registers a call, and returns it with the stream of its responses. Signals the previous call of the same sender
+    /// and lane that it is replaced.
     pub(crate) fn begin(
         self: &Arc<Self>,
         sender: C::NodeId,
@@ -70,23 +71,29 @@ impl<C: TypeConfig> Calls<C> {
     ) -> (Call<C>, mpsc::Receiver<Message<C>>) {
         let key = (sender, process, lane);
         let (valid_sender, valid) = watch::channel(());
-        let (answers, answered) = mpsc::channel(ANSWERS_MAX);
+        let (responses, response_stream) = mpsc::channel(QUEUED_RESPONSES_MAX);
         let mut state = self.state();
         state.last_number += 1;
         let number = state.last_number;
-        let turn = state.current.get(&key).map_or_else(Arc::default, |before| before.turn.clone());
-        let current = Current { number, turn: turn.clone(), _valid: valid_sender, answers };
+        let delivery_lock =
+            state.current.get(&key).map_or_else(Arc::default, |before| before.delivery_lock.clone());
+        let current =
+            Current { number, delivery_lock: delivery_lock.clone(), _valid: valid_sender, responses };
         state.current.insert(key, current);
-        (Call { calls: self.clone(), key, number, turn, held: None, valid }, answered)
+        (
+            Call { calls: self.clone(), key, number, delivery_lock, delivery_guard: None, valid },
+            response_stream,
+        )
     }
 
-    /// Answers all who call themselves `sender`. Whoever has not asked refuses what is not meant for it.
-    pub(crate) fn answer(&self, sender: C::NodeId, messages: &[Message<C>]) {
+    /// Sends responses to every process with the id `sender`. A process that is not the intended recipient rejects
+    /// them.
+    pub(crate) fn respond(&self, sender: C::NodeId, messages: &[Message<C>]) {
         for ((id, _, lane), call) in &mut self.state().current {
             if *id == sender && *lane == Lane::Urgent {
                 for message in messages {
-                    // Dropped when the call is over, or too much waits there.
-                    let _ = call.answers.try_send(message.clone());
+                    // The message is dropped if the call has ended or its queue is full.
+                    let _ = call.responses.try_send(message.clone());
                 }
             }
         }
@@ -98,14 +105,14 @@ impl<C: TypeConfig> Calls<C> {
 }
 
 impl<C: TypeConfig> Call<C> {
-    /// Waits until the call before this one has ended.
-    pub(crate) async fn turn(&mut self) {
-        self.held = Some(self.turn.clone().lock_owned().await);
+    /// Waits until the previous call has ended.
+    pub(crate) async fn wait_for_previous(&mut self) {
+        self.delivery_guard = Some(self.delivery_lock.clone().lock_owned().await);
     }
 
-    /// Resolves when a later call takes the place of this one.
+    /// Resolves when a later call replaces this one.
     pub(crate) async fn replaced(&mut self) {
-        // Nothing is ever sent: it resolves when the sender is dropped.
+        // No value is ever sent, so this waits for the sender to be dropped.
         while self.valid.changed().await.is_ok() {}
     }
 }
@@ -128,37 +135,40 @@ mod tests {
     use crate::testing::Text;
 
     #[test]
-    fn a_later_call_replaces_the_one_before_and_waits_for_its_end() {
+    fn new_call_replaces_previous_and_waits_for_it() {
         let calls = Arc::new(Calls::<Text>::default());
         let (mut first, _) = calls.begin(1, 7, Lane::Bulk);
         let (mut other, _) = calls.begin(1, 7, Lane::Urgent);
-        assert!(first.turn().now_or_never().is_some());
+        assert!(first.wait_for_previous().now_or_never().is_some());
         assert!(first.replaced().now_or_never().is_none());
 
         let (mut second, _) = calls.begin(1, 7, Lane::Bulk);
         assert!(first.replaced().now_or_never().is_some());
-        assert!(second.turn().now_or_never().is_none());
-        assert!(other.turn().now_or_never().is_some());
+        assert!(second.wait_for_previous().now_or_never().is_none());
+        assert!(other.wait_for_previous().now_or_never().is_some());
         drop(first);
-        assert!(second.turn().now_or_never().is_some());
+        assert!(second.wait_for_previous().now_or_never().is_some());
         assert!(second.replaced().now_or_never().is_none());
         drop((second, other));
         assert!(calls.state().current.is_empty());
     }
 
     #[test]
-    fn a_call_of_another_process_with_the_same_id_replaces_nothing_and_is_answered() {
+    fn processes_with_same_id_have_independent_calls() {
         let calls = Arc::new(Calls::<Text>::default());
         let (mut member, _) = calls.begin(1, 7, Lane::Urgent);
-        let (mut stranger, mut answers) = calls.begin(1, 8, Lane::Urgent);
+        let (mut foreign, mut responses) = calls.begin(1, 8, Lane::Urgent);
         assert!(member.replaced().now_or_never().is_none());
-        assert!(stranger.turn().now_or_never().is_some());
-        let answer = [Message::new(0, Body::IdentityResponse { question: 5, who: Default::default() })];
-        (0..1000).for_each(|_| calls.answer(1, &answer));
-        calls.answer(2, &answer);
-        assert!(matches!(answers.next().now_or_never(), Some(Some(_))));
-        drop(stranger);
-        let rest = answers.count().now_or_never().expect("the call is over");
-        assert!(rest <= ANSWERS_MAX + 1, "{rest} answers were kept for somebody who does not read them");
+        assert!(foreign.wait_for_previous().now_or_never().is_some());
+        let response = [Message::new(0, Body::IdentityResponse { question: 5, who: Default::default() })];
+        (0..1000).for_each(|_| calls.respond(1, &response));
+        calls.respond(2, &response);
+        assert!(matches!(responses.next().now_or_never(), Some(Some(_))));
+        drop(foreign);
+        let queued = responses.count().now_or_never().expect("the call has ended");
+        assert!(
+            queued <= QUEUED_RESPONSES_MAX + 1,
+            "{queued} responses were queued for a caller that does not read"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! `GrpcServer`: a port on which a node is served, and whatever else the application puts beside it.
+//! `GrpcServer`: listens on a port, and serves the Raft service and the application's services on it.
 
 use std::fmt;
 use std::io;
@@ -15,12 +15,12 @@ use tokio::task::JoinHandle;
 use tonic::transport::Server;
 
 use crate::config::GrpcConfig;
-use crate::connection::endpoint::Chain;
+use crate::connection::endpoint::ErrorChain;
 use crate::connection::keepalive::PING_TIMEOUT;
-use crate::receive::admission::{Connection, Connections};
+use crate::receive::admission::{Admission, Connection};
 use crate::receive::raft_service::GrpcService;
-use crate::receive::rejections::Refused;
-use crate::receive::router::{Port, Services};
+use crate::receive::rejections::Rejections;
+use crate::receive::router::{Router, Services};
 use crate::tls::Tls;
 
 /// A bound listener. Connections wait in its backlog until it is served.
@@ -52,15 +52,15 @@ pub enum BindError {
     },
 }
 
-/// The largest HTTP/2 frame that is accepted. A large request takes a system call or two for each frame on both sides:
-/// with 16 KiB, which is what HTTP/2 begins with, a quarter more processor time than with these.
+/// The largest HTTP/2 frame that is accepted. Each frame costs a system call or two on both sides, so the HTTP/2
+/// default of 16 KiB needs a quarter more CPU time for large requests.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 
-/// How many calls on one connection may be cancelled by their callers before this node has looked at them. With more, the
-/// connection is closed. HTTP/2 libraries allow 20, as a defence against clients that only open and cancel calls. That is
-/// too few here: when a node has stood still for a moment, many callers that share a connection may have given up, and
-/// closing it would also fail those that still wait. Each call takes some hundred bytes.
-const CALLS_GIVEN_UP_MAX: usize = 10_000;
+/// How many calls on one connection may be cancelled before the server accepts them. More close the connection. HTTP/2
+/// libraries allow 20, as a defence against rapid reset attacks. That is too few here: while a node is paused, many
+/// callers on a shared connection may time out, and closing it would also fail the callers that still wait. Each
+/// cancelled call takes a few hundred bytes.
+const PENDING_RESETS_MAX: usize = 10_000;
 
 /// The default for [`GrpcServer::with_calls_per_connection_max`]. hyper's 200 would let a client's long-lived streams, such as watches,
 /// block its other calls.
@@ -71,7 +71,7 @@ const CALLS_MAX: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
 const LOCAL_RESETS_MAX: usize = 10_000;
 
 impl GrpcServer {
-    /// Binds to `host:port`. Port 0 picks a free port, which [`local_addr`](Self::local_addr) returns.
+    /// Binds to `host:router`. Port 0 picks a free port, which [`local_addr`](Self::local_addr) returns.
     ///
     /// # Errors
     ///
@@ -113,26 +113,26 @@ impl GrpcServer {
         for_clients: Option<Services>,
     ) -> Serving {
         let mut config = service.config().clone();
-        let (closing, refused) = (service.clone(), service.refused());
+        let (closing, rejections) = (service.clone(), service.rejections());
         if for_clients.is_none() {
             config.client_connections_max = 0;
         }
-        let port = Port { peers: Services::default().with(service.into_server()), clients: for_clients };
-        self.start(&config, port, refused, Box::new(move || closing.close()))
+        let router = Router { peers: Services::default().with(service.into_server()), clients: for_clients };
+        self.start(&config, router, rejections, Box::new(move || closing.close()))
     }
 
     /// Serves only the application's services, with the limits of `config`, in a task on the current tokio runtime. Use
     /// it to give clients a separate port.
     pub fn serve_clients(self, config: &GrpcConfig, services: Services) -> Serving {
-        let port = Port { peers: Services::default(), clients: Some(services) };
-        self.start(config, port, Arc::default(), Box::new(|| {}))
+        let router = Router { peers: Services::default(), clients: Some(services) };
+        self.start(config, router, Arc::default(), Box::new(|| {}))
     }
 
     fn start(
         self,
         config: &GrpcConfig,
-        port: Port,
-        refused: Arc<Refused>,
+        router: Router,
+        rejections: Arc<Rejections>,
         close: Box<dyn Fn() + Send + Sync>,
     ) -> Serving {
         let window = config.stream_window_u32();
@@ -143,24 +143,24 @@ impl GrpcServer {
         }
         let server = builder
             .initial_stream_window_size(window)
-            // The application's own calls may share a connection: one that nobody reads must not stop the others.
+            // Application calls may share a connection, and one that is not being read must not block the others.
             .initial_connection_window_size(window + window.min(4 << 20))
             .max_frame_size(FRAME_BYTES_MAX)
             // Unless these two are set, tonic overrides hyper's defaults with no limit.
             .max_concurrent_streams(self.calls_max.get())
             .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
-            .http2_max_pending_accept_reset_streams(Some(CALLS_GIVEN_UP_MAX))
+            .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
             .http2_keepalive_interval(Some(config.keepalive_interval()))
             .http2_keepalive_timeout(Some(PING_TIMEOUT));
         let (stop, stopped) = oneshot::channel::<()>();
-        let incoming = incoming(self.listener, Connections::new(config, self.tls, refused));
+        let incoming = incoming(self.listener, Admission::new(config, self.tls, rejections));
         let task = tokio::spawn(async move {
             let signal = async move {
-                // Stopped, or nobody is left who could.
+                // Dropping the sender is the signal.
                 let _stop = stopped.await;
             };
-            if let Err(error) = server.serve_with_incoming_shutdown(port, incoming, signal).await {
-                tracing::error!("the server stopped: {}", Chain(&error));
+            if let Err(error) = server.serve_with_incoming_shutdown(router, incoming, signal).await {
+                tracing::error!("the server stopped: {}", ErrorChain(&error));
             }
         });
         Serving {
@@ -173,21 +173,21 @@ impl GrpcServer {
     }
 }
 
-/// Connections as they come in and get a place.
+/// The stream of accepted and admitted connections.
 fn incoming(
     listener: TcpListener,
-    connections: Connections,
+    admission: Admission,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
-    stream::unfold((listener, connections), |(listener, mut connections)| async move {
+    stream::unfold((listener, admission), |(listener, mut admission)| async move {
         loop {
             let admitted = match listener.accept().await {
-                Ok((stream, _)) => connections.admit(stream).await,
+                Ok((stream, _)) => admission.admit(stream).await,
                 Err(error) => Err(error),
             };
             match admitted {
-                Ok(connection) => return Some((Ok(connection), (listener, connections))),
+                Ok(connection) => return Some((Ok(connection), (listener, admission))),
                 Err(error) => {
-                    // Often too many open files, which does not pass by asking again at once.
+                    // The usual cause is too many open files, so an immediate retry would fail too.
                     tracing::warn!("a connection could not be accepted: {error}");
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

@@ -1,4 +1,4 @@
-//! `GrpcService`: the receiving side.
+//! `GrpcService`: the handlers of the `Messages` and `InstallSnapshot` calls.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -28,7 +28,7 @@ use crate::proto::{
 };
 use crate::receive::admission::Caller;
 use crate::receive::calls::Call;
-use crate::receive::rejections::Refused;
+use crate::receive::rejections::Rejections;
 use crate::receive::snapshot::Incoming;
 use crate::receive::undecodable;
 use crate::send::lane::describe;
@@ -36,23 +36,23 @@ use crate::send::peer::Lane;
 use crate::send::routes::Routes;
 use crate::wire::versions;
 
-/// The receiving side of the transport, made by [`GrpcNetwork::service`](crate::GrpcNetwork::service): checks who
-/// speaks, decodes, and hands to the node. Cheap to clone; clones are one service.
+/// The receiving side of the transport, created by [`GrpcNetwork::service`](crate::GrpcNetwork::service). It checks
+/// each caller, decodes its messages and delivers them to the node. Cheap to clone; clones share their state.
 ///
-/// [`GrpcServer`](crate::GrpcServer) serves it; [`into_server`](Self::into_server) makes it part of any other tonic
-/// server.
+/// Serve it with [`GrpcServer`](crate::GrpcServer), or add it to any tonic server with
+/// [`into_server`](Self::into_server).
 pub struct GrpcService<C: TypeConfig, K = PostcardCodec> {
     inner: Arc<Inner<C>>,
     check: Option<Arc<Check<C>>>,
     codec: PhantomData<fn() -> K>,
 }
 
-/// Whether whoever has made a connection may speak for a node, or why not.
+/// Decides whether the caller on a connection may act as the given node. An error holds the reason.
 type Check<C> = dyn Fn(&Extensions, <C as TypeConfig>::NodeId) -> Result<(), String> + Send + Sync;
 
 struct Inner<C: TypeConfig> {
     shared: Arc<Shared<C>>,
-    /// Gone when the service is closed.
+    /// `None` once the service is closed.
     receiver: Mutex<Option<Arc<dyn Receiver<C>>>>,
     closing: watch::Sender<bool>,
 }
@@ -64,14 +64,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         Self { inner: Arc::new(inner), check: None, codec: PhantomData }
     }
 
-    /// Lets `check` decide who may speak for a node, for a server of your own that knows the certificates of its connections. It
-    /// gets the extensions of the request, where such a server leaves them, and the id that the caller claims. A caller that it
-    /// refuses is not listened to, and is told the text. [`GrpcServer::with_tls`](crate::GrpcServer) needs none of this.
+    /// Authenticates peers with `check`, for a custom server that verifies certificates itself. `check` receives the
+    /// request's extensions, where such a server stores the certificate, and the id that the caller claims. An error
+    /// rejects the call, and its text is sent to the caller. [`GrpcServer::with_tls`](crate::GrpcServer) makes this
+    /// check itself.
     ///
     /// ```
     /// # use openconsensus::{PostcardCodec, EntryCodec, TypeConfig};
     /// # use openconsensus_network_grpc::GrpcService;
-    /// /// What the server has read in the certificate.
+    /// /// The node id that the server read from the certificate.
     /// #[derive(Clone)]
     /// struct CertificateOf(u64);
     ///
@@ -79,7 +80,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
     /// service.with_check(|connection, id| match connection.get::<CertificateOf>() {
     ///     Some(CertificateOf(owner)) if *owner == id => Ok(()),
     ///     Some(CertificateOf(owner)) => Err(format!("its certificate is that of node {owner}")),
-    ///     None => Err("it shows no certificate".into()),
+    ///     None => Err("it sent no certificate".into()),
     /// })
     /// # }
     /// ```
@@ -91,16 +92,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         Self { check: Some(Arc::new(check)), ..self }
     }
 
-    /// The service in the form that a tonic server takes, with its limit on the size of requests.
+    /// Wraps the service for a tonic server, and applies the request size limit.
     ///
-    /// Its calls live as long as their senders, so a graceful shutdown of that server waits for
-    /// [`close`](Self::close): keep a clone to call it on.
+    /// Peers keep their calls open indefinitely, so a graceful shutdown of that server blocks until
+    /// [`close`](Self::close) is called. Keep a clone for that.
     pub fn into_server(self) -> RaftServer<Self> {
         let limit = self.config().message_bytes_max_usize();
         RaftServer::new(self).max_decoding_message_size(limit)
     }
 
-    /// Ends all calls and drops the receiver. Later calls are refused.
+    /// Ends all calls and drops the receiver. Later calls are rejected.
     pub fn close(&self) {
         self.inner.closing.send_replace(true);
         drop(self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -110,28 +111,28 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         &self.inner.shared.local.config
     }
 
-    pub(crate) fn refused(&self) -> Arc<Refused> {
-        self.inner.shared.refused.clone()
+    pub(crate) fn rejections(&self) -> Arc<Rejections> {
+        self.inner.shared.rejections.clone()
     }
 
-    /// Checks who speaks.
-    fn welcome(
+    /// Validates the handshake and registers the peer.
+    fn accept_peer(
         &self,
         hello: Option<Hello>,
         metadata: &MetadataMap,
         connection: &Extensions,
     ) -> Result<Arc<Routes<C>>, Status> {
         let shared = &self.inner.shared;
-        let introduce = || {
+        let handshake = || {
             let id = shared.local.check::<K>(hello, metadata, connection)?;
             let checked = self.check.as_ref().map_or(Ok(()), |check| check(connection, id));
             checked.map_err(|reason| {
                 Status::unauthenticated(format!("node {} rejects node {id}: {reason}", shared.local.id))
             })?;
-            let peer = shared.introduced(id);
+            let peer = shared.register_inbound(id);
             peer.ok_or_else(|| Status::resource_exhausted("too many different senders have called this node"))
         };
-        introduce().map_err(|status| self.inner.refuse(connection, status))
+        handshake().map_err(|status| self.inner.reject(connection, status))
     }
 }
 
@@ -148,11 +149,11 @@ impl<C: TypeConfig> Inner<C> {
     /// Resolves when the service is closed.
     async fn closed(&self) {
         let mut closing = self.closing.subscribe();
-        // An error means that the service is gone altogether.
+        // An error means that the service was dropped, which also counts as closed.
         let _closed = closing.wait_for(|closing| *closing).await;
     }
 
-    /// The result of `work`, or a refusal if the service is closed first.
+    /// Runs `work`. Fails if the service is closed first.
     async fn unless_closed<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
         tokio::select! {
             biased;
@@ -161,15 +162,20 @@ impl<C: TypeConfig> Inner<C> {
         }
     }
 
-    /// Shows a caller that is refused to those who look after this node.
-    fn refuse(&self, connection: &Extensions, status: Status) -> Status {
-        self.shared.refused.add(Caller::address(connection), status.message());
+    /// Records a rejection for the operator, and returns `status`.
+    fn reject(&self, connection: &Extensions, status: Status) -> Status {
+        self.shared.rejections.add(Caller::address(connection), status.message());
         status
     }
 
-    /// The first request of a call, which must come soon. Nothing is read of one that should be encrypted and is not.
-    async fn first<T>(&self, connection: &Extensions, requests: &mut Streaming<T>) -> Result<T, Status> {
-        Caller::check_encrypted(connection).map_err(|status| self.refuse(connection, status))?;
+    /// Reads the first request of a call, within the connect timeout. Rejects a plaintext call unread if TLS is
+    /// required.
+    async fn first_request<T>(
+        &self,
+        connection: &Extensions,
+        requests: &mut Streaming<T>,
+    ) -> Result<T, Status> {
+        Caller::check_encrypted(connection).map_err(|status| self.reject(connection, status))?;
         let limit: Duration = self.shared.local.config.connect_timeout();
         let first = self.unless_closed(timeout(limit, requests.message())).await?;
         match first {
@@ -177,14 +183,14 @@ impl<C: TypeConfig> Inner<C> {
                 request?.ok_or_else(|| Status::cancelled("the call ended before its first request"))
             }
             Err(_) => Err(Status::deadline_exceeded(format!(
-                "the first request did not come within connect_timeout_ms, {} ms",
+                "the first request did not arrive within connect_timeout_ms, {} ms",
                 limit.as_millis()
             ))),
         }
     }
 
-    /// Hands on what arrives, in order, until the sender ends the call or something is wrong with it.
-    async fn listen<K: EntryCodec<C>>(
+    /// Delivers the call's messages in order, until the sender ends the call or it fails.
+    async fn deliver_messages<K: EntryCodec<C>>(
         &self,
         mut call: Call<C>,
         peer: &Routes<C>,
@@ -192,8 +198,8 @@ impl<C: TypeConfig> Inner<C> {
         reported_undecodable: bool,
         requests: &mut Streaming<MessagesRequest>,
     ) -> Result<(), Status> {
-        self.unless_closed(call.turn()).await?;
-        // Made once: they are looked at before every request.
+        self.unless_closed(call.wait_for_previous()).await?;
+        // Created once, because they are polled before every request.
         let mut closed = pin!(self.closed());
         let mut replaced = pin!(call.replaced());
         loop {
@@ -201,12 +207,12 @@ impl<C: TypeConfig> Inner<C> {
                 biased;
                 () = &mut closed => return Err(self.shutting_down()),
                 () = &mut replaced => return Err(Status::aborted("a later call of the same lane replaces this one")),
-                request = requests.message() => request.map_err(|status| self.explain(&status))?,
+                request = requests.message() => request.map_err(|status| self.add_size_limit(&status))?,
             };
             let Some(request) = request else { return Ok(()) };
             let messages = decode::<C, K>(peer, request)
                 .map_err(|reason| Status::invalid_argument(format!("from node {}: {reason}", peer.id)))?;
-            peer.heard();
+            peer.on_message_received();
             let receiver = self.receiver()?;
             let received = tokio::select! {
                 biased;
@@ -218,10 +224,10 @@ impl<C: TypeConfig> Inner<C> {
             })?;
             let reason = self.undecodable(peer);
             if let Some(reason) = &reason {
-                self.shared.refused.add(address, reason);
+                self.shared.rejections.add(address, reason);
             }
             if reason.is_some() != reported_undecodable {
-                // The metadata of the next call tells the peer.
+                // Make the peer reconnect, so that it receives the new status in the response metadata.
                 return Err(Status::aborted(
                     reason.unwrap_or_else(|| "reconnect to clear an earlier decode error".into()),
                 ));
@@ -239,8 +245,8 @@ impl<C: TypeConfig> Inner<C> {
         ))
     }
 
-    /// Names the limit of this node beside the reason of a request that could not be read.
-    fn explain(&self, status: &Status) -> Status {
+    /// Adds this node's size limit to the error of a request that could not be read.
+    fn add_size_limit(&self, status: &Status) -> Status {
         let local = &self.shared.local;
         let limit = local.config.message_bytes_max;
         let text = format!("{} (message_bytes_max of node {} is {limit})", describe(status), local.id);
@@ -248,7 +254,7 @@ impl<C: TypeConfig> Inner<C> {
     }
 }
 
-/// The messages of a request, or what is wrong with it.
+/// Decodes the messages of a request.
 fn decode<C: TypeConfig, K: EntryCodec<C>>(
     peer: &Routes<C>,
     request: MessagesRequest,
@@ -271,7 +277,7 @@ fn decode<C: TypeConfig, K: EntryCodec<C>>(
     Ok(decoded)
 }
 
-/// Whether a leader is the peer that sends its snapshot, or a node on it where hosts have many.
+/// Checks that the snapshot's leader is the sending peer or, under Multi-Raft, a node on that host.
 fn check_leader<C: TypeConfig>(peer: C::NodeId, leader: C::NodeId) -> Result<(), Status> {
     if C::host(leader) == peer {
         return Ok(());
@@ -290,19 +296,19 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
     ) -> Result<Response<Self::MessagesStream>, Status> {
         let inner = self.inner.clone();
         let (metadata, connection, mut requests) = request.into_parts();
-        let first = inner.first(&connection, &mut requests).await?;
+        let first = inner.first_request(&connection, &mut requests).await?;
         let Some(messages_request::Kind::Start(start)) = first.kind else {
             return Err(Status::invalid_argument("the first request of a call must introduce its sender"));
         };
         let lane = Lane::from_proto(start.lane());
         let process = start.hello.as_ref().map_or(0, |hello| hello.sender_process);
-        let peer = self.welcome(start.hello, &metadata, &connection)?;
+        let peer = self.accept_peer(start.hello, &metadata, &connection)?;
         let Some(lane) = lane else {
             return Err(Status::invalid_argument(format!("lane {} is unknown", start.lane)));
         };
-        Caller::note_peer(&connection);
-        peer.heard();
-        let (call, answers) = inner.shared.calls.begin(peer.id, process, lane);
+        Caller::mark_as_peer(&connection);
+        peer.on_message_received();
+        let (call, outbound) = inner.shared.calls.begin(peer.id, process, lane);
         let welcome = Welcome { message_bytes_max: inner.shared.local.config.message_bytes_max };
         let welcome = MessagesResponse { welcome: Some(welcome), message: None };
         let (open, closed) = oneshot::channel::<()>();
@@ -315,23 +321,24 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
             metadata.insert_bin(undecodable::REASON_KEY, MetadataValue::from_bytes(reason.as_bytes()));
         }
 
-        // The connection polls the stream of answers, and thereby listens: when it breaks, all of it is dropped.
-        let listening = stream::once(async move {
-            let end = inner.listen::<K>(call, &peer, address, reason.is_some(), &mut requests).await;
+        // The read loop runs inside the response stream, so a broken connection drops both together.
+        let delivering = stream::once(async move {
+            let end =
+                inner.deliver_messages::<K>(call, &peer, address, reason.is_some(), &mut requests).await;
             drop(open);
             end.inspect_err(
                 |status| tracing::debug!(peer = %peer.id, ?lane, "call ended: {}", status.message()),
             )
         });
-        let end = listening.filter_map(|end| future::ready(end.err().map(Err)));
-        let answers = answers.map(|message| {
+        let end = delivering.filter_map(|end| future::ready(end.err().map(Err)));
+        let outbound = outbound.map(|message| {
             let message =
                 RaftMessage::new::<C, K>(&message).map_err(|error| Status::internal(error.to_string()))?;
             Ok(MessagesResponse { welcome: None, message: Some(message) })
         });
-        // Both end with the call.
-        let answers = stream::select(answers, keepalives);
-        let responses = stream::iter([Ok(welcome)]).chain(stream::select(end, answers)).boxed();
+        // Both streams end with the call.
+        let outbound = stream::select(outbound, keepalives);
+        let responses = stream::iter([Ok(welcome)]).chain(stream::select(end, outbound)).boxed();
         Ok(Response::from_parts(metadata, responses, Extensions::default()))
     }
 
@@ -341,31 +348,31 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
     ) -> Result<Response<InstallSnapshotResponse>, Status> {
         let inner = &self.inner;
         let (metadata, connection, mut requests) = request.into_parts();
-        let first = inner.first(&connection, &mut requests).await?;
+        let first = inner.first_request(&connection, &mut requests).await?;
         let Some(install_snapshot_request::Kind::Start(start)) = first.kind else {
             return Err(Status::invalid_argument("the first request of a call must introduce its sender"));
         };
-        let peer = self.welcome(start.hello, &metadata, &connection)?;
+        let peer = self.accept_peer(start.hello, &metadata, &connection)?;
         let meta = start
             .meta
-            .ok_or_else(|| Status::invalid_argument("the first request must say what the snapshot covers"))?;
+            .ok_or_else(|| Status::invalid_argument("the first request must carry the snapshot metadata"))?;
         let request: InstallSnapshot<C> = meta
             .into_request::<C, K>()
             .map_err(|error| Status::invalid_argument(format!("the request cannot be decoded: {error}")))?;
         check_leader::<C>(peer.id, request.leader)?;
-        Caller::note_peer(&connection);
-        peer.heard();
+        Caller::mark_as_peer(&connection);
+        peer.on_message_received();
 
         let SnapshotPart { start, is_question, .. } = request.part;
-        let rest =
+        let expected_bytes =
             request.meta.size_bytes.map(|size| if is_question { 0 } else { size.saturating_sub(start) });
-        let (incoming, failure) = Incoming::new(requests, rest, inner.closing.subscribe());
+        let (incoming, failure) = Incoming::new(requests, expected_bytes, inner.closing.subscribe());
         let receiver = inner.receiver()?;
         let received = receiver.receive_snapshot(request, incoming.into_stream());
         let response = inner.unless_closed(received).await?.map_err(|fatal| {
             Status::unavailable(format!("node {} has stopped: {fatal}", inner.shared.local.id))
         })?;
-        // What broke on the way is no refusal: the sender learns the reason.
+        // A failed transfer is not a rejection by the node, so report its cause to the sender.
         if let (None, None, Some(status)) = (response.installed, response.received, failure.status()) {
             return Err(status);
         }
@@ -390,9 +397,9 @@ mod tests {
     use super::*;
     use crate::testing::Text;
 
-    /// The name of a host was taken for that of all its nodes, so no node with another name could send a snapshot.
+    /// Under Multi-Raft the sender's id is a host id, which may differ from the leader's node id.
     #[test]
-    fn a_snapshot_may_come_from_a_node_of_the_host_that_sends_it() {
+    fn snapshot_leader_must_be_on_sending_host() {
         assert!(check_leader::<Text>(3, 3).is_ok());
         assert!(check_leader::<Text>(3, 1003).is_ok());
         assert!(check_leader::<Text>(3, 1004).is_err());

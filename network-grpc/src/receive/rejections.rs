@@ -1,51 +1,52 @@
-//! Callers that are refused: how many there were, and who was the last.
+//! Counts rejected inbound calls, and keeps the latest reason.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::send::peer::{PeerError, PeerErrorKind, Trouble};
+use crate::send::peer::{ErrorLog, PeerError, PeerErrorKind};
 
-/// Calls that this node has refused at their first words: they came from another cluster, were for another node, or their
-/// callers could not prove who they are. Somebody has a wrong address, name or certificate. A connection without a good
-/// certificate counts as one call.
+/// The inbound calls that this node has rejected during the handshake: they came from another cluster, were meant for
+/// another node, or failed authentication. They indicate a wrong address, cluster name or certificate. A connection
+/// without a valid certificate counts as one call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "RejectedCalls")]
 pub struct RefusedCalls {
-    /// How many there were since the start.
+    /// The number of rejections since the network was created.
     pub count: u64,
-    /// The last one, with the address of the caller and the reason. `None` when that was more than a minute ago.
+    /// The latest rejection, with the caller's address and the reason. `None` if it is more than a minute old.
     pub last: Option<PeerError>,
 }
 
-/// For so long a caller is shown that has fallen silent.
-const SHOWN: Duration = Duration::from_secs(60);
+/// How long the latest rejection is reported.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
 
-/// The most characters that are kept of a reason: the caller has chosen some of them.
+/// Reasons are truncated to this length, because the caller controls part of their text.
 const REASON_CHARS_MAX: usize = 1000;
 
-/// Counts refused calls.
+/// The source of [`RefusedCalls`].
 #[derive(Debug, Default)]
-pub(crate) struct Refused(Mutex<(u64, Trouble)>);
+pub(crate) struct Rejections(Mutex<(u64, ErrorLog)>);
 
-impl Refused {
-    /// One more. The log names it if it has named none lately.
+impl Rejections {
+    /// Records a rejection, and logs it subject to the rate limit.
     pub(crate) fn add(&self, caller: Option<SocketAddr>, reason: &str) {
         let reason: String = reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
         let caller = caller.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
-        let (count, trouble) = &mut *self.lock();
+        let (count, error_log) = &mut *self.lock();
         *count += 1;
-        trouble.add(PeerErrorKind::Refused, format!("a call from {caller} is rejected: {reason}"));
+        error_log.add(PeerErrorKind::Refused, format!("a call from {caller} is rejected: {reason}"));
     }
 
     pub(crate) fn calls(&self) -> RefusedCalls {
-        let (count, trouble) = &*self.lock();
-        // A clock that was set back makes it recent.
-        let is_old = |error: &&PeerError| error.at.elapsed().is_ok_and(|age| SHOWN < age);
-        RefusedCalls { count: *count, last: trouble.error.as_ref().filter(|error| !is_old(error)).cloned() }
+        let (count, error_log) = &*self.lock();
+        // If the clock was set back, the rejection counts as recent.
+        let is_old = |error: &&PeerError| error.at.elapsed().is_ok_and(|age| REPORTED_FOR < age);
+        RefusedCalls { count: *count, last: error_log.error.as_ref().filter(|error| !is_old(error)).cloned() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (u64, Trouble)> {
+    fn lock(&self) -> MutexGuard<'_, (u64, ErrorLog)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -80,14 +81,14 @@ mod tests {
     }
 
     #[test]
-    fn callers_that_come_again_and_again_fill_neither_log_nor_memory() {
-        let (refused, warnings) = (Refused::default(), Arc::default());
+    fn repeated_rejections_bound_log_and_memory() {
+        let (rejections, warnings) = (Rejections::default(), Arc::default());
         tracing::subscriber::with_default(Warnings(Arc::clone(&warnings)), || {
-            (0..100).for_each(|n| refused.add(None, &format!("caller {n}\n{}", "x".repeat(1 << 20))));
+            (0..100).for_each(|n| rejections.add(None, &format!("caller {n}\n{}", "x".repeat(1 << 20))));
         });
         assert_eq!(warnings.load(Ordering::Relaxed), 1);
-        let RefusedCalls { count, last } = refused.calls();
-        let text = last.expect("it was just now").text;
+        let RefusedCalls { count, last } = rejections.calls();
+        let text = last.expect("a recent rejection").text;
         assert_eq!(count, 100);
         assert!(text.contains("caller 99x") && text.len() < 2 * REASON_CHARS_MAX, "{text}");
     }

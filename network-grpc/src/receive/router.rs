@@ -1,4 +1,4 @@
-//! `Services`: what an application serves beside its node, and how calls find it.
+//! `Services`, the application's gRPC services, and the router that dispatches calls by service name.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -14,14 +14,14 @@ use tonic::server::NamedService;
 use crate::receive::admission::Caller;
 
 type Request = http::Request<Body>;
-type Answer = BoxFuture<http::Response<Body>, Infallible>;
-type Call = Arc<dyn Fn(Request) -> Answer + Send + Sync>;
+type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
+type Handler = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
 
-/// gRPC services of an application, for [`GrpcServer`](crate::GrpcServer) to serve to clients:
+/// The application's gRPC services, which [`GrpcServer`](crate::GrpcServer) serves to clients:
 /// `Services::default().with(ShopServer::new(shop))`. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Services {
-    by_name: Vec<(&'static str, Call)>,
+    by_name: Vec<(&'static str, Handler)>,
 }
 
 impl Services {
@@ -32,7 +32,7 @@ impl Services {
         S: Service<Request, Response = http::Response<Body>, Error = Infallible, Future: Send>,
         S: NamedService + Clone + Send + Sync + 'static,
     {
-        let call = move |request| -> Answer {
+        let call = move |request| -> ResponseFuture {
             let mut service = service.clone();
             Box::pin(async move {
                 poll_fn(|context| service.poll_ready(context)).await?;
@@ -43,8 +43,8 @@ impl Services {
         self
     }
 
-    /// That which a request is for. `/shop.v1.Shop/Buy` is a call of `shop.v1.Shop`.
-    fn of(&self, request: &Request) -> Option<&Call> {
+    /// The service that a request's path names. `/shop.v1.Shop/Buy` belongs to `shop.v1.Shop`.
+    fn find_handler(&self, request: &Request) -> Option<&Handler> {
         let name = request.uri().path().split('/').nth(1)?;
         self.by_name.iter().find(|(known, _)| *known == name).map(|(_, call)| call)
     }
@@ -56,47 +56,47 @@ impl fmt::Debug for Services {
     }
 }
 
-/// All that is served on one port.
+/// Dispatches the calls on one port.
 #[derive(Clone)]
-pub(crate) struct Port {
-    /// For peers, who introduce themselves.
+pub(crate) struct Router {
+    /// The Raft service, which checks its callers itself.
     pub(crate) peers: Services,
-    /// Only for callers who have a place as clients. `None` where there are no such places.
+    /// The services for connections that are admitted as clients. `None` on a port for peers only.
     pub(crate) clients: Option<Services>,
 }
 
-impl Port {
-    fn answer(&self, mut request: Request) -> Answer {
-        if let Some(call) = self.peers.of(&request) {
+impl Router {
+    fn dispatch(&self, mut request: Request) -> ResponseFuture {
+        if let Some(call) = self.peers.find_handler(&request) {
             return call(request);
         }
         let Some(clients) = &self.clients else {
-            return refuse(Status::unimplemented("only peers are served on this port"));
+            return reject(Status::unimplemented("only peers are served on this port"));
         };
         if let Err(status) = Caller::admit_client(request.extensions_mut()) {
-            return refuse(status);
+            return reject(status);
         }
-        match clients.of(&request) {
+        match clients.find_handler(&request) {
             Some(call) => call(request),
-            None => refuse(Status::unimplemented("there is no such service on this port")),
+            None => reject(Status::unimplemented("there is no such service on this port")),
         }
     }
 }
 
-impl Service<Request> for Port {
+impl Service<Request> for Router {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request) -> Answer {
-        self.answer(request)
+    fn call(&mut self, request: Request) -> ResponseFuture {
+        self.dispatch(request)
     }
 }
 
-fn refuse(status: Status) -> Answer {
+fn reject(status: Status) -> ResponseFuture {
     Box::pin(ready(Ok(status.into_http())))
 }

@@ -1,4 +1,5 @@
-//! Receives a snapshot, or a part of one: hands on its bytes as they are taken, and checks length and checksum at the end.
+//! Receives a snapshot, or a part of one. Streams its chunks to the node, and verifies the length and checksum at the
+//! end.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -12,10 +13,10 @@ use tonic::{Code, Status, Streaming};
 use crate::proto::{InstallSnapshotRequest, SnapshotEnd, install_snapshot_request::Kind};
 use crate::send::lane::describe;
 
-/// The receiving end of a transfer. Nothing is buffered in here: the peer sends when more is asked for.
+/// The receiving end of a transfer. It buffers nothing, so flow control slows the sender to the pace of the node.
 pub(crate) struct Incoming {
     requests: Streaming<InstallSnapshotRequest>,
-    /// The number of bytes that was announced, where it was.
+    /// The length that the sender announced, if any.
     announced: Option<u64>,
     bytes: u64,
     checksum: crc32fast::Hasher,
@@ -23,7 +24,7 @@ pub(crate) struct Incoming {
     closing: watch::Receiver<bool>,
 }
 
-/// Why the stream of bytes ended in an error, for whoever answers the sender.
+/// Why the data stream failed, for the response to the sender.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failure(Arc<OnceLock<Status>>);
 
@@ -44,7 +45,7 @@ impl Incoming {
         (Self { requests, announced, bytes: 0, checksum, failure: failure.clone(), closing }, failure)
     }
 
-    /// The bytes. Ends in an error unless every byte has arrived and the checksum is right.
+    /// The snapshot data. The stream ends with an error unless every byte has arrived and the checksum matches.
     pub(crate) fn into_stream(self) -> SnapshotStream {
         snapshot_stream(stream::try_unfold(self, |mut incoming| async move {
             match incoming.next().await {
@@ -67,21 +68,23 @@ impl Incoming {
             }
             request = self.requests.message() => request,
         };
-        let request = request.map_err(|status| self.broken(&describe(&status)))?;
-        // A sender that resets the call looks like one that ends it.
-        let Some(request) = request else { return Err(self.broken("the sender went away")) };
+        let request = request.map_err(|status| self.interrupted(&describe(&status)))?;
+        // A reset of the call is indistinguishable from its normal end.
+        let Some(request) = request else { return Err(self.interrupted("the sender ended the call")) };
         match request.kind {
-            Some(Kind::Chunk(chunk)) => self.take(chunk).map(Some),
+            Some(Kind::Chunk(chunk)) => self.accept_chunk(chunk).map(Some),
             Some(Kind::End(end)) => self.check(end).map(|()| None),
-            // It cannot be read there, so nobody brings the rest.
-            Some(Kind::Abort(reason)) => Err(Status::data_loss(format!("the sender gave up: {reason}"))),
+            // The sender cannot read the snapshot, so the transfer cannot be resumed.
+            Some(Kind::Abort(reason)) => {
+                Err(Status::data_loss(format!("the sender aborted the transfer: {reason}")))
+            }
             Some(Kind::Start(_)) | None => Err(Status::invalid_argument(
                 "after the first request of a snapshot only chunks, an end or an abort may follow",
             )),
         }
     }
 
-    fn take(&mut self, chunk: Bytes) -> Result<Bytes, Status> {
+    fn accept_chunk(&mut self, chunk: Bytes) -> Result<Bytes, Status> {
         self.bytes += chunk.len() as u64;
         self.checksum.update(&chunk);
         match self.announced {
@@ -111,7 +114,7 @@ impl Incoming {
         Ok(())
     }
 
-    fn broken(&self, reason: &str) -> Status {
+    fn interrupted(&self, reason: &str) -> Status {
         Status::aborted(format!("the transfer was interrupted after {} bytes: {reason}", self.bytes))
     }
 }

@@ -1,8 +1,8 @@
-//! Leaders whose entries this program cannot decode.
+//! Handles leaders whose entries this build cannot decode.
 //!
-//! A leader never removes an entry from its own log, so such a follower cannot advance for the rest of the term. If it went on
-//! responding to heartbeats, the leader would count it as healthy. So it drops that leader's messages of that term. If a quorum does so,
-//! it elects another leader, which discards the entry.
+//! A leader never removes an entry from its own log, so a follower that cannot decode one is stuck until the term ends.
+//! If it kept responding to heartbeats, the leader would count it as healthy. The follower therefore drops all of that
+//! leader's messages for the term. If a quorum does so, it elects another leader, which discards the entry.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -107,7 +107,7 @@ mod tests {
     use crate::testing::Text;
 
     #[test]
-    fn only_a_repeated_failure_drops_messages_and_only_of_its_group_and_term() {
+    fn repeated_failure_drops_messages_of_its_group_and_term() {
         let peer = Undecodable::default();
         let delivers = |group, term, body| {
             let recipient = Some(proto::Store { group, ..Default::default() });

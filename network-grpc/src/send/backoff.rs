@@ -1,9 +1,9 @@
-//! How long to wait between attempts to reach a peer.
+//! Exponential backoff with jitter, between attempts to connect to a peer.
 
 use std::time::Duration;
 
-/// Doubles the wait with every failure, and draws it at random from its upper half so that nodes that lost the same
-/// peer do not come back to it all at once.
+/// The delay doubles with each failure. It is drawn from the upper half of its range, so that nodes that lost the same
+/// peer do not all reconnect at once.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     min: Duration,
@@ -17,21 +17,21 @@ impl Backoff {
         Self { min, max: Duration::from_millis(max_ms), next: min }
     }
 
-    /// The shortest wait, which nothing cuts short.
+    /// The minimum delay, which applies even if a message from the peer arrives.
     pub(crate) fn min(&self) -> Duration {
         self.min
     }
 
-    /// The peer was reached: the next failure starts from the shortest wait.
+    /// Restarts from the minimum delay.
     pub(crate) fn reset(&mut self) {
         self.next = self.min;
     }
 
-    /// The wait after a failure.
-    pub(crate) fn wait(&mut self) -> Duration {
-        let wait = self.next.mul_f64(0.5 + fastrand::f64() / 2.0);
+    /// The delay after another failure.
+    pub(crate) fn next_delay(&mut self) -> Duration {
+        let delay = self.next.mul_f64(0.5 + fastrand::f64() / 2.0);
         self.next = (self.next * 2).min(self.max);
-        wait
+        delay
     }
 }
 
@@ -40,14 +40,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_longest_and_start_over_after_a_success() {
+    fn delay_doubles_up_to_max_and_resets() {
         let mut backoff = Backoff::new(20, 100);
         for expected_ms in [20, 40, 80, 100, 100] {
             let expected = Duration::from_millis(expected_ms);
-            let wait = backoff.wait();
-            assert!(expected / 2 <= wait && wait <= expected, "{wait:?} is not drawn from {expected:?}");
+            let delay = backoff.next_delay();
+            assert!(
+                expected / 2 <= delay && delay <= expected,
+                "{delay:?} is outside the upper half of {expected:?}"
+            );
         }
         backoff.reset();
-        assert!(backoff.wait() <= Duration::from_millis(20));
+        assert!(backoff.next_delay() <= Duration::from_millis(20));
     }
 }

@@ -1,5 +1,4 @@
-//! Turns what waits in a lane into the requests of one call: messages are encoded, and packed up to the limit of a
-//! request.
+//! Encodes the queued messages of a lane, and packs them into requests within the size limit.
 
 mod batch;
 
@@ -23,11 +22,11 @@ use crate::proto::{self, MessagesRequest, MessagesResponse, RaftMessage, message
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::wire::codec::{Encode, RequestCodec};
 
-/// Messages are taken from the queue and encoded in portions of about this size: enough to make the cost per request
-/// vanish, little enough that the queue and not this stream holds what the peer is not ready for.
-const PORTION_BYTES: u64 = 1 << 20;
+/// Messages are dequeued and encoded about this many bytes at a time. That amortises the cost per request, and leaves
+/// the backlog of a slow peer in the bounded queue.
+const DEQUEUE_BYTES: u64 = 1 << 20;
 
-/// What frames a request beside its messages, and a message in its request, at most.
+/// Upper bounds on the protobuf framing of a request, and of each message in it.
 const REQUEST_OVERHEAD_BYTES: usize = 16;
 const MESSAGE_OVERHEAD_BYTES: usize = 6;
 
@@ -61,8 +60,8 @@ pub(crate) async fn call(
     client.streaming(request, path, RequestCodec::default()).await
 }
 
-/// The requests of one call. The connection polls it when the peer is ready for more, so that nothing is taken from
-/// the queue before it can leave.
+/// The request stream of one call. The connection polls it only when flow control permits, so messages stay in the
+/// queue until they can be sent.
 pub(crate) struct Frames<C: TypeConfig, K> {
     peer: Arc<Peer<C>>,
     lane: Lane,
@@ -93,7 +92,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
         self.peer.link(self.lane)
     }
 
-    /// Adds a message to the requests, or drops it if it cannot be sent.
+    /// Packs a message into a request, or drops it if it cannot be sent.
     fn pack(&mut self, message: &Message<C>) {
         let Err(rejected) = self.batch.push::<C, K>(message, self.limit) else { return };
         self.finish_batch();
@@ -104,10 +103,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
     }
 
     fn pack_alone(&mut self, message: &Message<C>) {
-        match within::<C, K>(message, self.limit) {
+        match encode_within::<C, K>(message, self.limit) {
             Ok(message) => self.ready.push_back(Frame::Plain(request(vec![message]))),
             Err(reason) => {
-                if let Some((first, second)) = halves(message) {
+                if let Some((first, second)) = split_append(message) {
                     self.pack(&first);
                     return self.pack(&second);
                 }
@@ -125,19 +124,19 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
 
 /// Splits an append of several entries. The leader sizes appends by the application's estimates, and would retransmit one that is too
 /// large for ever. A follower commits no further than the entries of a message, so both halves may carry the commit index.
-fn halves<C: TypeConfig>(message: &Message<C>) -> Option<(Message<C>, Message<C>)> {
+fn split_append<C: TypeConfig>(message: &Message<C>) -> Option<(Message<C>, Message<C>)> {
     let Body::Append { prev, entries, commit } = &message.body else { return None };
     let range = entries.range();
     let middle = range.start.midpoint(range.end);
     let (first, second) = (entries.slice(range.start..middle), entries.slice(middle..range.end));
-    let between = first.last()?;
+    let second_prev = first.last()?;
     let append =
         |prev, entries| Message { body: Body::Append { prev, entries, commit: *commit }, ..*message };
-    Some((append(*prev, first), append(between, second)))
+    Some((append(*prev, first), append(second_prev, second)))
 }
 
-/// The wire form of a message, if it fits into a request of `limit` bytes.
-fn within<C: TypeConfig, K: EntryCodec<C>>(
+/// Encodes a message. Fails if it does not fit into a request of `limit` bytes.
+fn encode_within<C: TypeConfig, K: EntryCodec<C>>(
     message: &Message<C>,
     limit: usize,
 ) -> Result<RaftMessage, String> {
@@ -147,7 +146,7 @@ fn within<C: TypeConfig, K: EntryCodec<C>>(
     let size = REQUEST_OVERHEAD_BYTES + bytes;
     if limit < size {
         return Err(format!(
-            "it makes a request of {size} bytes and message_bytes_max is {limit}; raise it on both sides"
+            "it needs a request of {size} bytes and message_bytes_max is {limit}; raise it on both sides"
         ));
     }
     Ok(message)
@@ -165,8 +164,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Stream for Frames<C, K> {
             if let Some(request) = self.ready.pop_front() {
                 return Poll::Ready(Some(request));
             }
-            let portion = PORTION_BYTES.min(self.limit as u64);
-            match ready!(self.link().queue.poll_take(self.call, portion, context)) {
+            let bytes_max = DEQUEUE_BYTES.min(self.limit as u64);
+            match ready!(self.link().queue.poll_take(self.call, bytes_max, context)) {
                 Some(messages) => {
                     messages.iter().for_each(|message| self.pack(message));
                     self.finish_batch();
@@ -186,11 +185,11 @@ mod tests {
     use crate::config::GrpcConfig;
     use openconsensus::PostcardCodec;
 
-    /// Its commands are larger than it says.
+    /// Underestimates the size of its commands.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-    struct Vague;
+    struct Underestimating;
 
-    impl TypeConfig for Vague {
+    impl TypeConfig for Underestimating {
         type Command = String;
         type Response = ();
         type NodeId = u64;
@@ -201,14 +200,14 @@ mod tests {
         }
     }
 
-    fn append(index: u64, bytes: usize) -> Message<Vague> {
+    fn append(index: u64, bytes: usize) -> Message<Underestimating> {
         let log_id = LogId::new(1, index);
         let entries = vec![Entry::new(log_id, Payload::Command("x".repeat(bytes)))].into();
         Message::new(1, Body::Append { prev: LogId::new(1, index - 1), entries, commit: 0 })
     }
 
     #[test]
-    fn requests_keep_to_the_limit_and_a_message_that_cannot_is_dropped() {
+    fn requests_respect_limit_and_oversized_message_is_dropped() {
         check_limit(1024);
     }
 
@@ -219,10 +218,10 @@ mod tests {
 
     fn check_limit(limit: usize) {
         let config = GrpcConfig::new("c");
-        let peer = Arc::new(Peer::<Vague>::new(2, &config));
+        let peer = Arc::new(Peer::<Underestimating>::new(2, &config));
         let link = peer.link(Lane::Bulk);
         let call = link.queue.begin_call();
-        let frames = Frames::<Vague, PostcardCodec>::new(peer.clone(), Lane::Bulk, call, limit);
+        let frames = Frames::<Underestimating, PostcardCodec>::new(peer.clone(), Lane::Bulk, call, limit);
 
         let size = |i: usize| limit / 1024 * if i == 100 { 5000 } else { i * 37 % 980 };
         let sizes: Vec<usize> = (0..200).map(size).collect();
@@ -243,7 +242,7 @@ mod tests {
             assert!(request.encoded_len() <= limit, "{} bytes in a request", request.encoded_len());
             let Some(Kind::Batch(batch)) = request.kind else { panic!("every request is a batch") };
             for message in batch.messages {
-                let message: Message<Vague> = message.into_message::<_, PostcardCodec>().unwrap();
+                let message: Message<Underestimating> = message.into_message::<_, PostcardCodec>().unwrap();
                 let Body::Append { prev, .. } = message.body else { panic!("only appends were sent") };
                 received.push(prev.index);
             }

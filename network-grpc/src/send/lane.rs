@@ -1,4 +1,4 @@
-//! The task of one lane: keeps a call to the peer open, and tries again when it breaks.
+//! The task of one lane: keeps a call to the peer open, and reconnects when it fails.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::connection::endpoint::Chain;
+use crate::connection::endpoint::ErrorChain;
 use crate::connection::keepalive;
 use crate::proto::{Hello, MessagesRequest, MessagesResponse, MessagesStart, Welcome, messages_request};
 use crate::receive::undecodable;
@@ -19,15 +19,15 @@ use crate::send::frames::{self, Frame, Frames};
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::send::reporter::Reporter;
 use crate::send::routes::Routes;
-use crate::wire::handshake::Local;
+use crate::wire::handshake::LocalNode;
 use crate::wire::versions::{self, Negotiated, WIRE_VERSION};
 
-/// Carries the messages of one lane to one address of a peer, until the route or the network is gone.
+/// Sends the messages of one lane to one address of a peer, until the route is retired or the network is dropped.
 pub(crate) struct LaneTask<C: TypeConfig, K> {
-    pub(crate) local: Arc<Local<C>>,
+    pub(crate) local: Arc<LocalNode<C>>,
     pub(crate) routes: Arc<Routes<C>>,
     pub(crate) peer: Arc<Peer<C>>,
-    /// As the membership has it.
+    /// The address in the membership, before the resolver is applied.
     pub(crate) address: String,
     pub(crate) lane: Lane,
     pub(crate) reporter: Arc<Reporter<C>>,
@@ -38,7 +38,7 @@ pub(crate) struct LaneTask<C: TypeConfig, K> {
 
 type Failure = (PeerErrorKind, String);
 
-/// A call that the peer has welcomed. It carries messages once it is given their frames.
+/// A call whose handshake has succeeded. It starts sending when it receives its request stream through `frames`.
 struct Call<C: TypeConfig, K> {
     /// The address that was dialled.
     target: String,
@@ -56,14 +56,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let (mut network, mut retired) = (self.network.clone(), self.peer.retired.subscribe());
         tokio::select! {
             biased;
-            // It never changes: this resolves when the network is gone.
+            // The value never changes, so this resolves when the network is dropped.
             _ = network.changed() => {}
             _ = retired.wait_for(|retired| *retired) => {}
             () = self.reconnect() => {}
         }
         self.link().closed();
         // Releases callers of `peer_schema`.
-        self.link().failed_again(PeerErrorKind::Broken, self.describe(&self.address, "the route is closed"));
+        self.link()
+            .failed_while_idle(PeerErrorKind::Broken, self.describe(&self.address, "the route is closed"));
     }
 
     fn link(&self) -> &Link<C> {
@@ -81,7 +82,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             let has_messages = tokio::select! {
                 biased;
                 () = self.link().queue.filled() => true,
-                () = self.link().wanted.notified() => false,
+                () = self.link().connect_requested.notified() => false,
                 () = self.time_to_probe() => false,
             };
             match self.open_within(hello.clone(), &mut limit).await {
@@ -89,7 +90,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     let opened = Instant::now();
                     let text = loop {
                         hello = call.hello.clone();
-                        match self.carry(call).await {
+                        match self.run_call(call).await {
                             Ok(replacement) => call = replacement,
                             Err(text) => break text,
                         }
@@ -97,7 +98,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     self.link().closed();
                     self.link().failed(PeerErrorKind::Broken, text);
                     self.reporter.report_unreachable(self.peer.id);
-                    // A call that soon broke again proves nothing: the next attempt waits longer.
+                    // A short-lived call counts as a failure, so the delay keeps growing.
                     if Duration::from_millis(config.backoff_ms_max) <= opened.elapsed() {
                         backoff.reset();
                     }
@@ -106,7 +107,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     if has_messages {
                         self.link().failed(kind, text);
                     } else {
-                        self.link().failed_again(kind, text);
+                        self.link().failed_while_idle(kind, text);
                     }
                     // A report would also slow down the groups that use the working address.
                     if !self.routes.is_connected_elsewhere(&self.peer) {
@@ -116,11 +117,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     self.link().queue.clear();
                 }
             }
-            self.link().back_off(backoff.wait(), backoff.min()).await;
+            self.link().back_off(backoff.next_delay(), backoff.min()).await;
         }
     }
 
-    /// Resolves after a while if the last attempt failed, so that the error clears even if no message is sent.
+    /// Resolves after one keepalive interval if the last attempt failed, so that the error clears even if no message is
+    /// sent.
     async fn time_to_probe(&self) {
         if !self.link().has_failed() {
             std::future::pending::<()>().await;
@@ -128,8 +130,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         sleep(self.local.config.keepalive_interval()).await;
     }
 
-    /// Carries messages until the call has been replaced, or breaks.
-    async fn carry(&self, call: Call<C, K>) -> Result<Call<C, K>, String> {
+    /// Sends messages until the call fails, or is replaced. Returns the replacement.
+    async fn run_call(&self, call: Call<C, K>) -> Result<Call<C, K>, String> {
         let Call { target, negotiated, undecodable, request_bytes_max, frames, mut responses, .. } = call;
         tracing::debug!(peer = %self.peer.id, lane = ?self.lane, address = %target, "connected");
         self.link().opened(negotiated);
@@ -138,12 +140,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         }
         let open = OpenCall { link: self.link(), number: self.link().queue.begin_call() };
         let limit = usize::try_from(request_bytes_max).unwrap_or(usize::MAX);
-        // This fails only if the connection has broken, which the responses show.
+        // This fails only if the connection has broken, and then the response stream fails too.
         drop(frames.send(Frames::new(self.peer.clone(), self.lane, open.number, limit)));
         let mut ended = std::pin::pin!(async {
             tokio::select! {
                 reason = self.receive(&mut responses) => reason,
-                () = self.too_old() => "the connection reached its maximum age without a replacement".into(),
+                () = self.max_age_reached() => "the connection reached its maximum age without a replacement".into(),
             }
         });
         let replacement = tokio::select! {
@@ -158,14 +160,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     }
 
     /// Resolves when only a new handshake could show that the peer's credentials are still valid.
-    async fn too_old(&self) {
+    async fn max_age_reached(&self) {
         match self.local.connector.connection_age_max() {
             Some(age_max) if !self.local.connector.revalidates() => sleep(age_max).await,
             _ => std::future::pending().await,
         }
     }
 
-    /// Opens another call, from half the maximum connection age on.
+    /// Opens a replacement call, starting at half the maximum connection age.
     async fn replacement(&self) -> Call<C, K> {
         let Some(age_max) = self.local.connector.connection_age_max() else {
             return std::future::pending().await;
@@ -183,9 +185,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         }
     }
 
-    /// Opens a call within `limit`, and adapts that to the link: a slow one would otherwise complete no handshake.
+    /// Opens a call within `limit`, then adapts `limit` to the measured time. With a fixed limit, a slow link might
+    /// never complete a handshake.
     async fn open_within(&self, hello: Hello, limit: &mut Duration) -> Result<Call<C, K>, Failure> {
-        let (config, began) = (&self.local.config, Instant::now());
+        let (config, started) = (&self.local.config, Instant::now());
         let target = self.local.resolve(self.peer.id, &self.address);
         let opened = timeout(*limit, self.open(&target, hello)).await.unwrap_or_else(|_| {
             let (limit, configured) = (limit.as_millis(), config.connect_timeout_ms);
@@ -193,7 +196,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             Err((PeerErrorKind::Unreachable, reason))
         });
         let shortest = if opened.is_ok() { config.connect_timeout() } else { *limit };
-        *limit = (began.elapsed().min(*limit) * 2).clamp(shortest, config.connect_timeout_max());
+        *limit = (started.elapsed().min(*limit) * 2).clamp(shortest, config.connect_timeout_max());
         opened.map_err(|(kind, reason)| (kind, self.describe(&target, &reason)))
     }
 
@@ -201,8 +204,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let config = &self.local.config;
         let connected = self.local.connect(self.peer.id, target).await;
         let channel = connected.map_err(|error| (error.kind(), error.to_string()))?;
-        let (frames, given) = oneshot::channel::<Frames<C, K>>();
-        let batches = stream::once(given).flat_map(stream::iter).flatten();
+        let (frames, frames_receiver) = oneshot::channel::<Frames<C, K>>();
+        let batches = stream::once(frames_receiver).flat_map(stream::iter).flatten();
         let request = request(&self.local, hello.clone(), self.lane, batches);
         let rejected = |status: Status| (kind(&status), describe(&status));
         let opened = frames::call(channel, config.message_bytes_max_usize(), request).await;
@@ -252,9 +255,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     }
 }
 
-/// A `Messages` call that introduces this node and then sends `batches`.
+/// A `Messages` request that sends the handshake and then `batches`.
 pub(crate) fn request<C: TypeConfig, S: Stream<Item = Frame> + Send + 'static>(
-    local: &Local<C>,
+    local: &LocalNode<C>,
     hello: Hello,
     lane: Lane,
     batches: S,
@@ -267,7 +270,7 @@ pub(crate) fn request<C: TypeConfig, S: Stream<Item = Frame> + Send + 'static>(
     request
 }
 
-/// The call that is open. Its stream of requests ends when this is dropped.
+/// Ends the request stream of the open call when dropped.
 struct OpenCall<'a, C: TypeConfig> {
     link: &'a Link<C>,
     number: u64,
@@ -289,12 +292,12 @@ fn kind(status: &Status) -> PeerErrorKind {
     }
 }
 
-/// The text of a status, with what caused it.
+/// The message of a status, followed by its sources.
 pub(crate) fn describe(status: &Status) -> String {
     let text = if status.message().is_empty() { status.code().description() } else { status.message() };
     match std::error::Error::source(status) {
-        Some(cause) if text == cause.to_string() => Chain(cause).to_string(),
-        Some(cause) if !text.contains(&cause.to_string()) => format!("{text}: {}", Chain(cause)),
+        Some(cause) if text == cause.to_string() => ErrorChain(cause).to_string(),
+        Some(cause) if !text.contains(&cause.to_string()) => format!("{text}: {}", ErrorChain(cause)),
         _ => text.to_owned(),
     }
 }

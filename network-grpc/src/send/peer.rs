@@ -13,20 +13,20 @@ use crate::proto;
 use crate::send::queue::{Queue, WhenFull};
 use crate::wire::versions::Negotiated;
 
-/// What went wrong with a peer last.
+/// The latest failure in communicating with a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 #[non_exhaustive]
 pub struct PeerError {
-    /// What kind of failure it is.
+    /// The kind of failure.
     pub kind: PeerErrorKind,
-    /// What happened, with the peer, its address and the values that matter.
+    /// A description with the peer, its address and the relevant values.
     pub text: String,
     /// When it happened.
     pub at: SystemTime,
 }
 
-/// Kinds of failures, by what helps.
+/// The kinds of peer failure, each with its own remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerErrorKind {
@@ -35,15 +35,15 @@ pub enum PeerErrorKind {
     /// The peer rejected this node: the cluster, node id or version differs. Correct the
     /// configuration that the text names.
     Refused,
-    /// The connection broke. It is opened again.
+    /// An established connection failed. The network reconnects.
     Broken,
-    /// A message was dropped because it is larger than a request may be, or cannot be encoded. Raise
+    /// A message was dropped because it exceeds the request size limit, or cannot be encoded. Raise
     /// [`message_bytes_max`](crate::GrpcConfig::message_bytes_max) on both sides.
     Unsendable,
 }
 
 impl PeerErrorKind {
-    /// What the node is told.
+    /// The corresponding error for the node.
     pub(crate) fn with(self, reason: AnyError) -> NetworkError {
         match self {
             Self::Unreachable => NetworkError::Unreachable(reason),
@@ -57,26 +57,27 @@ impl PeerErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// Its address in the membership, if known. If groups name several, this and the connection state are of the one used last.
+    /// The peer's address in the membership, if known. If groups use several addresses, this field and the connection
+    /// state describe the most recently used one.
     pub address: Option<String>,
-    /// Whether votes, heartbeats and answers can leave.
+    /// Whether the connection for votes, heartbeats and responses is open.
     pub urgent_connected: bool,
-    /// Whether appends can leave.
+    /// Whether the connection for appends is open.
     pub bulk_connected: bool,
-    /// Messages that wait to be sent.
+    /// The number of queued messages.
     pub queued_messages: u64,
-    /// Bytes of messages that wait to be sent.
+    /// The size of the queued messages.
     pub queued_bytes: u64,
-    /// Messages that were dropped, because the queue was full or the peer could not be reached.
+    /// The number of messages dropped, because the queue was full or the peer was unreachable.
     pub dropped_messages: u64,
-    /// The latest failure that no later success has made obsolete.
+    /// The latest failure, unless a later success has cleared it.
     pub last_error: Option<PeerError>,
     /// The negotiated wire version, while the peer is connected.
     pub wire_version: Option<u32>,
 }
 
-/// The two lanes to a peer. Each has a connection of its own: neither flow control nor a lost packet of bulk data can
-/// hold up a heartbeat.
+/// The two lanes to a peer. Each has its own connection, so neither flow control nor packet loss on bulk data can delay
+/// a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Urgent,
@@ -110,29 +111,29 @@ pub(crate) struct Peer<C: TypeConfig> {
     pub(crate) retired: watch::Sender<bool>,
 }
 
-/// One lane to a peer, shared by those who send, the task that carries, and those who hear of the peer.
+/// The state of one lane, shared by the network, the lane task and the receiving side.
 #[derive(Debug)]
 pub(crate) struct Link<C: TypeConfig> {
     pub(crate) queue: Queue<C>,
     started: AtomicBool,
-    /// Opens a call although no message is queued.
-    pub(crate) wanted: Notify,
+    /// Asks the lane task to open a call even if no message is queued.
+    pub(crate) connect_requested: Notify,
     /// The handshake of the open call. Watchers also wake when an attempt fails.
     negotiated: watch::Sender<Option<Negotiated>>,
     is_backing_off: AtomicBool,
-    heard: Notify,
-    trouble: Mutex<Trouble>,
+    peer_alive: Notify,
+    error_log: Mutex<ErrorLog>,
 }
 
-/// What went wrong last, and what the log says of it.
+/// The latest error, and the state that rate-limits logging.
 #[derive(Debug, Default)]
-pub(crate) struct Trouble {
+pub(crate) struct ErrorLog {
     pub(crate) error: Option<PeerError>,
-    /// What was written to the log last, and when.
+    /// The kind and time of the last error that was logged as a warning or higher.
     logged: Option<(PeerErrorKind, Instant)>,
 }
 
-/// A failure that repeats is written to the log so often at most.
+/// Repeated failures of one kind are logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl<C: TypeConfig> Peer<C> {
@@ -152,11 +153,11 @@ impl<C: TypeConfig> Peer<C> {
         }
     }
 
-    /// The peer lives: whoever waits to try again need not wait any longer.
-    pub(crate) fn heard(&self) {
+    /// Ends the backoff of both lanes, because a message from the peer shows that it is alive.
+    pub(crate) fn on_message_received(&self) {
         for link in [&self.urgent, &self.bulk] {
             if link.is_backing_off.load(Ordering::Relaxed) {
-                link.heard.notify_one();
+                link.peer_alive.notify_one();
             }
         }
     }
@@ -182,23 +183,23 @@ impl<C: TypeConfig> Link<C> {
         Self {
             queue: Queue::new(config.queue_messages_max, config.queue_bytes_max, when_full),
             started: AtomicBool::new(false),
-            wanted: Notify::new(),
+            connect_requested: Notify::new(),
             negotiated: watch::Sender::new(None),
             is_backing_off: AtomicBool::new(false),
-            heard: Notify::new(),
-            trouble: Mutex::default(),
+            peer_alive: Notify::new(),
+            error_log: Mutex::default(),
         }
     }
 
-    /// True for the one caller that has to start the task of this lane.
+    /// Returns `true` exactly once, to the caller that must spawn the lane task.
     pub(crate) fn must_start(&self) -> bool {
         !self.started.load(Ordering::Relaxed) && !self.started.swap(true, Ordering::Relaxed)
     }
 
-    /// The peer listens: what went wrong before is over.
+    /// Records a successful handshake, and clears the error.
     pub(crate) fn opened(&self, negotiated: Negotiated) {
         self.negotiated.send_replace(Some(negotiated));
-        *self.trouble() = Trouble::default();
+        *self.error_log() = ErrorLog::default();
     }
 
     pub(crate) fn closed(&self) {
@@ -216,7 +217,7 @@ impl<C: TypeConfig> Link<C> {
             if let Some(negotiated) = &*negotiated.borrow_and_update() {
                 return Ok(negotiated.peer_schema.clone());
             }
-            self.wanted.notify_one();
+            self.connect_requested.notify_one();
             if let Some(error) = self.error() {
                 return Err(error.kind.with(AnyError::error(error.text)));
             }
@@ -224,55 +225,55 @@ impl<C: TypeConfig> Link<C> {
         }
     }
 
-    /// Waits for `wait`, or until the peer is heard of, but at least for `min`: a peer that talks and cannot be
-    /// reached must not be called at every word.
+    /// Waits for `wait`. A message from the peer ends the wait early, but not before `min`: otherwise a peer that can
+    /// send but not accept connections would be dialled for each of its messages.
     pub(crate) async fn back_off(&self, wait: Duration, min: Duration) {
         self.is_backing_off.store(true, Ordering::Relaxed);
         let woken = async {
             tokio::time::sleep(min).await;
-            self.heard.notified().await;
+            self.peer_alive.notified().await;
         };
-        // Over or heard of: either way it is time for the next attempt.
-        let _over = tokio::time::timeout(wait, woken).await;
+        // Both outcomes mean that the next attempt is due.
+        let _elapsed = tokio::time::timeout(wait, woken).await;
         self.is_backing_off.store(false, Ordering::Relaxed);
     }
 
-    /// Remembers what went wrong, and writes it to the log if that has not been done lately.
+    /// Records an error, and logs it subject to the rate limit.
     pub(crate) fn failed(&self, kind: PeerErrorKind, text: String) {
-        self.trouble().add(kind, text);
+        self.error_log().add(kind, text);
         self.negotiated.send_modify(|_| ());
     }
 
-    /// Remembers what still is wrong with a peer that nothing is to be sent to. It may have left for good, so it is no
-    /// news.
-    pub(crate) fn failed_again(&self, kind: PeerErrorKind, text: String) {
+    /// Records an error while no message is waiting. It is logged only at debug level, because the peer may have left
+    /// the cluster.
+    pub(crate) fn failed_while_idle(&self, kind: PeerErrorKind, text: String) {
         tracing::debug!("{text}");
-        self.trouble().error = Some(PeerError { kind, text, at: SystemTime::now() });
+        self.error_log().error = Some(PeerError { kind, text, at: SystemTime::now() });
         self.negotiated.send_modify(|_| ());
     }
 
-    /// Whether something went wrong that no later success has made obsolete.
+    /// Whether an error is recorded that no later success has cleared.
     pub(crate) fn has_failed(&self) -> bool {
-        self.trouble().error.is_some()
+        self.error_log().error.is_some()
     }
 
     fn error(&self) -> Option<PeerError> {
-        self.trouble().error.clone()
+        self.error_log().error.clone()
     }
 
-    fn trouble(&self) -> MutexGuard<'_, Trouble> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    fn error_log(&self) -> MutexGuard<'_, ErrorLog> {
+        self.error_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Trouble {
-    /// Remembers what went wrong, and writes it to the log if that has not been done lately.
+impl ErrorLog {
+    /// Records an error, and logs it subject to the rate limit.
     pub(crate) fn add(&mut self, kind: PeerErrorKind, text: String) {
-        let is_news = match self.logged {
+        let should_log = match self.logged {
             None => true,
             Some((logged, at)) => logged != kind || LOG_INTERVAL <= at.elapsed(),
         };
-        if is_news {
+        if should_log {
             self.logged = Some((kind, Instant::now()));
             match kind {
                 PeerErrorKind::Unsendable => tracing::error!("{text}"),

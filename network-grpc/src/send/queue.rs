@@ -1,4 +1,4 @@
-//! Messages that wait for one peer in one lane. Bounded in number and in bytes.
+//! The outbound queue of one lane to one peer, bounded in messages and in bytes.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,18 +9,19 @@ use openconsensus::{Message, TypeConfig};
 /// An empty queue keeps the capacity for this many messages, so that a burst does not pin memory.
 const KEPT_MESSAGES_MAX: usize = 1024;
 
-/// Which message gives way when a queue is full.
+/// Which message a full queue drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WhenFull {
-    /// For votes, heartbeats and answers: each says what holds now, so a later one is worth more than an earlier one.
+    /// For votes, heartbeats and responses. Each reports current state, so a newer one is more useful than an older
+    /// one.
     DropOldest,
-    /// For appends: each builds on the one before. Those that wait in an unbroken row are useful, what comes after a
-    /// gap is refused by the peer. So the row is kept and its continuation dropped: the leader sends that again.
+    /// For appends. The follower rejects an append that follows a gap, so the queue keeps its contiguous prefix. The
+    /// leader retransmits the dropped suffix.
     DropNewest,
 }
 
-/// One consumer takes from it: the call that is open to the peer, or whoever waits to open one. Calls are numbered, so
-/// that one that is over but not yet gone cannot take what the next one should carry.
+/// A queue with one consumer: the open call, or the lane task while it waits to open one. Calls are numbered, so that a
+/// call that has ended but is still being polled cannot take the messages of its successor.
 #[derive(Debug)]
 pub(crate) struct Queue<C: TypeConfig> {
     messages_max: u64,
@@ -34,7 +35,7 @@ struct State<C: TypeConfig> {
     messages: VecDeque<(Message<C>, u64)>,
     bytes: u64,
     dropped: u64,
-    /// The number of the call that may take.
+    /// The number of the only call that may take messages.
     call: u64,
     waker: Option<Waker>,
 }
@@ -45,12 +46,12 @@ impl<C: TypeConfig> Queue<C> {
         Self { messages_max, bytes_max, when_full, state: Mutex::new(state) }
     }
 
-    /// Adds messages at the end and drops what does not fit.
+    /// Enqueues messages, and drops according to `when_full` if a limit is exceeded.
     pub(crate) fn push(&self, messages: impl IntoIterator<Item = Message<C>>) {
         let mut state = self.state();
         for message in messages {
             let bytes = message.size_bytes();
-            if self.make_room(&mut state, bytes) {
+            if self.make_space(&mut state, bytes) {
                 state.messages.push_back((message, bytes));
                 state.bytes += bytes;
             } else {
@@ -63,12 +64,12 @@ impl<C: TypeConfig> Queue<C> {
         }
     }
 
-    /// Whether there is room for a message of `bytes`, after dropping older ones where that is the rule. An empty
-    /// queue has room for any message.
-    fn make_room(&self, state: &mut State<C>, bytes: u64) -> bool {
+    /// Returns whether a message of `bytes` fits, after evicting older messages under `DropOldest`. An empty queue
+    /// accepts any message.
+    fn make_space(&self, state: &mut State<C>, bytes: u64) -> bool {
         let fits = |state: &State<C>| {
-            let has_place = (state.messages.len() as u64) < self.messages_max;
-            state.messages.is_empty() || has_place && state.bytes.saturating_add(bytes) <= self.bytes_max
+            let has_slot = (state.messages.len() as u64) < self.messages_max;
+            state.messages.is_empty() || has_slot && state.bytes.saturating_add(bytes) <= self.bytes_max
         };
         while self.when_full == WhenFull::DropOldest && !fits(state) {
             state.pop();
@@ -77,14 +78,14 @@ impl<C: TypeConfig> Queue<C> {
         fits(state)
     }
 
-    /// Begins a call: from now on only it can take.
+    /// Makes a new call the only consumer, and returns its number.
     pub(crate) fn begin_call(&self) -> u64 {
         let mut state = self.state();
         state.call += 1;
         state.call
     }
 
-    /// Ends the call that is open: its consumer finds the end of its stream.
+    /// Ends the open call, and wakes it so that its request stream ends.
     pub(crate) fn end_call(&self) {
         let mut state = self.state();
         state.call += 1;
@@ -94,7 +95,7 @@ impl<C: TypeConfig> Queue<C> {
         }
     }
 
-    /// Takes messages from the front, at least one and else not more than `bytes_max`. `None` when `call` is over.
+    /// Dequeues messages up to `bytes_max`, but at least one. Returns `None` if `call` has ended.
     pub(crate) fn poll_take(
         &self,
         call: u64,
@@ -123,7 +124,7 @@ impl<C: TypeConfig> Queue<C> {
         Poll::Ready(Some(taken))
     }
 
-    /// Resolves when there is something to take.
+    /// Resolves when the queue is not empty.
     pub(crate) async fn filled(&self) {
         std::future::poll_fn(|context| {
             let mut state = self.state();
@@ -136,7 +137,7 @@ impl<C: TypeConfig> Queue<C> {
         .await;
     }
 
-    /// Drops everything that waits.
+    /// Drops all queued messages.
     pub(crate) fn clear(&self) {
         let mut state = self.state();
         state.dropped += state.messages.len() as u64;
@@ -144,19 +145,19 @@ impl<C: TypeConfig> Queue<C> {
         state.bytes = 0;
     }
 
-    /// How many messages wait, how many bytes they have, and how many were dropped so far.
+    /// The queued messages, the queued bytes, and the messages dropped so far.
     pub(crate) fn counts(&self) -> (u64, u64, u64) {
         let state = self.state();
         (state.messages.len() as u64, state.bytes, state.dropped)
     }
 
-    /// Counts messages that were taken and could not be sent.
+    /// Counts messages that were dequeued but could not be sent.
     pub(crate) fn count_dropped(&self, messages: u64) {
         self.state().dropped += messages;
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
-        // Nothing in here can panic half way, so a poisoned lock protects a whole state.
+        // No critical section can panic partway, so the state is consistent even if the lock is poisoned.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_of_urgent_messages_drops_the_oldest() {
+    fn full_urgent_queue_drops_oldest() {
         let queue = Queue::new(3, u64::MAX, WhenFull::DropOldest);
         queue.push((1..=5).map(heartbeat));
         let call = queue.begin_call();
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_of_appends_drops_the_newest() {
+    fn full_bulk_queue_drops_newest() {
         let queue = Queue::new(3, u64::MAX, WhenFull::DropNewest);
         queue.push((1..=5).map(heartbeat));
         let call = queue.begin_call();
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_but_one_message_always_fits() {
+    fn byte_limit_always_admits_one_message() {
         let queue = Queue::new(100, 1000, WhenFull::DropNewest);
         queue.push([append(5000)]);
         assert_eq!(queue.counts().0, 1);
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_at_least_one_message_and_else_keeps_to_the_limit() {
+    fn take_respects_limit_but_returns_at_least_one() {
         let queue = Queue::new(100, u64::MAX, WhenFull::DropNewest);
         queue.push((1..=4).map(heartbeat));
         let call = queue.begin_call();
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_over_takes_nothing() {
+    fn ended_call_takes_nothing() {
         let queue = Queue::new(100, u64::MAX, WhenFull::DropNewest);
         let old = queue.begin_call();
         assert_eq!(take(&queue, old, 1), Poll::Pending);

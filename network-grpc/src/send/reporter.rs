@@ -1,13 +1,13 @@
-//! Tells the node which peers cannot be reached, without keeping it alive.
+//! Reports unreachable peers and their responses to the node, without keeping the node alive.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use openconsensus::{Message, Receiver, TypeConfig};
 
-/// The way from the network to the node.
+/// The network's reference to the node.
 ///
-/// The node owns its network. If the network owned the node too, neither would ever be dropped: so the network has
-/// only a weak reference to what the service holds, and reports are lost when there is no service.
+/// The node owns its network, so a strong reference would form a cycle. This is a weak reference to the receiver that
+/// the service holds. Without a service, reports are discarded.
 pub(crate) struct Reporter<C: TypeConfig> {
     receiver: Mutex<Option<Weak<dyn Receiver<C>>>>,
 }
@@ -27,10 +27,10 @@ impl<C: TypeConfig> Reporter<C> {
         }
     }
 
-    /// A peer has answered on the call on which it was asked.
+    /// Delivers a response that arrived on an outbound call.
     pub(crate) async fn receive(&self, peer: C::NodeId, message: Message<C>) {
         if let Some(receiver) = self.receiver() {
-            // A node that has stopped does not want to know.
+            // The only error is that the node has stopped.
             let _ = receiver.receive(peer, vec![message]).await;
         }
     }

@@ -23,9 +23,9 @@ pub(crate) struct Routes<C: TypeConfig> {
 }
 
 struct State<C: TypeConfig> {
-    /// The most recently used one is last.
+    /// Ordered from least to most recently used.
     routes: Vec<Route<C>>,
-    /// Messages that closed routes dropped.
+    /// The number of messages that closed routes dropped.
     dropped: u64,
 }
 
@@ -79,14 +79,15 @@ impl<C: TypeConfig> Routes<C> {
         self.state().routes.iter().any(|route| !Arc::ptr_eq(&route.peer, peer) && is_connected(route))
     }
 
-    /// A message of the peer has arrived, which ends the backoff unless a connected route shows that the address is at fault.
-    pub(crate) fn heard(&self) {
+    /// Ends the backoff after a message from the peer. Does nothing if one of several routes is connected, because then
+    /// the other addresses are at fault.
+    pub(crate) fn on_message_received(&self) {
         let state = self.state();
         let several = 1 < state.routes.len();
         if !(several
             && state.routes.iter().any(|route| route.peer.link(Lane::Urgent).wire_version().is_some()))
         {
-            state.routes.iter().for_each(|route| route.peer.heard());
+            state.routes.iter().for_each(|route| route.peer.on_message_received());
         }
     }
 
@@ -126,7 +127,7 @@ mod tests {
     use crate::testing::Text;
 
     #[test]
-    fn a_route_is_closed_a_minute_after_it_was_superseded_and_its_counter_stays() {
+    fn superseded_route_closes_after_a_minute_and_keeps_its_counter() {
         let (routes, config, start) = (Routes::<Text>::new(2), GrpcConfig::new("c"), Instant::now());
         let at = |address, seconds| routes.at(address, &config, || start + Duration::from_secs(seconds));
         let old = at("old:1", 0);

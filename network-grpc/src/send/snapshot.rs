@@ -1,4 +1,4 @@
-//! Sends a snapshot, or a part of one, over a connection of its own.
+//! Sends a snapshot, or a part of one, over a dedicated connection.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -17,13 +17,13 @@ use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind}
 use crate::send::frames;
 use crate::send::lane::{self, describe};
 use crate::send::peer::Lane;
-use crate::wire::handshake::Local;
+use crate::wire::handshake::LocalNode;
 use crate::wire::versions;
 
-/// A snapshot on its way to a peer. The connection is its own so that it takes no room in the flow of appends, and so
-/// that nothing of it is left when it is given up.
+/// An outbound snapshot. It has its own connection, so that it uses none of the appends' flow control window and
+/// cancelling it discards all its buffered data.
 pub(crate) struct SnapshotTransfer<C: TypeConfig> {
-    pub(crate) local: Arc<Local<C>>,
+    pub(crate) local: Arc<LocalNode<C>>,
     pub(crate) peer: C::NodeId,
     pub(crate) address: String,
     pub(crate) request: InstallSnapshot<C>,
@@ -31,7 +31,7 @@ pub(crate) struct SnapshotTransfer<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> SnapshotTransfer<C> {
-    /// Resolves when the peer has answered. Dropping it resets the call, and the peer sees the transfer break off.
+    /// Resolves with the peer's response. Dropping the future resets the call, and the peer's data stream fails.
     pub(crate) async fn run<K: EntryCodec<C>>(self) -> Result<InstallSnapshotResponse, NetworkError> {
         let Self { local, peer, address, request, data } = self;
         let describe_to = |reason: String| AnyError::error(format!("node {peer} at {address}: {reason}"));
@@ -55,7 +55,7 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
             never = keep_alive(&local, peer, channel) => match never {},
             result = client.install_snapshot(requests) => result,
         };
-        // What broke here explains what the peer says about it.
+        // A local read error is the cause of whatever error the peer returned.
         if let Some(reason) = failure.get() {
             let reason = format!("the snapshot could not be read: {reason}");
             return Err(NetworkError::Aborted(describe_to(reason)));
@@ -67,8 +67,9 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
     }
 }
 
-/// Holds a call without messages on the connection of a transfer, whose empty responses show that the peer is alive.
-async fn keep_alive<C: TypeConfig>(local: &Local<C>, peer: C::NodeId, channel: Channel) -> Infallible {
+/// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that the peer is
+/// alive.
+async fn keep_alive<C: TypeConfig>(local: &LocalNode<C>, peer: C::NodeId, channel: Channel) -> Infallible {
     let (_open, closed) = oneshot::channel::<()>();
     let request = lane::request(local, local.hello(peer), Lane::Bulk, stream::pending().take_until(closed));
     // The transfer reports any failure.
@@ -78,7 +79,7 @@ async fn keep_alive<C: TypeConfig>(local: &Local<C>, peer: C::NodeId, channel: C
     std::future::pending().await
 }
 
-/// With any peer that listens the transfer had begun.
+/// Classifies a failed call. The connection was established, so the peer is never reported as unreachable.
 fn error(status: &Status, reason: AnyError) -> NetworkError {
     match status.code() {
         Code::FailedPrecondition | Code::Unimplemented => NetworkError::Refused(reason),
@@ -86,16 +87,16 @@ fn error(status: &Status, reason: AnyError) -> NetworkError {
     }
 }
 
-/// Where the sender of the requests stands.
+/// The state of the request stream.
 enum Step {
     Start(Box<proto::SnapshotStart>),
     Data,
-    /// What is left of a chunk that was too large for one request.
-    Rest(Bytes),
-    Over,
+    /// The remainder of a chunk that was too large for one request.
+    Remainder(Bytes),
+    Done,
 }
 
-struct Sending {
+struct Chunker {
     step: Step,
     data: SnapshotStream,
     chunk_bytes_max: usize,
@@ -104,7 +105,7 @@ struct Sending {
     failure: Arc<OnceLock<String>>,
 }
 
-/// The requests of a transfer. The connection takes the next one when the peer is ready for it.
+/// The request stream of a transfer. The connection polls it only when flow control permits.
 fn requests(
     start: proto::SnapshotStart,
     data: SnapshotStream,
@@ -112,22 +113,22 @@ fn requests(
     failure: Arc<OnceLock<String>>,
 ) -> impl Stream<Item = InstallSnapshotRequest> + Send + 'static {
     let checksum = crc32fast::Hasher::new();
-    let sending =
-        Sending { step: Step::Start(Box::new(start)), data, chunk_bytes_max, bytes: 0, checksum, failure };
-    stream::unfold(sending, |mut sending| async move {
-        let kind = sending.next().await?;
-        Some((InstallSnapshotRequest { kind: Some(kind) }, sending))
+    let chunker =
+        Chunker { step: Step::Start(Box::new(start)), data, chunk_bytes_max, bytes: 0, checksum, failure };
+    stream::unfold(chunker, |mut chunker| async move {
+        let kind = chunker.next().await?;
+        Some((InstallSnapshotRequest { kind: Some(kind) }, chunker))
     })
 }
 
-impl Sending {
+impl Chunker {
     async fn next(&mut self) -> Option<Kind> {
         match std::mem::replace(&mut self.step, Step::Data) {
             Step::Start(start) => return Some(Kind::Start(*start)),
-            Step::Rest(chunk) => return Some(self.chunk(chunk)),
+            Step::Remainder(chunk) => return Some(self.chunk(chunk)),
             Step::Data => {}
-            Step::Over => {
-                self.step = Step::Over;
+            Step::Done => {
+                self.step = Step::Done;
                 return None;
             }
         }
@@ -136,12 +137,12 @@ impl Sending {
                 Some(Ok(chunk)) if chunk.is_empty() => {}
                 Some(Ok(chunk)) => return Some(self.chunk(chunk)),
                 Some(Err(error)) => {
-                    self.step = Step::Over;
+                    self.step = Step::Done;
                     let reason = self.failure.get_or_init(|| error.to_string());
                     return Some(Kind::Abort(reason.clone()));
                 }
                 None => {
-                    self.step = Step::Over;
+                    self.step = Step::Done;
                     let crc32 = self.checksum.clone().finalize();
                     return Some(Kind::End(proto::SnapshotEnd { bytes: self.bytes, crc32 }));
                 }
@@ -151,7 +152,7 @@ impl Sending {
 
     fn chunk(&mut self, mut chunk: Bytes) -> Kind {
         if self.chunk_bytes_max < chunk.len() {
-            self.step = Step::Rest(chunk.split_off(self.chunk_bytes_max));
+            self.step = Step::Remainder(chunk.split_off(self.chunk_bytes_max));
         }
         self.bytes += chunk.len() as u64;
         self.checksum.update(&chunk);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn large_chunks_are_cut_and_the_end_has_length_and_checksum() {
+    fn splits_large_chunks_and_ends_with_length_and_checksum() {
         let data = Bytes::from_static(b"abcdefghijklmnopqrstuvwxyz");
         let end = proto::SnapshotEnd { bytes: 29, crc32: crc32fast::hash(b"123abcdefghijklmnopqrstuvwxyz") };
         assert_eq!(
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_cannot_be_read_aborts_the_transfer() {
+    fn read_error_aborts_transfer() {
         let sent = sent(vec![Ok(Bytes::from_static(b"123")), Err(std::io::Error::other("disk gone"))]);
         assert_eq!(sent.last(), Some(&Kind::Abort("disk gone".into())));
     }

@@ -1,4 +1,4 @@
-//! The accepting side: the handshake, and what the certificate of a connection proves.
+//! The accepting side: the TLS handshake, and the checks of the caller's certificate.
 
 use std::fmt;
 use std::io;
@@ -16,73 +16,77 @@ use tonic::Status;
 use super::chain::Side;
 use super::{Subject, Tls, explain, names};
 use crate::connection::connector::ByteStream;
-use crate::receive::rejections::Refused;
+use crate::receive::rejections::Rejections;
 
-/// The first byte of every TLS connection. HTTP/2 begins with a `P`.
+/// The first byte of every TLS connection. Plaintext HTTP/2 starts with `P`.
 const HANDSHAKE: u8 = 22;
 
-/// A connection that was accepted. The handshake is made by whoever reads or writes first, so that nobody else waits for it.
+/// An accepted connection. The first read or write drives the handshake, so a slow handshake does not block the accept
+/// loop.
 pub(crate) enum Transport {
-    Opening(BoxFuture<'static, io::Result<Self>>),
+    Handshaking(BoxFuture<'static, io::Result<Self>>),
     Plain(TcpStream),
     Encrypted(Box<TlsStream<TcpStream>>),
     /// The handshake has failed.
     Failed,
 }
 
-/// What is known of the other side of a connection beside its own words.
-pub(crate) struct Proof {
-    /// `None` where TLS is not in use: then nothing is asked.
+/// The certificate that the remote end of an inbound connection presented.
+pub(crate) struct Credentials {
+    /// `None` if the server does not use TLS, and then every check passes.
     tls: Option<Tls>,
-    /// Unset where the connection is plain.
+    /// Unset on a plaintext connection.
     chain: OnceLock<Vec<CertificateDer<'static>>>,
 }
 
-/// Begins a connection.
+/// Wraps an accepted socket. The credentials are filled in when the handshake completes.
 pub(crate) fn accept(
     stream: TcpStream,
     tls: Option<&Tls>,
-    refused: &Arc<Refused>,
-) -> (Transport, Arc<Proof>) {
-    let proof = Arc::new(Proof { tls: tls.cloned(), chain: OnceLock::new() });
+    rejections: &Arc<Rejections>,
+) -> (Transport, Arc<Credentials>) {
+    let credentials = Arc::new(Credentials { tls: tls.cloned(), chain: OnceLock::new() });
     let transport = match tls {
         None => Transport::Plain(stream),
-        Some(tls) => {
-            Transport::Opening(Box::pin(shake_hands(stream, tls.clone(), proof.clone(), refused.clone())))
-        }
+        Some(tls) => Transport::Handshaking(Box::pin(handshake(
+            stream,
+            tls.clone(),
+            credentials.clone(),
+            rejections.clone(),
+        ))),
     };
-    (transport, proof)
+    (transport, credentials)
 }
 
-async fn shake_hands(
+async fn handshake(
     stream: TcpStream,
     tls: Tls,
-    proof: Arc<Proof>,
-    refused: Arc<Refused>,
+    credentials: Arc<Credentials>,
+    rejections: Arc<Rejections>,
 ) -> io::Result<Transport> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first != [HANDSHAKE] {
-        // Each of its calls is refused with a text that says why, unless TLS is optional.
+        // Unless TLS is optional, each call on this connection is rejected with an explanation.
         return Ok(Transport::Plain(stream));
     }
     let caller = stream.peer_addr().ok();
-    let loaded = tls.loaded().await.inspect_err(|error| refused.add(caller, &error.to_string()))?;
+    let loaded = tls.loaded().await.inspect_err(|error| rejections.add(caller, &error.to_string()))?;
     let accepted = loaded.acceptor().accept(stream).await;
     let stream = accepted.map_err(|error| {
         let explained = tls.explain(&error);
-        if explain::is_refused_here(&error) {
-            refused.add(caller, &explained.to_string());
+        if explain::is_rejected_locally(&error) {
+            rejections.add(caller, &explained.to_string());
         }
         explained
     })?;
     if let Some(chain @ [_, ..]) = stream.get_ref().1.peer_certificates() {
-        proof.chain.get_or_init(|| chain.to_vec());
+        credentials.chain.get_or_init(|| chain.to_vec());
     }
     Ok(Transport::Encrypted(Box::new(stream)))
 }
 
-impl Proof {
+impl Credentials {
     /// Resolves when the caller's certificate is no longer valid, with the reason.
     pub(crate) async fn invalidated(&self) -> String {
         match &self.tls {
@@ -95,7 +99,7 @@ impl Proof {
         self.chain.get().is_some()
     }
 
-    /// Refuses a connection that should be encrypted and is not.
+    /// Rejects a plaintext connection if TLS is required.
     pub(crate) fn check_encrypted(&self) -> Result<(), Status> {
         match &self.tls {
             Some(tls) if !tls.config().optional && !self.has_certificate() => Err(Status::unauthenticated(
@@ -106,12 +110,12 @@ impl Proof {
         }
     }
 
-    /// Refuses a caller who says that it is node `id` of this cluster, when its certificate says something else.
+    /// Rejects a caller whose certificate does not name node `id` of this cluster.
     pub(crate) fn check_node(&self, id: &str) -> Result<(), Status> {
         self.check(Subject::Node(id))
     }
 
-    /// Refuses a caller whose certificate is none of a client of this cluster.
+    /// Rejects a caller whose certificate does not name a client of this cluster.
     pub(crate) fn check_client(&self) -> Result<(), Status> {
         self.check(Subject::Client)
     }
@@ -125,17 +129,17 @@ impl Proof {
 }
 
 impl Transport {
-    /// The stream, when the handshake is over.
+    /// Drives the handshake, and then returns the stream.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn ByteStream>>> {
-        if let Self::Opening(opening) = self {
-            let opened = ready!(opening.as_mut().poll(context));
+        if let Self::Handshaking(pending) = self {
+            let opened = ready!(pending.as_mut().poll(context));
             *self = Self::Failed;
             *self = opened?;
         }
         Poll::Ready(match self {
             Self::Plain(stream) => Ok(Pin::new(stream)),
             Self::Encrypted(stream) => Ok(Pin::new(&mut **stream)),
-            Self::Opening(_) | Self::Failed => Err(io::ErrorKind::NotConnected.into()),
+            Self::Handshaking(_) | Self::Failed => Err(io::ErrorKind::NotConnected.into()),
         })
     }
 }
@@ -167,7 +171,7 @@ impl AsyncWrite for Transport {
         ready!(self.poll_stream(context))?.poll_write_vectored(context, parts)
     }
 
-    /// Both kinds can.
+    /// Both TCP and TLS streams support vectored writes.
     fn is_write_vectored(&self) -> bool {
         true
     }
@@ -181,8 +185,10 @@ impl AsyncWrite for Transport {
     }
 }
 
-impl fmt::Debug for Proof {
+impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Proof").field("has_certificate", &self.has_certificate()).finish_non_exhaustive()
+        f.debug_struct("Credentials")
+            .field("has_certificate", &self.has_certificate())
+            .finish_non_exhaustive()
     }
 }

@@ -34,7 +34,7 @@ const CA_NOT_YET_VALID: &str = "was issued by a CA whose certificate is not vali
 
 /// The content of the CA file.
 #[derive(Debug)]
-pub(super) struct Authorities {
+pub(super) struct CaSet {
     /// The certificates that are self-signed, or whose issuer is not in the file, in the order of `anchors`.
     roots: Vec<Certificate>,
     anchors: Vec<TrustAnchor<'static>>,
@@ -43,7 +43,7 @@ pub(super) struct Authorities {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Authorities {
+impl CaSet {
     /// `anchors` has one element for each of `certificates`.
     pub(super) fn new(
         certificates: &[Certificate],
@@ -82,7 +82,7 @@ impl Authorities {
         let rejection = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
             self.check_path(path, usage, now.as_secs()).map_err(|error| {
-                // Later paths are detours, whose defects would mislead.
+                // Keep the first error. Later candidate paths are detours, and their errors would mislead.
                 rejection.set(rejection.take().or(Some(error)));
                 webpki::Error::UnknownIssuer
             })
@@ -110,7 +110,7 @@ impl Authorities {
         let leaf = parse(path.end_entity().der())?;
         let intermediates: Vec<_> =
             path.intermediate_certificates().map(|ca| parse(ca.der())).collect::<Result<_, _>>()?;
-        // By address: a renewed root has an equal anchor.
+        // Compare by address, because a renewed root has an equal anchor.
         let at = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = &self.roots[at.ok_or(CertificateError::UnknownIssuer)?];
         if intermediates.iter().chain([&leaf, root]).any(|certificate| self.is_revoked(certificate)) {

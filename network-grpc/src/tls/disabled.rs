@@ -1,4 +1,4 @@
-//! Stands in the place of `tls` where that feature is off: all connections are plain, and prove nothing.
+//! Replaces the `tls` module when the feature is off. All connections are plaintext and unauthenticated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tonic::Status;
 
-use crate::receive::rejections::Refused;
+use crate::receive::rejections::Rejections;
 
-/// There is none.
+/// Uninhabited, so an `Option<Tls>` is always `None`.
 #[derive(Clone, Debug)]
 pub(crate) enum Tls {}
 
@@ -21,9 +21,9 @@ impl Tls {
 pub(crate) type Transport = TcpStream;
 
 #[derive(Debug)]
-pub(crate) struct Proof;
+pub(crate) struct Credentials;
 
-impl Proof {
+impl Credentials {
     pub(crate) async fn invalidated(&self) -> String {
         std::future::pending().await
     }
@@ -44,7 +44,7 @@ impl Proof {
 pub(crate) fn accept(
     stream: TcpStream,
     _tls: Option<&Tls>,
-    _refused: &Arc<Refused>,
-) -> (Transport, Arc<Proof>) {
-    (stream, Arc::new(Proof))
+    _rejections: &Arc<Rejections>,
+) -> (Transport, Arc<Credentials>) {
+    (stream, Arc::new(Credentials))
 }

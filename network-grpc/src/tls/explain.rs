@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio_rustls::rustls::{AlertDescription, CertificateError as Wrong, Error};
+use tokio_rustls::rustls::{AlertDescription, CertificateError as CertError, Error};
 
 use super::chain::Defect;
 use super::{Tls, TlsConfig};
@@ -11,28 +11,28 @@ use super::{Tls, TlsConfig};
 pub(super) fn defect(error: &Error) -> String {
     let Error::InvalidCertificate(error) = error else { return format!("cannot be verified: {error}") };
     match error {
-        Wrong::UnknownIssuer | Wrong::BadSignature => {
+        CertError::UnknownIssuer | CertError::BadSignature => {
             "was issued by a CA that is not in the CA file, or lacks its intermediate certificates".into()
         }
-        Wrong::Expired | Wrong::ExpiredContext { .. } => "has expired".into(),
-        Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => "is not valid yet; check the clocks".into(),
-        Wrong::Revoked => "has been revoked".into(),
-        Wrong::UnsupportedSignatureAlgorithmContext { .. } | Wrong::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+        CertError::Expired | CertError::ExpiredContext { .. } => "has expired".into(),
+        CertError::NotValidYet | CertError::NotValidYetContext { .. } => "is not valid yet; check the clocks".into(),
+        CertError::Revoked => "has been revoked".into(),
+        CertError::UnsupportedSignatureAlgorithmContext { .. } | CertError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "has an unsupported signature algorithm; its CAs must use ECDSA P-256 or P-384 (not P-521), Ed25519 or RSA, \
              with SHA-256 or SHA-384".into()
         }
-        Wrong::Other(other) if other.0.is::<Defect>() => other.0.to_string(),
+        CertError::Other(other) if other.0.is::<Defect>() => other.0.to_string(),
         error => format!("is rejected: {error}"),
     }
 }
 
-/// Whether a handshake failed because one side does not accept the certificate of the other.
-pub(super) fn is_refusal(error: &io::Error) -> bool {
-    is_refused_here(error) || matches!(reason(error), Some(Error::AlertReceived(_)))
+/// Whether a handshake failed because either side rejected the other's certificate.
+pub(super) fn is_rejection(error: &io::Error) -> bool {
+    is_rejected_locally(error) || matches!(reason(error), Some(Error::AlertReceived(_)))
 }
 
-/// Whether it is this side that does not accept the certificate of the other, or has got none.
-pub(super) fn is_refused_here(error: &io::Error) -> bool {
+/// Whether this side rejected the remote certificate, or received none.
+pub(super) fn is_rejected_locally(error: &io::Error) -> bool {
     matches!(
         reason(error),
         Some(
@@ -48,14 +48,14 @@ fn reason(error: &io::Error) -> Option<&Error> {
 }
 
 impl Tls {
-    /// A failed handshake in words that say which certificate is refused, and why.
+    /// Rewrites a handshake error to say which certificate was rejected, and why.
     pub(super) fn explain(&self, error: &io::Error) -> io::Error {
         let TlsConfig { cert, ca, .. } = self.config();
-        let refused =
+        let rejected =
             |reason: &str| format!("the peer rejects the certificate in {}: {reason}", cert.display());
         let text = match reason(error) {
-            // The second is what an authority of the same name but with another key looks like.
-            Some(Error::InvalidCertificate(Wrong::UnknownIssuer | Wrong::BadSignature)) => {
+            // `BadSignature` results from a CA with the same name but another key.
+            Some(Error::InvalidCertificate(CertError::UnknownIssuer | CertError::BadSignature)) => {
                 format!("the peer's certificate was issued by a CA that is not in {}", ca.display())
             }
             Some(error @ Error::InvalidCertificate(_)) => format!("the peer's certificate {}", defect(error)),
@@ -70,18 +70,18 @@ impl Tls {
                 )
             }
             Some(Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError)) => {
-                refused("unknown CA")
+                rejected("unknown CA")
             }
             Some(Error::AlertReceived(AlertDescription::CertificateExpired)) => {
-                refused("it has expired, or is not valid yet")
+                rejected("it has expired, or is not valid yet")
             }
             Some(Error::AlertReceived(AlertDescription::CertificateUnknown)) => {
-                refused("its chain is invalid, for example because the CA has expired; see the peer's log")
+                rejected("its chain is invalid, for example because the CA has expired; see the peer's log")
             }
             Some(Error::AlertReceived(AlertDescription::CertificateRevoked)) => {
-                refused("it has been revoked")
+                rejected("it has been revoked")
             }
-            Some(Error::AlertReceived(alert)) => refused(&format!("{alert:?}")),
+            Some(Error::AlertReceived(alert)) => rejected(&format!("{alert:?}")),
             Some(_) | None => {
                 return io::Error::new(
                     error.kind(),

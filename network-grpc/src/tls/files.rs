@@ -32,7 +32,7 @@ pub enum TlsError {
     /// A file cannot be read. Correct its path or its permissions.
     #[error("cannot read {}: {error}", path.display())]
     Read {
-        /// Which file.
+        /// The file.
         path: PathBuf,
         /// The error of the operating system.
         error: io::Error,
@@ -40,14 +40,14 @@ pub enum TlsError {
     /// A file has invalid content.
     #[error("{}: {reason}", path.display())]
     Content {
-        /// Which file.
+        /// The file.
         path: PathBuf,
         /// The cause, with the line if it is known.
         reason: String,
     },
 }
 
-/// The files as they were read, and what was made of them.
+/// The contents of the files, and the TLS configurations built from them.
 pub(super) struct Loaded {
     cert: Vec<u8>,
     key: Vec<u8>,
@@ -161,9 +161,9 @@ fn configs(
     Ok((client, server))
 }
 
-/// What the application has chosen for its process, or ring, which is there on every machine with a C compiler. It has no
-/// key exchange that withstands quantum computers: an application that wants one installs `aws-lc-rs`.
-#[allow(deprecated, reason = "it is deprecated for the lack of that alone")]
+/// The process's default provider, or else ring, which needs only a C compiler to build. ring has no post-quantum key
+/// exchange, so an application that needs one installs `aws-lc-rs` as the default.
+#[allow(deprecated, reason = "deprecated only for its lack of post-quantum key exchange")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))
 }

@@ -52,7 +52,7 @@ impl Subject<'_> {
     }
 }
 
-/// Whether a certificate names `subject`. The text says whom it names.
+/// Checks that a certificate names `subject`. The error lists the names that it has instead.
 pub(super) fn check_certificate(
     certificate: &CertificateDer<'_>,
     subject: Subject<'_>,
@@ -64,7 +64,8 @@ pub(super) fn check_certificate(
         .map_err(|error| error.to_string())
 }
 
-/// Names are compared without regard to case, and a dot would begin another part: two clusters or two nodes must not share one.
+/// Checks a DNS label. DNS names ignore case and dots separate labels, so uppercase letters or dots could give two
+/// clusters or two nodes the same name.
 pub(super) fn check_label(what: &str, text: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !text.is_empty() && text.len() <= 50 && text.chars().all(is_allowed) {
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_nodes_or_clusters_share_a_name() {
+    fn rejects_ambiguous_names() {
         assert_eq!(Subject::Node("eu-1").dns_name("a").unwrap(), "node-eu-1.a.openconsensus");
         for (id, cluster) in
             [("1.a", "b"), ("A", "b"), ("1", "B"), ("1", "a.b"), ("", "b"), ("1", ""), ("*", "b")]
@@ -89,6 +90,6 @@ mod tests {
             assert!(error.contains("is not valid in a certificate"), "{error}");
         }
         assert!(Subject::Node("1").dns_name(&"a".repeat(51)).is_err());
-        assert!(Subject::Node("1").dns_name("a-").is_err(), "no part of a name ends with a hyphen");
+        assert!(Subject::Node("1").dns_name("a-").is_err(), "a DNS label must not end with a hyphen");
     }
 }

@@ -25,9 +25,9 @@ impl Tls {
     #[doc(alias("expiry", "not_after"))]
     pub async fn status(&self) -> TlsStatus {
         let ca_error = self.loaded().await.err().map(|error| error.to_string());
-        let (loaded, trouble) = {
+        let (loaded, load_error) = {
             let state = self.state();
-            (state.loaded.clone(), state.trouble.clone())
+            (state.loaded.clone(), state.load_error.clone())
         };
         let (identity, trust) = (&loaded.identity, &loaded.trust);
         let time = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
@@ -37,8 +37,8 @@ impl Tls {
             .or_else(|error| identity.check(trust, Side::Server).or(Err(error)));
         TlsStatus {
             certificate_expires: time(identity.leaf.not_after),
-            ca_expires: trust.authorities.expiry(&identity.leaf, &identity.intermediates).map(time),
-            reload_error: trouble.filter(|_| ca_error.is_none()),
+            ca_expires: trust.cas.expiry(&identity.leaf, &identity.intermediates).map(time),
+            reload_error: load_error.filter(|_| ca_error.is_none()),
             error: ca_error
                 .or(checked.err().map(|reason| format!("{}: {reason}", self.config().cert.display()))),
         }

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{
 use webpki::{EndEntityCert, OwnedCertRevocationList};
 
 use super::certificate::Certificate;
-use super::chain::{Authorities, Side};
+use super::chain::{CaSet, Side};
 use super::sections::{self, CERTIFICATE, CRL};
 
 /// Accepts a certificate chain that leads to a CA and that no CRL revokes.
@@ -24,7 +24,7 @@ use super::sections::{self, CERTIFICATE, CRL};
 pub(super) struct Trust {
     without_crl: Verifiers,
     per_crl: Vec<Verifiers>,
-    pub(super) authorities: Authorities,
+    pub(super) cas: CaSet,
 }
 
 #[derive(Debug)]
@@ -69,9 +69,8 @@ impl Trust {
             lists.push(OwnedCertRevocationList::from_der(&der).map_err(|error| invalid(&error))?.into());
             per_crl.push(Verifiers::new(&roots, Some(der), provider).map_err(|error| invalid(&error))?);
         }
-        let authorities =
-            Authorities::new(&certificates, &roots.roots, lists, provider.signature_verification_algorithms);
-        Ok(Self { without_crl, per_crl, authorities })
+        let cas = CaSet::new(&certificates, &roots.roots, lists, provider.signature_verification_algorithms);
+        Ok(Self { without_crl, per_crl, cas })
     }
 
     /// Verifies a chain outside a handshake, for any name.
@@ -129,7 +128,7 @@ impl ServerCertVerifier for Trust {
     ) -> Result<ServerCertVerified, Error> {
         let verify = |with: &Verifiers| with.servers.verify_server_cert(cert, intermediates, name, ocsp, now);
         let verified = self.per_crl.iter().try_fold(verify(&self.without_crl)?, |_, with| verify(with))?;
-        self.authorities.verify(cert, intermediates, Side::Server, now)?;
+        self.cas.verify(cert, intermediates, Side::Server, now)?;
         Ok(verified)
     }
 
@@ -165,7 +164,7 @@ impl ClientCertVerifier for Trust {
     ) -> Result<ClientCertVerified, Error> {
         let verify = |with: &Verifiers| with.clients.verify_client_cert(cert, intermediates, now);
         let verified = self.per_crl.iter().try_fold(verify(&self.without_crl)?, |_, with| verify(with))?;
-        self.authorities.verify(cert, intermediates, Side::Client, now)?;
+        self.cas.verify(cert, intermediates, Side::Client, now)?;
         Ok(verified)
     }
 

@@ -1,4 +1,4 @@
-//! How requests become bytes: protobuf, each written into memory that is as large as it needs.
+//! A protobuf codec that reserves the exact size of each request before encoding it.
 
 use std::marker::PhantomData;
 
@@ -34,7 +34,7 @@ impl<T: Encode + Send + 'static, U: Message + Default + 'static> Codec for Reque
     }
 }
 
-/// Writes a request.
+/// The encoder of [`RequestCodec`].
 #[derive(Debug)]
 pub(crate) struct RequestEncoder<T> {
     types: PhantomData<fn(T)>,
@@ -50,14 +50,14 @@ impl<T: Encode> Encoder for RequestEncoder<T> {
     }
 }
 
-/// A value that can be written as protobuf.
+/// A value that can be encoded as protobuf.
 pub(crate) trait Encode {
     fn encode_into(&self, out: &mut EncodeBuf<'_>);
 }
 
 impl<T: Message> Encode for T {
     fn encode_into(&self, out: &mut EncodeBuf<'_>) {
-        // A buffer that grows while it is written would copy what is in it again and again.
+        // Growing the buffer during encoding would copy its contents repeatedly.
         out.reserve(self.encoded_len());
         self.encode_raw(out);
     }

@@ -1,4 +1,4 @@
-//! The first words of every call: who speaks, to whom, in which cluster, version and encoding.
+//! The `Hello` that starts every call. It names the sender, recipient, cluster, wire version and codec.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use tonic::{Extensions, Status};
 
 use crate::config::GrpcConfig;
 use crate::connection::connector::Connector;
-use crate::connection::dns::Tcp;
+use crate::connection::dns::TcpConnector;
 use crate::connection::endpoint::{self, ConnectError};
 use crate::proto;
 use crate::receive::admission::Caller;
@@ -19,8 +19,8 @@ use crate::wire::versions::{self, WIRE_VERSION};
 
 type Resolver<C> = Arc<dyn Fn(<C as TypeConfig>::NodeId, &str) -> Option<String> + Send + Sync>;
 
-/// This node, as it presents itself to its peers.
-pub(crate) struct Local<C: TypeConfig> {
+/// The identity and connection settings of this node.
+pub(crate) struct LocalNode<C: TypeConfig> {
     pub(crate) config: GrpcConfig,
     pub(crate) connector: Arc<dyn Connector>,
     resolver: Mutex<Option<Resolver<C>>>,
@@ -29,7 +29,7 @@ pub(crate) struct Local<C: TypeConfig> {
     codec: &'static str,
 }
 
-impl<C: TypeConfig> Local<C> {
+impl<C: TypeConfig> LocalNode<C> {
     pub(crate) fn new<K: EntryCodec<C>>(
         config: GrpcConfig,
         connector: Option<Arc<dyn Connector>>,
@@ -37,7 +37,7 @@ impl<C: TypeConfig> Local<C> {
     ) -> Result<Self, CodecError> {
         let mut id_bytes = Vec::new();
         K::encode_node_id(&id, &mut id_bytes)?;
-        let connector = connector.unwrap_or_else(|| Arc::new(Tcp::default()));
+        let connector = connector.unwrap_or_else(|| Arc::new(TcpConnector::default()));
         Ok(Self {
             config,
             connector,
@@ -63,7 +63,7 @@ impl<C: TypeConfig> Local<C> {
         endpoint::connect(&self.config, self.connector.clone(), peer.to_string(), address).await
     }
 
-    /// What this node says first to `recipient`. Each has a new `sender_process`: a call replaces only those with the same one.
+    /// A `Hello` for `recipient`. Each has a new `sender_process`, and a call replaces only calls with the same value.
     pub(crate) fn hello(&self, recipient: C::NodeId) -> proto::Hello {
         proto::Hello {
             wire_version: WIRE_VERSION,
@@ -76,8 +76,8 @@ impl<C: TypeConfig> Local<C> {
         }
     }
 
-    /// Checks what a peer says first, also against what its connection proves, and returns its id. A refusal names what the peer said
-    /// and what this node expected.
+    /// Validates a peer's `Hello`, also against its certificate, and returns its id. An error names the received and
+    /// the expected value.
     pub(crate) fn check<K: EntryCodec<C>>(
         &self,
         hello: Option<proto::Hello>,
@@ -87,9 +87,9 @@ impl<C: TypeConfig> Local<C> {
         let Some(hello) = hello else {
             return Err(Status::invalid_argument("the first request of a call must carry a Hello"));
         };
-        self.check_fit(&hello, metadata).map_err(|difference| {
+        self.check_compatible(&hello, metadata).map_err(|mismatch| {
             Status::failed_precondition(format!(
-                "node {} rejects node {}: {difference}",
+                "node {} rejects node {}: {mismatch}",
                 self.id, hello.sender_id
             ))
         })?;
@@ -106,9 +106,9 @@ impl<C: TypeConfig> Local<C> {
         Ok(id)
     }
 
-    /// The version comes first, for it decides what the rest means; the cluster before the recipient, for ids mean
-    /// something only within a cluster.
-    fn check_fit(&self, hello: &proto::Hello, metadata: &MetadataMap) -> Result<(), String> {
+    /// Checks the version first, because it defines the other fields. Checks the cluster before the recipient, because
+    /// ids are unique only within a cluster.
+    fn check_compatible(&self, hello: &proto::Hello, metadata: &MetadataMap) -> Result<(), String> {
         versions::negotiate(&C::SCHEMA, metadata, hello.wire_version)?;
         if hello.cluster != self.config.cluster {
             return Err(format!(
@@ -139,10 +139,10 @@ impl<C: TypeConfig> Local<C> {
     }
 }
 
-impl<C: TypeConfig> fmt::Debug for Local<C> {
+impl<C: TypeConfig> fmt::Debug for LocalNode<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { config, id, codec, connector: _, id_bytes: _, resolver: _ } = self;
-        f.debug_struct("Local")
+        f.debug_struct("LocalNode")
             .field("config", config)
             .field("id", id)
             .field("codec", codec)
@@ -158,55 +158,55 @@ mod tests {
     use crate::testing::Text;
     use openconsensus::PostcardCodec;
 
-    fn local(id: u64) -> Local<Text> {
-        Local::new::<PostcardCodec>(GrpcConfig::new("orders"), None, id).unwrap()
+    fn local(id: u64) -> LocalNode<Text> {
+        LocalNode::new::<PostcardCodec>(GrpcConfig::new("orders"), None, id).unwrap()
     }
 
     #[test]
-    fn a_hello_for_this_node_is_accepted() {
+    fn accepts_matching_hello() {
         let checked =
             local(2).check::<PostcardCodec>(Some(local(1).hello(2)), &MetadataMap::new(), &Extensions::new());
         assert_eq!(checked.unwrap(), 1);
     }
 
     #[test]
-    fn a_hello_that_does_not_fit_is_refused_with_both_values() {
-        type Spoil = fn(&mut proto::Hello);
-        let wrong: [(Spoil, [&str; 2]); 5] = [
+    fn rejects_mismatched_hello_naming_both_values() {
+        type Mutation = fn(&mut proto::Hello);
+        let cases: [(Mutation, [&str; 2]); 5] = [
             (|hello| hello.wire_version = 9, ["wire version 9", "wire version 6"]),
             (|hello| hello.cluster = "bills".into(), ["cluster \"bills\"", "cluster \"orders\""]),
             (|hello| hello.recipient_id = "3".into(), ["reach node 3", "this is node 2"]),
             (|hello| hello.codec = "other".into(), ["\"other\"", "\"postcard/2\""]),
             (|hello| hello.sender_id = "2".into(), ["node 2", "share an id"]),
         ];
-        for (spoil, names) in wrong {
+        for (mutate, names) in cases {
             let mut hello = local(1).hello(2);
-            spoil(&mut hello);
+            mutate(&mut hello);
             let status = local(2)
                 .check::<PostcardCodec>(Some(hello), &MetadataMap::new(), &Extensions::new())
                 .unwrap_err();
             assert_eq!(status.code(), Code::FailedPrecondition);
             for name in names {
-                assert!(status.message().contains(name), "{name} is missing in: {}", status.message());
+                assert!(status.message().contains(name), "{name} is missing from: {}", status.message());
             }
         }
     }
 
     #[test]
-    fn a_hello_that_makes_no_sense_is_refused() {
-        type Spoil = fn(&mut proto::Hello);
-        let wrong: [(Spoil, &str); 2] = [
+    fn rejects_malformed_hello() {
+        type Mutation = fn(&mut proto::Hello);
+        let cases: [(Mutation, &str); 2] = [
             (|hello| hello.sender = Bytes::from_static(&[0xff; 20]), "cannot be decoded"),
             (|hello| hello.sender_id = "4".into(), "its encoded id is 1"),
         ];
-        for (spoil, text) in wrong {
+        for (mutate, text) in cases {
             let mut hello = local(1).hello(2);
-            spoil(&mut hello);
+            mutate(&mut hello);
             let status = local(2)
                 .check::<PostcardCodec>(Some(hello), &MetadataMap::new(), &Extensions::new())
                 .unwrap_err();
             assert_eq!(status.code(), Code::InvalidArgument);
-            assert!(status.message().contains(text), "{text} is missing in: {}", status.message());
+            assert!(status.message().contains(text), "{text} is missing from: {}", status.message());
         }
         assert!(local(2).check::<PostcardCodec>(None, &MetadataMap::new(), &Extensions::new()).is_err());
     }

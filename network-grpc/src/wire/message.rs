@@ -1,4 +1,4 @@
-//! What a message of the algorithm is in the schema, and back.
+//! Converts Raft messages to and from protobuf.
 
 mod change;
 mod extension;
@@ -15,18 +15,18 @@ use crate::proto::append_response::Result as Answer;
 use crate::proto::transfer_refusal::Reason;
 use crate::proto::{self, RaftMessage, raft_message, transfer_response, write_request, write_response};
 
-/// Entries of fewer bytes are copied out of the request that they came in.
-const KEPT_BYTES_MIN: usize = 32 << 10;
+/// Entries smaller than this in total are copied out of the request buffer.
+const ZERO_COPY_BYTES_MIN: usize = 32 << 10;
 
 impl RaftMessage {
-    /// `message` as it travels. Its entries are encoded now if they were not before, and the bytes are shared with all
-    /// others who send or store them.
+    /// Converts `message` to protobuf. Its entries are encoded at most once, and the bytes are shared with the log and
+    /// with messages to other peers.
     ///
     /// # Errors
     ///
-    /// When something of the application's cannot be encoded.
+    /// The codec cannot encode a command, node id or membership.
     pub fn new<C: TypeConfig, K: EntryCodec<C>>(message: &Message<C>) -> Result<Self, CodecError> {
-        let (from, to) = multi_raft::encode_between::<C, K>(message.between)?;
+        let (from, to) = multi_raft::encode_route::<C, K>(message.between)?;
         Ok(Self { from, to, ..Self::without_ids::<C, K>(message)? })
     }
 
@@ -39,21 +39,22 @@ impl RaftMessage {
         Ok(Self { recipient: encode_store(message.recipient), from, to, term: message.term, body })
     }
 
-    /// Whether [`detach_entries`](Self::detach_entries) might leave the entries in their request.
+    /// Whether [`detach_entries`](Self::detach_entries) might leave the entries in the request buffer.
     pub(crate) fn has_large_entries(&self) -> bool {
         let entries = match &self.body {
             Some(raft_message::Body::Append(append)) => &append.entries,
             Some(raft_message::Body::WriteRequest(request)) => &request.commands,
             _ => return false,
         };
-        entries.iter().any(|part| KEPT_BYTES_MIN <= part.len())
+        entries.iter().any(|part| ZERO_COPY_BYTES_MIN <= part.len())
     }
 
-    /// Has the entries let go of the request of `request_bytes` that they came in, unless they are nearly all of it.
+    /// Copies the entries out of their request buffer of `request_bytes`, unless they are large and fill nearly all of
+    /// it.
     ///
-    /// A node keeps the bytes of entries as long as the entries, and as long as it keeps any of them it keeps all of the
-    /// memory that they are part of. A copy takes 4 us for each 32 KiB, a twentieth of what it costs to get small entries
-    /// here. For a MiB it would be a tenth, and there it is left out.
+    /// Decoded entries keep their bytes, and a single one would pin the whole buffer. Copying takes 4 us per 32 KiB, a
+    /// twentieth of the cost of receiving small entries. For a MiB it would be a tenth, so large entries are not
+    /// copied.
     pub(crate) fn detach_entries(&mut self, request_bytes: usize) {
         let entries = match &mut self.body {
             Some(raft_message::Body::Append(append)) => &mut append.entries,
@@ -61,21 +62,21 @@ impl RaftMessage {
             _ => return,
         };
         let bytes: usize = entries.iter().map(Bytes::len).sum();
-        let is_worth_keeping = KEPT_BYTES_MIN <= bytes && request_bytes.saturating_sub(bytes) <= bytes / 8;
-        if bytes != 0 && !(entries.len() == 1 && is_worth_keeping) {
-            entries[0] = copied(entries);
+        let is_zero_copy = ZERO_COPY_BYTES_MIN <= bytes && request_bytes.saturating_sub(bytes) <= bytes / 8;
+        if bytes != 0 && !(entries.len() == 1 && is_zero_copy) {
+            entries[0] = concat_copy(entries);
             entries.truncate(1);
         }
     }
 
-    /// The message that has travelled. Its entries keep the bytes that they were decoded of.
+    /// Converts from protobuf. The entries keep the bytes that they were decoded from.
     ///
     /// # Errors
     ///
-    /// When no node would send this, or something of the application's cannot be decoded.
+    /// The message is malformed, or the codec cannot decode a command, node id or membership.
     pub fn into_message<C: TypeConfig, K: EntryCodec<C>>(self) -> Result<Message<C>, CodecError> {
-        let body = self.body.ok_or_else(|| missing("what the message says"))?;
-        let between = multi_raft::decode_between::<C, K>(self.from, self.to)?;
+        let body = self.body.ok_or_else(|| missing("the message body"))?;
+        let between = multi_raft::decode_route::<C, K>(self.from, self.to)?;
         Ok(Message {
             recipient: decode_store(self.recipient),
             between,
@@ -149,9 +150,9 @@ fn encode_body<C: TypeConfig, K: EntryCodec<C>>(body: &Body<C>) -> Result<raft_m
         }),
         &Body::IdentityRequest { question } => Proto::IdentityRequest(proto::IdentityRequest { question }),
         &Body::IdentityResponse { question, who } => Proto::IdentityResponse(introduction(question, who)),
-        &Body::Rest(rest) => Proto::Rest(multi_raft::encode(rest)),
+        &Body::Rest(rest) => Proto::Rest(multi_raft::encode_quiesce(rest)),
         Body::Compare(message) => Proto::ChangeRequest(extension::encode(message)?),
-        // It has no place here, or none in the schema.
+        // Membership changes, and messages that the schema lacks.
         other => change::encode::<C, K>(other)?,
     })
 }
@@ -223,7 +224,7 @@ fn decode_body<C: TypeConfig, K: EntryCodec<C>>(body: raft_message::Body) -> Res
             campaign: removed.campaign,
             membership: LogId::new(removed.membership_term, removed.membership_index),
         },
-        Proto::Rest(rest) => Body::Rest(multi_raft::decode(rest)?),
+        Proto::Rest(rest) => Body::Rest(multi_raft::decode_quiesce(rest)?),
         Proto::IdentityRequest(proto::IdentityRequest { question }) => Body::IdentityRequest { question },
         Proto::IdentityResponse(proto::IdentityResponse { question, who, is_founding }) => {
             let Recipient { cluster, store, .. } = decode_store(who);
@@ -232,7 +233,7 @@ fn decode_body<C: TypeConfig, K: EntryCodec<C>>(body: raft_message::Body) -> Res
     })
 }
 
-/// Nothing where both ids are unknown.
+/// `None` if the recipient is unspecified.
 fn encode_store(recipient: Recipient) -> Option<proto::Store> {
     let (cluster, store) = (recipient.cluster.bits(), recipient.store.bits());
     (recipient != Recipient::default()).then_some(proto::Store {
@@ -254,26 +255,25 @@ fn decode_store(store: Option<proto::Store>) -> Recipient {
     }
 }
 
-/// The entries behind `prev`.
+/// Decodes the entries that follow `prev`.
 fn decode_entries<C: TypeConfig, K: EntryCodec<C>>(
     prev: LogId,
     parts: Vec<Bytes>,
 ) -> Result<Entries<C>, CodecError> {
-    let first =
-        prev.index.checked_add(1).ok_or_else(|| missing("an index after that of the entry before"))?;
-    Entries::decode::<K>(first, joined(parts))
+    let first = prev.index.checked_add(1).ok_or_else(|| missing("an index after prev_index"))?;
+    Entries::decode::<K>(first, concat(parts))
 }
 
-/// All of `parts` as one.
-fn joined(mut parts: Vec<Bytes>) -> Bytes {
+/// Concatenates `parts`, without copying if there is only one.
+fn concat(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 {
         return parts.remove(0);
     }
-    copied(&parts)
+    concat_copy(&parts)
 }
 
-/// All of `parts` as one, in memory of its own.
-fn copied(parts: &[Bytes]) -> Bytes {
+/// Concatenates `parts` into a new buffer.
+fn concat_copy(parts: &[Bytes]) -> Bytes {
     let mut all = Vec::with_capacity(parts.iter().map(Bytes::len).sum());
     for part in parts {
         all.extend_from_slice(part);
@@ -362,16 +362,16 @@ fn decode_write(answer: write_response::Answer) -> WriteAnswer {
 fn encode_transfer<C: TypeConfig, K: EntryCodec<C>>(
     answer: &TransferAnswer<C>,
 ) -> Result<transfer_response::Answer, CodecError> {
-    let refusal = match answer {
+    let rejection = match answer {
         TransferAnswer::Begun { target } => {
             return Ok(transfer_response::Answer::Begun(encode_node::<C, K>(target)?));
         }
         TransferAnswer::Leads { leader } => {
             return Ok(transfer_response::Answer::Leads(encode_node::<C, K>(leader)?));
         }
-        TransferAnswer::Refused(refusal) => refusal,
+        TransferAnswer::Refused(rejection) => rejection,
     };
-    let (reason, target, behind, limit) = match refusal {
+    let (reason, target, behind, limit) = match rejection {
         TransferRefusal::InProgress { target } => (Reason::InProgress, Some(target), 0, 0),
         TransferRefusal::NotAVoter { target } => (Reason::NotAVoter, Some(target), 0, 0),
         TransferRefusal::NoTarget => (Reason::NoTarget, None, 0, 0),
@@ -383,27 +383,27 @@ fn encode_transfer<C: TypeConfig, K: EntryCodec<C>>(
         TransferRefusal::Declined { target } => (Reason::Declined, Some(target), 0, 0),
     };
     let target = target.map(encode_node::<C, K>).transpose()?.unwrap_or_default();
-    let refusal = proto::TransferRefusal { reason: reason.into(), target, behind, limit };
-    Ok(transfer_response::Answer::Refused(refusal))
+    let rejection = proto::TransferRefusal { reason: reason.into(), target, behind, limit };
+    Ok(transfer_response::Answer::Refused(rejection))
 }
 
 fn decode_transfer<C: TypeConfig, K: EntryCodec<C>>(
     answer: transfer_response::Answer,
 ) -> Result<TransferAnswer<C>, CodecError> {
-    let refusal = match answer {
+    let rejection = match answer {
         transfer_response::Answer::Begun(target) => {
             return Ok(TransferAnswer::Begun { target: K::decode_node_id(target)? });
         }
         transfer_response::Answer::Leads(leader) => {
             return Ok(TransferAnswer::Leads { leader: K::decode_node_id(leader)? });
         }
-        transfer_response::Answer::Refused(refusal) => refusal,
+        transfer_response::Answer::Refused(rejection) => rejection,
     };
-    let reason = refusal.reason();
-    let proto::TransferRefusal { target, behind, limit, .. } = refusal;
+    let reason = rejection.reason();
+    let proto::TransferRefusal { target, behind, limit, .. } = rejection;
     let target = || K::decode_node_id(target);
     Ok(TransferAnswer::Refused(match reason {
-        Reason::Unspecified => return Err(missing("the reason why a transfer is refused")),
+        Reason::Unspecified => return Err(missing("the reason for rejecting a transfer")),
         Reason::InProgress => TransferRefusal::InProgress { target: target()? },
         Reason::NotAVoter => TransferRefusal::NotAVoter { target: target()? },
         Reason::NoTarget => TransferRefusal::NoTarget,
@@ -449,7 +449,7 @@ pub(crate) mod tests {
 
     pub(crate) fn bodies() -> Vec<Body<Text>> {
         let (last, target) = (LogId::new(3, 9), 7);
-        let refusals = [
+        let rejections = [
             TransferRefusal::InProgress { target },
             TransferRefusal::NotAVoter { target },
             TransferRefusal::NoTarget,
@@ -460,7 +460,7 @@ pub(crate) mod tests {
         ];
         let answers = [TransferAnswer::Begun { target }, TransferAnswer::Leads { leader: target }]
             .into_iter()
-            .chain(refusals.map(TransferAnswer::Refused))
+            .chain(rejections.map(TransferAnswer::Refused))
             .map(|answer| Body::TransferResponse { transfer: 6, answer });
         let results = [
             AppendResult::Matched { matched: 0 },
@@ -526,41 +526,45 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_message_comes_back() {
+    fn every_message_round_trips() {
         let mut kinds = HashSet::new();
         for body in bodies() {
             let recipient =
                 Recipient { cluster: ClusterId::new(5), store: StoreId::new(1 << 90 | 3), group: 7 };
             let between = Some(Between { from: 1, to: 2 });
             let message = Message { recipient, between, term: 5, body };
-            let again = decoded(&encoded(&message)).unwrap();
-            assert_eq!(format!("{again:?}"), format!("{message:?}"));
-            let travelled = RaftMessage::new::<_, PostcardCodec>(&message).unwrap();
-            kinds.insert(std::mem::discriminant(&travelled.body.unwrap()));
+            let round_tripped = decoded(&encoded(&message)).unwrap();
+            assert_eq!(format!("{round_tripped:?}"), format!("{message:?}"));
+            let wire = RaftMessage::new::<_, PostcardCodec>(&message).unwrap();
+            kinds.insert(std::mem::discriminant(&wire.body.unwrap()));
         }
-        // Whoever adds a message to the core has to add it to the schema and to this test.
+        // A message that is added to the core must also be added to the schema and to this test.
         assert_eq!(kinds.len(), MessageCounters::default().by_kind().len(), "{kinds:?}");
     }
 
     #[test]
-    fn what_is_sent_is_what_the_disk_was_given() {
+    fn append_shares_encoded_entries_with_log() {
         let message = append();
         let Body::Append { entries, .. } = &message.body else { unreachable!() };
         let records = entries.encoded::<PostcardCodec>().unwrap();
         let sent = RaftMessage::new::<_, PostcardCodec>(&message).unwrap();
-        let Some(raft_message::Body::Append(sent)) = sent.body else { panic!("it is an append") };
-        let places = |parts: &[Bytes]| parts.iter().map(|part| part.as_ptr()).collect::<Vec<_>>();
-        assert_eq!(places(&sent.entries), places(records.parts()));
+        let Some(raft_message::Body::Append(sent)) = sent.body else { panic!("expected an append") };
+        let pointers = |parts: &[Bytes]| parts.iter().map(|part| part.as_ptr()).collect::<Vec<_>>();
+        assert_eq!(pointers(&sent.entries), pointers(records.parts()));
     }
 
     #[test]
-    fn entries_hold_hardly_more_memory_than_they_need() {
+    fn small_entries_do_not_pin_request_buffer() {
         let part = |bytes: usize| Bytes::from(vec![7; bytes]);
         let cases = [
             (vec![part(100)], 100, false),
-            (vec![part(KEPT_BYTES_MIN)], KEPT_BYTES_MIN + 100, true),
-            (vec![part(KEPT_BYTES_MIN)], KEPT_BYTES_MIN / 8 * 9 + 1, false),
-            (vec![part(KEPT_BYTES_MIN), part(KEPT_BYTES_MIN)], KEPT_BYTES_MIN * 2 + 100, false),
+            (vec![part(ZERO_COPY_BYTES_MIN)], ZERO_COPY_BYTES_MIN + 100, true),
+            (vec![part(ZERO_COPY_BYTES_MIN)], ZERO_COPY_BYTES_MIN / 8 * 9 + 1, false),
+            (
+                vec![part(ZERO_COPY_BYTES_MIN), part(ZERO_COPY_BYTES_MIN)],
+                ZERO_COPY_BYTES_MIN * 2 + 100,
+                false,
+            ),
         ];
         for (parts, request_bytes, is_kept) in cases {
             let append = proto::Append { entries: parts.clone(), ..Default::default() };
@@ -573,15 +577,15 @@ pub(crate) mod tests {
             };
             assert!(message.has_large_entries() || !is_kept);
             message.detach_entries(request_bytes);
-            let Some(raft_message::Body::Append(append)) = message.body else { panic!("it is an append") };
-            let [entries] = &append.entries[..] else { panic!("they are in one piece") };
+            let Some(raft_message::Body::Append(append)) = message.body else { panic!("expected an append") };
+            let [entries] = &append.entries[..] else { panic!("expected a single part") };
             assert_eq!(entries.as_ptr() == parts[0].as_ptr(), is_kept, "{request_bytes} bytes");
             assert_eq!(*entries, parts.concat());
         }
     }
 
     #[test]
-    fn a_length_that_is_made_up_is_refused_before_memory_is_taken() {
+    fn rejects_oversized_length_before_allocating() {
         let with = |entries: Vec<u8>| {
             let append = proto::Append { prev_index: 4, entries: vec![entries.into()], ..Default::default() };
             RaftMessage {
@@ -600,31 +604,31 @@ pub(crate) mod tests {
             record
         };
         assert!(with(record(&[1, b'x'])).is_ok());
-        // The command says that it has as many bytes as there are numbers.
+        // The length prefix of the command is `u64::MAX`.
         assert!(with(record(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01])).is_err());
-        // The record says so.
+        // The length prefix of the record is too large.
         let mut huge = record(&[1, b'x']);
         huge[..4].fill(0xff);
         assert!(with(huge).is_err());
-        // A field of the message says so.
+        // The length of a protobuf field is too large.
         let mut bytes = encoded(&append());
-        let place =
+        let offset =
             bytes.windows(2).position(|pair| pair == [0x22, 84]).expect("the first part of the entries");
-        bytes[place + 1] = 0xff;
+        bytes[offset + 1] = 0xff;
         assert!(decoded(&bytes).is_err());
     }
 
     #[test]
-    fn a_record_may_not_be_cut_into_parts() {
+    fn rejects_truncated_record() {
         let mut sent = RaftMessage::new::<_, PostcardCodec>(&append()).unwrap();
-        let Some(raft_message::Body::Append(append)) = &mut sent.body else { panic!("it is an append") };
+        let Some(raft_message::Body::Append(append)) = &mut sent.body else { panic!("expected an append") };
         append.entries.pop();
         append.entries.push(Bytes::from_static(&[1, 0]));
         assert!(sent.into_message::<Text, PostcardCodec>().is_err());
     }
 
     #[test]
-    fn what_is_missing_is_refused() {
+    fn rejects_missing_fields() {
         use raft_message::Body as Proto;
         for body in [
             None,
@@ -650,20 +654,20 @@ pub(crate) mod tests {
     fn mutated_bytes_never_panic() {
         let valid = encoded(&append());
         let mut rng = fastrand::Rng::with_seed(0x5eed);
-        let mut refused = 0;
+        let mut rejected = 0;
         for _ in 0..50_000 {
             let mut bytes = valid.clone();
             bytes.truncate(rng.usize(0..=bytes.len()));
             for _ in 0..rng.usize(1..4) {
                 if !bytes.is_empty() {
-                    let place = rng.usize(0..bytes.len());
-                    bytes[place] = if rng.bool() { 0xff } else { rng.u8(..) };
+                    let offset = rng.usize(0..bytes.len());
+                    bytes[offset] = if rng.bool() { 0xff } else { rng.u8(..) };
                 }
             }
             if decoded(&bytes).is_err() {
-                refused += 1;
+                rejected += 1;
             }
         }
-        assert!(10_000 < refused, "only {refused} of 50000 mutations were refused");
+        assert!(10_000 < rejected, "only {rejected} of 50000 mutations were rejected");
     }
 }

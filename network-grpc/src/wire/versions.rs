@@ -80,24 +80,24 @@ mod tests {
     }
 
     #[test]
-    fn the_announcement_of_wire_version_8_is_stable() {
+    fn version_8_announcement_is_stable() {
         let mut metadata = MetadataMap::new();
         announce(&ORDERS, &mut metadata);
         assert_eq!(metadata.into_headers(), announcement("6-8", "orders/1-2").into_headers());
     }
 
     #[test]
-    fn peers_use_the_newest_wire_version_that_both_speak() {
+    fn negotiates_newest_common_version() {
         for (range, expected) in [("6-7", 7), ("7-9", 8), ("4-6", 6)] {
             let negotiated = negotiate(&ORDERS, &announcement(range, "orders/2-3"), 0).unwrap();
             assert_eq!((negotiated.wire_version, negotiated.peer_schema.newest()), (expected, 3));
         }
-        let silent = negotiate(&ORDERS, &MetadataMap::new(), 6).unwrap();
-        assert_eq!(silent, Negotiated { wire_version: 6, peer_schema: Schema::UNDECLARED });
+        let legacy = negotiate(&ORDERS, &MetadataMap::new(), 6).unwrap();
+        assert_eq!(legacy, Negotiated { wire_version: 6, peer_schema: Schema::UNDECLARED });
     }
 
     #[test]
-    fn a_rejection_names_the_versions_of_both_sides() {
+    fn rejection_names_versions_of_both_sides() {
         for (wire, schema, expected) in [
             ("9-10", "orders/1-2", "wire version 9 to 10, this node speaks wire version 6 to 8"),
             ("3-5", "orders/1-2", "wire version 3 to 5"),

@@ -136,7 +136,7 @@ async fn clients_have_as_many_connections_as_they_may_and_peers_have_others() {
     }
     let refused = call_of_a_client(&connect().await.unwrap()).await;
     assert_eq!(refused.code(), Code::ResourceExhausted);
-    assert!(refused.message().contains("2 connections of clients, as many as it may"), "{refused}");
+    assert!(refused.message().contains("limit of 2 client connections"), "{refused}");
     let peer = Node::start(1).await;
     let heard = || node.recorder.heard().urgent.contains_key(&1);
     peer.heartbeat_until(2, &node.address, "the peer to be heard", heard).await;

@@ -38,13 +38,13 @@ impl EncodedBatch {
 
 /// Why a message was not added to a batch.
 pub(super) enum Rejected {
-    /// It fits into an empty one.
+    /// The batch is full. The message would fit into an empty one.
     Full,
-    /// It is large, or cannot be encoded.
+    /// The message needs its own request, or cannot be encoded.
     Unsuitable,
 }
 
-/// Builds batches, one after the other.
+/// Builds successive batches.
 #[derive(Default)]
 pub(super) struct BatchEncoder {
     batch: Vec<u8>,
@@ -118,7 +118,7 @@ mod tests {
     use crate::wire::message::tests::bodies;
 
     #[test]
-    fn every_message_has_the_bytes_of_the_generated_encoder() {
+    fn output_matches_generated_encoder() {
         let mut encoder = BatchEncoder::default();
         let recipient = Recipient { cluster: ClusterId::new(1 << 70), store: StoreId::new(9), group: 300 };
         for (recipient, between) in

@@ -1,4 +1,4 @@
-//! What changes of the membership, and their refusals, are in the schema, and back.
+//! Converts membership changes and their responses to and from protobuf.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use crate::proto::{Appended, ChangeRefusal, ChangeRequest, ChangeResponse};
 
 type Error<C> = ChangeMembershipError<C>;
 
-/// A change or the answer to one. All other messages have no place in the schema: the core may get new ones before it does.
+/// Encodes a membership change or its response. Any other message is an error: the core may gain messages before the
+/// schema does.
 pub(super) fn encode<C: TypeConfig, K: EntryCodec<C>>(body: &Body<C>) -> Result<Proto, CodecError> {
     match body {
         Body::ChangeRequest { process, number, change, expected } => {
@@ -35,16 +36,16 @@ fn encode_request<C: TypeConfig, K: EntryCodec<C>>(
     change: &MembershipChange<C>,
     expected: Option<LogId>,
 ) -> Result<ChangeRequest, CodecError> {
-    let (nobody, nowhere) = (BTreeSet::new(), BTreeMap::new());
+    let (no_ids, no_nodes) = (BTreeSet::new(), BTreeMap::new());
     let (kind, ids, nodes) = match change {
-        MembershipChange::AddLearners(nodes) => (Kind::AddLearners, &nobody, nodes),
-        MembershipChange::Promote(ids) => (Kind::Promote, ids, &nowhere),
-        MembershipChange::Demote(ids) => (Kind::Demote, ids, &nowhere),
-        MembershipChange::Remove(ids) => (Kind::Remove, ids, &nowhere),
-        MembershipChange::SetVoters(ids) => (Kind::SetVoters, ids, &nowhere),
-        MembershipChange::UpdateNodes(nodes) => (Kind::UpdateNodes, &nobody, nodes),
+        MembershipChange::AddLearners(nodes) => (Kind::AddLearners, &no_ids, nodes),
+        MembershipChange::Promote(ids) => (Kind::Promote, ids, &no_nodes),
+        MembershipChange::Demote(ids) => (Kind::Demote, ids, &no_nodes),
+        MembershipChange::Remove(ids) => (Kind::Remove, ids, &no_nodes),
+        MembershipChange::SetVoters(ids) => (Kind::SetVoters, ids, &no_nodes),
+        MembershipChange::UpdateNodes(nodes) => (Kind::UpdateNodes, &no_ids, nodes),
         MembershipChange::Set { voters, nodes } => (Kind::Set, voters, nodes),
-        // The core may get new changes before the schema does.
+        // The core may gain kinds of change before the schema does.
         other => return Err(CodecError(format!("the schema has no change {other:?}"))),
     };
     let members = Membership::new(BTreeSet::new(), nodes.clone()).unwrap_or_default();
@@ -69,7 +70,7 @@ pub(super) fn decode_request<C: TypeConfig, K: EntryCodec<C>>(
     let ids = decode_nodes::<C, K>(request.ids)?;
     let nodes = K::decode_membership(request.nodes)?.nodes().clone();
     let change = match kind {
-        Kind::Unspecified => return Err(missing("what is to be changed")),
+        Kind::Unspecified => return Err(missing("the kind of a membership change")),
         Kind::AddLearners => MembershipChange::AddLearners(nodes),
         Kind::Promote => MembershipChange::Promote(ids),
         Kind::Demote => MembershipChange::Demote(ids),
@@ -87,7 +88,7 @@ fn encode_response<C: TypeConfig, K: EntryCodec<C>>(
 ) -> Result<ChangeResponse, CodecError> {
     let answer = match answer {
         Ok(first) => Answer::Begun(Appended { term: first.term, index: first.index }),
-        Err(error) => Answer::Refused(encode_refusal::<C, K>(error)?),
+        Err(error) => Answer::Refused(encode_rejection::<C, K>(error)?),
     };
     Ok(ChangeResponse { number, answer: Some(answer) })
 }
@@ -97,18 +98,18 @@ pub(super) fn decode_response<C: TypeConfig, K: EntryCodec<C>>(
 ) -> Result<Body<C>, CodecError> {
     let answer = match response.answer.ok_or_else(|| missing("the response to a membership change"))? {
         Answer::Begun(Appended { term, index }) => Ok(LogId::new(term, index)),
-        Answer::Refused(refusal) => Err(Box::new(decode_refusal::<C, K>(refusal)?)),
+        Answer::Refused(rejection) => Err(Box::new(decode_rejection::<C, K>(rejection)?)),
     };
     Ok(Body::ChangeResponse { number: response.number, answer })
 }
 
-fn encode_refusal<C: TypeConfig, K: EntryCodec<C>>(error: &Error<C>) -> Result<ChangeRefusal, CodecError> {
+fn encode_rejection<C: TypeConfig, K: EntryCodec<C>>(error: &Error<C>) -> Result<ChangeRefusal, CodecError> {
     let plain = |reason: Reason| ChangeRefusal { reason: reason.into(), ..Default::default() };
-    let about = |reason, id| -> Result<_, CodecError> {
+    let with_node = |reason, id| -> Result<_, CodecError> {
         Ok(ChangeRefusal { nodes: vec![encode_node::<C, K>(id)?], ..plain(reason) })
     };
     Ok(match error {
-        // Whoever has asked knows no less of who leads.
+        // The leader hint is omitted, because the requesting node's own is at least as good.
         Error::NotLeader { .. } => plain(Reason::NotLeader),
         Error::InProgress { pending } => {
             ChangeRefusal { numbers: vec![pending.term, pending.index], ..plain(Reason::InProgress) }
@@ -120,17 +121,17 @@ fn encode_refusal<C: TypeConfig, K: EntryCodec<C>>(error: &Error<C>) -> Result<C
             ChangeRefusal { numbers, ..plain(Reason::Mismatch) }
         }
         Error::UnknownNode { id, members } => {
-            ChangeRefusal { others: encode_nodes::<C, K>(members)?, ..about(Reason::UnknownNode, id)? }
+            ChangeRefusal { others: encode_nodes::<C, K>(members)?, ..with_node(Reason::UnknownNode, id)? }
         }
-        Error::AlreadyMember { id } => about(Reason::AlreadyMember, id)?,
-        Error::WrongRole { id, is_voter: true } => about(Reason::IsVoter, id)?,
-        Error::WrongRole { id, is_voter: false } => about(Reason::IsLearner, id)?,
+        Error::AlreadyMember { id } => with_node(Reason::AlreadyMember, id)?,
+        Error::WrongRole { id, is_voter: true } => with_node(Reason::IsVoter, id)?,
+        Error::WrongRole { id, is_voter: false } => with_node(Reason::IsLearner, id)?,
         Error::NotCaughtUp { id, behind, limit } => {
-            ChangeRefusal { numbers: vec![*behind, *limit], ..about(Reason::NotCaughtUp, id)? }
+            ChangeRefusal { numbers: vec![*behind, *limit], ..with_node(Reason::NotCaughtUp, id)? }
         }
-        Error::NotActive { id } => about(Reason::NotActive, id)?,
+        Error::NotActive { id } => with_node(Reason::NotActive, id)?,
         Error::NoVoters => plain(Reason::NoVoters),
-        Error::NoNode { id } => about(Reason::NoNode, id)?,
+        Error::NoNode { id } => with_node(Reason::NoNode, id)?,
         Error::QuorumSilent { silent, voters } => {
             let (nodes, others) = (encode_nodes::<C, K>(silent)?, encode_nodes::<C, K>(voters)?);
             ChangeRefusal { nodes, others, ..plain(Reason::QuorumSilent) }
@@ -141,28 +142,30 @@ fn encode_refusal<C: TypeConfig, K: EntryCodec<C>>(error: &Error<C>) -> Result<C
             ChangeRefusal { nodes, text: reason.clone(), ..plain(Reason::Silent) }
         }
         Error::Join(JoinError::Refused { id, reason }) => {
-            ChangeRefusal { text: Some(reason.clone()), ..about(Reason::Refused, id)? }
+            ChangeRefusal { text: Some(reason.clone()), ..with_node(Reason::Refused, id)? }
         }
         Error::Join(JoinError::NotEmpty { id, cluster, ours }) => {
             let halves = [cluster, ours].map(|id| [(id.bits() >> 64) as u64, id.bits() as u64]);
-            ChangeRefusal { numbers: halves.concat(), ..about(Reason::NotEmpty, id)? }
+            ChangeRefusal { numbers: halves.concat(), ..with_node(Reason::NotEmpty, id)? }
         }
-        Error::Join(JoinError::Founding { id }) => about(Reason::Founding, id)?,
-        Error::Join(JoinError::IdUsed { id }) => about(Reason::IdUsed, id)?,
-        other => return Err(CodecError(format!("the schema has no refusal {other:?}"))),
+        Error::Join(JoinError::Founding { id }) => with_node(Reason::Founding, id)?,
+        Error::Join(JoinError::IdUsed { id }) => with_node(Reason::IdUsed, id)?,
+        other => return Err(CodecError(format!("the schema has no rejection reason for {other:?}"))),
     })
 }
 
-fn decode_refusal<C: TypeConfig, K: EntryCodec<C>>(refusal: ChangeRefusal) -> Result<Error<C>, CodecError> {
-    let reason = refusal.reason();
-    let ChangeRefusal { nodes, others, numbers, text, .. } = refusal;
+fn decode_rejection<C: TypeConfig, K: EntryCodec<C>>(
+    rejection: ChangeRefusal,
+) -> Result<Error<C>, CodecError> {
+    let reason = rejection.reason();
+    let ChangeRefusal { nodes, others, numbers, text, .. } = rejection;
     let (nodes, others) = (decode_nodes::<C, K>(nodes)?, decode_nodes::<C, K>(others)?);
-    let id = || nodes.first().copied().ok_or_else(|| missing("the node that a refusal is about"));
-    let number = |place: usize| numbers.get(place).copied().unwrap_or_default();
-    let entry = |place| LogId::new(number(place), number(place + 1));
-    let cluster = |place| ClusterId::new(u128::from(number(place)) << 64 | u128::from(number(place + 1)));
+    let id = || nodes.first().copied().ok_or_else(|| missing("the node id in a rejection"));
+    let number = |at: usize| numbers.get(at).copied().unwrap_or_default();
+    let entry = |at| LogId::new(number(at), number(at + 1));
+    let cluster = |at| ClusterId::new(u128::from(number(at)) << 64 | u128::from(number(at + 1)));
     Ok(match reason {
-        Reason::Unspecified => return Err(missing("the reason why a change is refused")),
+        Reason::Unspecified => return Err(missing("the reason for rejecting a membership change")),
         Reason::NotLeader => Error::NotLeader { leader: None },
         Reason::InProgress => Error::InProgress { pending: entry(0) },
         Reason::NotReady => Error::NotReady,
@@ -203,7 +206,7 @@ pub(super) mod tests {
     use super::*;
     use crate::testing::Text;
 
-    /// Every change that there is, and everything that a leader may say to one.
+    /// Every kind of change, and every possible response.
     pub(crate) fn bodies() -> Vec<Body<Text>> {
         let nodes = BTreeMap::from([(3, "h:3".to_owned()), (4, "h:4".to_owned())]);
         let (ids, first) = (BTreeSet::from([3, 4]), LogId::new(5, 9));
@@ -214,7 +217,7 @@ pub(super) mod tests {
             MembershipChange::Remove(ids.clone()),
             MembershipChange::SetVoters(ids.clone()),
             MembershipChange::UpdateNodes(nodes.clone()),
-            // A voter without a node is for the leader to refuse.
+            // A voter without an address must survive encoding, so that the leader can reject it.
             MembershipChange::Set { voters: [4, 5].into(), nodes },
         ];
         let requests = changes.into_iter().zip([None, Some(LogId::ZERO), Some(first)].into_iter().cycle());
@@ -224,12 +227,12 @@ pub(super) mod tests {
             change: Box::new(change),
             expected,
         });
-        let refusals = refusals(3, &ids).into_iter().map(|refusal| Err(Box::new(refusal)));
-        let answers = refusals.chain([Ok(first)]);
-        requests.chain(answers.map(|answer| Body::ChangeResponse { number: 7, answer })).collect()
+        let rejections = rejections(3, &ids).into_iter().map(|rejection| Err(Box::new(rejection)));
+        let responses = rejections.chain([Ok(first)]);
+        requests.chain(responses.map(|answer| Body::ChangeResponse { number: 7, answer })).collect()
     }
 
-    fn refusals(id: u64, ids: &BTreeSet<u64>) -> Vec<Error<Text>> {
+    fn rejections(id: u64, ids: &BTreeSet<u64>) -> Vec<Error<Text>> {
         let (cluster, ours) = (ClusterId::new(1 << 100 | 5), ClusterId::new(6));
         let joins = [
             JoinError::Silent { nodes: ids.clone(), reason: None },
@@ -260,13 +263,13 @@ pub(super) mod tests {
         joins.map(Error::Join).into_iter().chain(others).collect()
     }
 
-    /// Whoever adds a reason to the schema has to add it to the test above.
+    /// A reason that is added to the schema must also be added to `rejections`.
     #[test]
-    fn every_reason_is_among_those_that_are_tested() {
-        let refusals = refusals(3, &BTreeSet::new());
-        let seen: BTreeSet<i32> = refusals
+    fn every_rejection_reason_is_tested() {
+        let rejections = rejections(3, &BTreeSet::new());
+        let seen: BTreeSet<i32> = rejections
             .iter()
-            .map(|refusal| encode_refusal::<_, openconsensus::PostcardCodec>(refusal).unwrap().reason)
+            .map(|rejection| encode_rejection::<_, openconsensus::PostcardCodec>(rejection).unwrap().reason)
             .collect();
         let all: BTreeSet<i32> = (1..).take_while(|reason| Reason::try_from(*reason).is_ok()).collect();
         assert_eq!(seen, all);

@@ -1,4 +1,4 @@
-//! Snapshots and the answers to them in the schema, and back.
+//! Converts snapshot requests and responses to and from protobuf.
 
 use openconsensus::{
     CodecError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, LogId, LogTime, MembershipAt,
@@ -9,11 +9,11 @@ use super::{decode_store, encode_node, encode_store};
 use crate::proto;
 
 impl proto::SnapshotMeta {
-    /// `request` as it travels.
+    /// Converts `request` to protobuf.
     ///
     /// # Errors
     ///
-    /// When something of the application's cannot be encoded.
+    /// The codec cannot encode the leader's id or the membership.
     pub fn new<C: TypeConfig, K: EntryCodec<C>>(request: &InstallSnapshot<C>) -> Result<Self, CodecError> {
         let InstallSnapshot { recipient, term, leader, meta, part } = request;
         let &SnapshotPart { transfer, start, is_question } = part;
@@ -35,11 +35,11 @@ impl proto::SnapshotMeta {
         })
     }
 
-    /// The request that has travelled.
+    /// Converts from protobuf.
     ///
     /// # Errors
     ///
-    /// When something of the application's cannot be decoded.
+    /// The codec cannot decode the leader's id or the membership.
     pub fn into_request<C: TypeConfig, K: EntryCodec<C>>(self) -> Result<InstallSnapshot<C>, CodecError> {
         let membership = MembershipAt {
             log_id: LogId::new(self.membership_term, self.membership_index),
@@ -91,7 +91,7 @@ mod tests {
     use crate::testing::Text;
 
     #[test]
-    fn a_snapshot_comes_back() {
+    fn request_round_trips() {
         let nodes = [1, 2].map(|id| (id, format!("h:{id}"))).into();
         let membership = Membership::new([1].into(), nodes).unwrap();
         let membership = MembershipAt { log_id: LogId::new(1, 1), membership };
@@ -104,15 +104,15 @@ mod tests {
         let recipient = Recipient { cluster: ClusterId::new(1 << 90), store: StoreId::new(3), group: 0 };
         let part = SnapshotPart { transfer: 1 << 40, start: 1 << 50, is_question: true };
         let request = InstallSnapshot::<Text> { recipient, term: 3, leader: 1, meta, part };
-        let travelled = proto::SnapshotMeta::new::<_, PostcardCodec>(&request).unwrap();
-        let again = travelled.clone().into_request::<Text, PostcardCodec>().unwrap();
-        assert_eq!(again, request);
-        let damaged = proto::SnapshotMeta { membership: Bytes::from_static(&[9]), ..travelled };
-        assert!(damaged.into_request::<Text, PostcardCodec>().is_err());
+        let wire = proto::SnapshotMeta::new::<_, PostcardCodec>(&request).unwrap();
+        let decoded = wire.clone().into_request::<Text, PostcardCodec>().unwrap();
+        assert_eq!(decoded, request);
+        let corrupt = proto::SnapshotMeta { membership: Bytes::from_static(&[9]), ..wire };
+        assert!(corrupt.into_request::<Text, PostcardCodec>().is_err());
     }
 
     #[test]
-    fn an_answer_comes_back() {
+    fn response_round_trips() {
         let received = Some(ReceivedSnapshot { bytes: 1 << 50, checksum: u64::MAX, waits: true });
         for (installed, received) in [(Some(0), None), (None, received), (None, None)] {
             let response = InstallSnapshotResponse { term: 3, installed, received };
