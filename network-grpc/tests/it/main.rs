@@ -1,10 +1,9 @@
 //! Tests of the network with real sockets.
 
+mod admission;
 mod cluster;
 mod common;
-mod connections;
 mod connector;
-mod door;
 mod links;
 mod messages;
 mod owner;
@@ -13,3 +12,4 @@ mod snapshots;
 mod streams;
 #[cfg(feature = "tls")]
 mod tls;
+mod validation;
