@@ -13,7 +13,7 @@ use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 
 use crate::common::{DEADLINE, Link, eventually};
 
-/// A configuration for a busy machine with debug builds: elections do not start because a thread had to wait.
+/// Timeouts for debug builds on a busy machine, so that a delayed thread starts no election.
 fn config() -> Config {
     Config {
         election_timeout_ms: 5000,
@@ -26,12 +26,12 @@ fn config() -> Config {
     }
 }
 
-/// As [`config`], for nodes that have to elect a leader soon.
-fn impatient() -> Config {
+/// Like [`config`], with a short election timeout.
+fn fast_elections() -> Config {
     Config { election_timeout_ms: 500, ..config() }
 }
 
-/// What survives of a node when it stops.
+/// The state of a node that survives a restart.
 #[derive(Clone)]
 struct Stores {
     id: u64,
@@ -68,7 +68,7 @@ impl Running {
         Self { stores, address, raft, reader, network, serving }
     }
 
-    /// Stops it and returns what survives, and where it was reached.
+    /// Stops the node, and returns its stores and its address.
     async fn stop(self) -> (Stores, String) {
         self.serving.shutdown().await;
         self.raft.shutdown().await;
@@ -80,8 +80,8 @@ impl Running {
     }
 }
 
-/// Three nodes that know each other, and have a leader.
-async fn three(config: &Config) -> BTreeMap<u64, Running> {
+/// Starts and initializes a cluster of three nodes, and waits for a leader.
+async fn start_three_nodes(config: &Config) -> BTreeMap<u64, Running> {
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
         nodes.insert(id, Running::start(Stores::new(id), config.clone(), "127.0.0.1:0").await);
@@ -92,7 +92,7 @@ async fn three(config: &Config) -> BTreeMap<u64, Running> {
     nodes
 }
 
-/// The node that leads, as soon as there is one.
+/// Waits for a leader that can serve a linearizable read.
 async fn leader(nodes: &BTreeMap<u64, Running>) -> &Running {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {
@@ -112,22 +112,22 @@ fn put(number: usize, bytes: usize) -> Command {
     Command::Put { key: format!("key {number:06}"), value: vec![number as u8; bytes] }
 }
 
-/// Writes through whoever leads, until it is acknowledged.
+/// Writes through the current leader, and retries until the write is acknowledged.
 async fn write(nodes: &BTreeMap<u64, Running>, command: &Command) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {
         assert!(tokio::time::Instant::now() < deadline, "not written in time");
         match leader(nodes).await.raft.write(command.clone()).await {
             Ok(_) => return,
-            // These commands may be carried out twice.
+            // The commands are idempotent, so retrying is safe.
             Err(WriteError::NotLeader { .. } | WriteError::Dropped | WriteError::Unknown { .. }) => {}
             Err(error) => panic!("{error}"),
         }
     }
 }
 
-/// Waits until every node has the same state, with so many keys.
-async fn agree(nodes: &BTreeMap<u64, Running>, keys: usize) {
+/// Waits until all nodes have the same state, with `keys` keys.
+async fn wait_for_convergence(nodes: &BTreeMap<u64, Running>, keys: usize) {
     eventually("one state on all nodes", || {
         let states: BTreeSet<_> =
             nodes.values().map(|node| (node.reader.len(), node.reader.checksum())).collect();
@@ -137,14 +137,14 @@ async fn agree(nodes: &BTreeMap<u64, Running>, keys: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_agree_survive_the_loss_of_the_leader_and_take_it_back() {
+async fn cluster_survives_leader_loss_and_rejoin() {
     let config = config();
-    let mut nodes = three(&config).await;
+    let mut nodes = start_three_nodes(&config).await;
     for number in 0..100 {
         write(&nodes, &put(number, 100)).await;
     }
-    agree(&nodes, 100).await;
-    // A follower serves a linearizable read, which goes to the leader and back.
+    wait_for_convergence(&nodes, 100).await;
+    // A linearizable read on a follower makes a round trip to the leader.
     let lead = leader(&nodes).await.id();
     let follower = nodes.values().find(|node| node.id() != lead).unwrap();
     follower.raft.read().await.unwrap();
@@ -152,19 +152,19 @@ async fn three_nodes_agree_survive_the_loss_of_the_leader_and_take_it_back() {
 
     let lost = nodes.remove(&lead).unwrap();
     for node in nodes.values() {
-        node.raft.reconfigure(impatient()).unwrap();
+        node.raft.reconfigure(fast_elections()).unwrap();
     }
     let (stores, address) = lost.stop().await;
     for number in 100..200 {
         write(&nodes, &put(number, 100)).await;
     }
     assert_ne!(leader(&nodes).await.id(), lead);
-    agree(&nodes, 200).await;
+    wait_for_convergence(&nodes, 200).await;
 
     nodes.insert(lead, Running::start(stores, config, &address).await);
     write(&nodes, &put(200, 100)).await;
-    agree(&nodes, 201).await;
-    eventually("everybody to know that all are well", || {
+    wait_for_convergence(&nodes, 201).await;
+    eventually("all peer errors to clear", || {
         nodes.values().all(|node| node.network.peers().values().all(|peer| peer.last_error.is_none()))
     })
     .await;
@@ -174,16 +174,16 @@ async fn three_nodes_agree_survive_the_loss_of_the_leader_and_take_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_gets_a_snapshot_and_becomes_a_voter() {
+async fn joining_node_gets_snapshot_and_becomes_voter() {
     let config = Config {
         snapshot_after_entries: Some(50),
         log_keep_entries: 10,
         tuning: Tuning { log_hold_entries_max: 10, ..config().tuning },
         ..config()
     };
-    let mut nodes = three(&config).await;
+    let mut nodes = start_three_nodes(&config).await;
     for number in 0..200 {
-        // Altogether several times a chunk.
+        // The state spans several snapshot chunks.
         write(&nodes, &put(number, 10_000)).await;
     }
     let lead = leader(&nodes).await;
@@ -196,60 +196,64 @@ async fn a_node_that_joins_gets_a_snapshot_and_becomes_a_voter() {
     raft.change_membership(MembershipChange::Promote(BTreeSet::from([4])), None).await.unwrap();
     nodes.insert(4, joining);
     write(&nodes, &put(200, 100)).await;
-    agree(&nodes, 201).await;
+    wait_for_convergence(&nodes, 201).await;
     for node in nodes.into_values() {
         node.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_stops_with_its_last_handle() {
+async fn node_stops_with_last_handle() {
     let node = Running::start(Stores::new(1), config(), "127.0.0.1:0").await;
     node.raft.initialize(BTreeMap::from([(1, node.address.clone())])).await.unwrap();
     node.raft.wait(DEADLINE).leader_is(1).await.unwrap();
     let Running { raft, serving, network, .. } = node;
     let weak = raft.downgrade();
     drop(raft);
-    // The server holds it.
+    // The server still holds a handle.
     assert!(weak.upgrade().is_some());
     serving.shutdown().await;
     eventually("the node to be dropped", || weak.upgrade().is_none()).await;
     drop(network);
 }
 
-/// The members do not know any more how the node was reached: they answer where it says that it is.
+/// After their restart the members no longer know the removed node's address, so they respond on its inbound route.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_when_it_was_removed_is_told_by_members_that_were_restarted() {
-    let mut nodes = three(&config()).await;
-    let away = *nodes.keys().find(|id| nodes[id].raft.metrics().latest().role != RoleName::Leader).unwrap();
-    // Two of three make a leader: the third may not have heard of its first membership yet.
-    let raft = &nodes[&away].raft;
+async fn restarted_members_notify_node_removed_while_down() {
+    let mut nodes = start_three_nodes(&config()).await;
+    let absent = *nodes.keys().find(|id| nodes[id].raft.metrics().latest().role != RoleName::Leader).unwrap();
+    // A quorum of two elects the leader, so the third node may not have received the first membership yet.
+    let raft = &nodes[&absent].raft;
     eventually("its membership", || raft.metrics().latest().standing == Standing::Voter).await;
-    let (stores, address) = nodes.remove(&away).unwrap().stop().await;
-    let remove = MembershipChange::Remove(BTreeSet::from([away]));
+    let (stores, address) = nodes.remove(&absent).unwrap().stop().await;
+    let remove = MembershipChange::Remove(BTreeSet::from([absent]));
     loop {
         match leader(&nodes).await.raft.change_membership(remove.clone(), None).await {
             Ok(_) => break,
-            // It was done by somebody who has lost leadership over it.
+            // An earlier attempt succeeded, but its leader stepped down before it responded.
             Err(ChangeMembershipError::UnknownNode { .. }) => break,
             Err(error) => tracing::debug!("again: {error}"),
         }
     }
     for id in nodes.keys().copied().collect::<Vec<_>>() {
         let (stores, address) = nodes.remove(&id).unwrap().stop().await;
-        nodes.insert(id, Running::start(stores, impatient(), &address).await);
+        nodes.insert(id, Running::start(stores, fast_elections(), &address).await);
     }
     leader(&nodes).await;
-    let removed = Running::start(stores, impatient(), &address).await;
-    assert_eq!(removed.raft.metrics().latest().standing, Standing::Voter, "it does not know yet");
+    let removed = Running::start(stores, fast_elections(), &address).await;
+    assert_eq!(
+        removed.raft.metrics().latest().standing,
+        Standing::Voter,
+        "the node has not learned of its removal yet"
+    );
     eventually("its removal", || removed.raft.metrics().latest().standing == Standing::Removed).await;
-    // Nobody had to elect anybody for that.
+    // The cluster still accepts writes.
     write(&nodes, &put(1, 10)).await;
 }
 
-/// On a line that failed every few minutes, a large snapshot was begun again each time, and never arrived.
+/// If every attempt started over, a large snapshot would never arrive over a link that fails every few minutes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_whose_connection_breaks_goes_on_where_it_was() {
+async fn snapshot_resumes_after_connection_breaks() {
     const MIB: u64 = 1 << 20;
     let tuning = Tuning { log_hold_entries_max: 0, ..config().tuning };
     let config = Config { log_keep_entries: 0, tuning, ..config() };
@@ -267,7 +271,7 @@ async fn a_snapshot_whose_connection_breaks_goes_on_where_it_was() {
     first.raft.add_learner(2, link.address.clone(), Some(DEADLINE)).await.unwrap();
     eventually("the state", || second.reader.checksum() == first.reader.checksum()).await;
     assert_eq!((link.cuts_left(), second.raft.metrics().latest().counters.snapshots_installed), (0, 1));
-    // What a connection holds is lost with it.
+    // The margin covers the data that is in flight when a connection breaks.
     assert!(link.bytes() < 42 * MIB, "{} MiB were sent for a snapshot of 30", link.bytes() / MIB);
     assert_eq!(first.raft.metrics().latest().counters.snapshots_unsent, 0);
 }

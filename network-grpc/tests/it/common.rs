@@ -1,4 +1,4 @@
-//! Nodes that have a real network and server, and a recorder in the place of Raft.
+//! Test nodes with a real network and server, and a recorder in place of Raft.
 
 #![allow(dead_code, reason = "every test file uses its own part")]
 
@@ -21,7 +21,7 @@ use openconsensus_network_grpc::{
 };
 use tokio::sync::{Semaphore, watch};
 
-/// Commands are bytes, nodes are addresses.
+/// Commands are bytes, and nodes are addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Blob;
 
@@ -36,7 +36,7 @@ impl TypeConfig for Blob {
     }
 }
 
-/// What node 1 says first to node 2.
+/// A valid `Hello` from node 1 to node 2.
 pub(crate) fn hello() -> Hello {
     let mut sender = Vec::new();
     <PostcardCodec as EntryCodec<Blob>>::encode_node_id(&1, &mut sender).unwrap();
@@ -56,45 +56,44 @@ pub(crate) fn start(hello: Hello) -> MessagesRequest {
     MessagesRequest { kind: Some(messages_request::Kind::Start(start)) }
 }
 
-/// How long a condition may take to become true on a machine that is busy with other things.
+/// The timeout for each awaited condition. It allows for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Short times, so that a test sees many attempts.
+/// A short backoff, so that tests see many connection attempts.
 pub(crate) fn config() -> GrpcConfig {
     GrpcConfig { backoff_ms_max: 200, ..GrpcConfig::new("test") }
 }
 
-/// What a node has heard.
+/// Everything that a node has received.
 #[derive(Debug)]
-pub(crate) struct Heard {
-    /// What arrived of each peer and lane: rounds of heartbeats and answered questions, or indexes of
-    /// appended entries.
+pub(crate) struct Received {
+    /// By sender and lane: heartbeat rounds and identity request numbers, or the first index of each append.
     pub(crate) urgent: BTreeMap<u64, Vec<u64>>,
     pub(crate) bulk: BTreeMap<u64, Vec<u64>>,
-    /// The bytes of entries that arrived.
+    /// The total size of the received entries.
     pub(crate) bulk_bytes: u64,
     pub(crate) unreachable: Vec<u64>,
-    /// The bytes of snapshots that arrived, also of broken ones.
+    /// The snapshot bytes received, including those of failed transfers.
     pub(crate) snapshot_bytes: u64,
-    /// How each snapshot ended: its bytes, or the error.
+    /// The result of each snapshot transfer: its bytes, or the error.
     pub(crate) snapshots: Vec<Result<Vec<u8>, String>>,
 }
 
-/// Stands in the place of Raft, and records.
+/// A `Receiver` that records what it receives.
 #[derive(Clone)]
 pub(crate) struct Recorder {
-    heard: Arc<watch::Sender<Heard>>,
-    /// Appends are taken while there are permits.
+    received: Arc<watch::Sender<Received>>,
+    /// Accepting an append consumes a permit.
     pub(crate) bulk_gate: Arc<Semaphore>,
-    /// Chunks of snapshots are taken while there are permits.
+    /// Reading a snapshot chunk consumes a permit.
     pub(crate) chunk_gate: Arc<Semaphore>,
-    /// What to answer to a snapshot without reading it.
-    pub(crate) refuse_snapshots: Arc<Mutex<bool>>,
+    /// Whether to reject snapshots without reading them.
+    pub(crate) reject_snapshots: Arc<Mutex<bool>>,
 }
 
 impl Default for Recorder {
     fn default() -> Self {
-        let heard = Heard {
+        let received = Received {
             urgent: BTreeMap::new(),
             bulk: BTreeMap::new(),
             bulk_bytes: 0,
@@ -103,16 +102,16 @@ impl Default for Recorder {
             snapshots: Vec::new(),
         };
         Self {
-            heard: Arc::new(watch::Sender::new(heard)),
+            received: Arc::new(watch::Sender::new(received)),
             bulk_gate: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS / 2)),
             chunk_gate: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS / 2)),
-            refuse_snapshots: Arc::default(),
+            reject_snapshots: Arc::default(),
         }
     }
 }
 
 impl Recorder {
-    /// One that takes no append and no chunk until it is given permits.
+    /// A recorder that accepts no append or chunk until it is given permits.
     pub(crate) fn stalled() -> Self {
         Self {
             bulk_gate: Arc::new(Semaphore::new(0)),
@@ -121,14 +120,14 @@ impl Recorder {
         }
     }
 
-    pub(crate) fn heard(&self) -> watch::Ref<'_, Heard> {
-        self.heard.borrow()
+    pub(crate) fn received(&self) -> watch::Ref<'_, Received> {
+        self.received.borrow()
     }
 
-    /// Waits until what was heard fulfils a condition.
-    pub(crate) async fn until(&self, what: &str, is_true: impl FnMut(&Heard) -> bool) {
-        let mut heard = self.heard.subscribe();
-        let result = tokio::time::timeout(DEADLINE, heard.wait_for(is_true)).await.map(|_| ());
+    /// Waits until the received messages satisfy a condition.
+    pub(crate) async fn until(&self, what: &str, is_true: impl FnMut(&Received) -> bool) {
+        let mut received = self.received.subscribe();
+        let result = tokio::time::timeout(DEADLINE, received.wait_for(is_true)).await.map(|_| ());
         result.unwrap_or_else(|_| panic!("not in time: {what}"));
     }
 }
@@ -147,7 +146,7 @@ impl Receiver<Blob> for Recorder {
     }
 
     fn report_unreachable(&self, peer: u64) {
-        self.heard.send_modify(|heard| heard.unreachable.push(peer));
+        self.received.send_modify(|received| received.unreachable.push(peer));
     }
 }
 
@@ -157,13 +156,13 @@ impl Recorder {
             if message.is_bulk() {
                 self.bulk_gate.acquire().await.unwrap().forget();
             }
-            self.heard.send_modify(|heard| match &message.body {
+            self.received.send_modify(|received| match &message.body {
                 Body::Append { entries, .. } => {
-                    heard.bulk.entry(from).or_default().push(entries.first().unwrap().index);
-                    heard.bulk_bytes += entries.size_bytes();
+                    received.bulk.entry(from).or_default().push(entries.first().unwrap().index);
+                    received.bulk_bytes += entries.size_bytes();
                 }
                 Body::Heartbeat { round: number, .. } | Body::IdentityResponse { question: number, .. } => {
-                    heard.urgent.entry(from).or_default().push(*number);
+                    received.urgent.entry(from).or_default().push(*number);
                 }
                 other => panic!("not sent by these tests: {other:?}"),
             });
@@ -176,12 +175,12 @@ impl Recorder {
         request: InstallSnapshot<Blob>,
         mut data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, Fatal> {
-        if *self.refuse_snapshots.lock().unwrap() {
+        if *self.reject_snapshots.lock().unwrap() {
             return Ok(InstallSnapshotResponse { term: 9, installed: None, received: None });
         }
-        let heard = self.heard.clone();
+        let received = self.received.clone();
         let gate = self.chunk_gate.clone();
-        // A task of its own, as a driver would have it: it must learn of a broken transfer from the stream alone.
+        // Reads in a separate task, like the driver, so it must detect a failed transfer from the stream alone.
         let task = tokio::spawn(async move {
             let mut bytes = Vec::new();
             let result = loop {
@@ -189,14 +188,14 @@ impl Recorder {
                 match data.next().await {
                     Some(Ok(chunk)) => {
                         bytes.extend_from_slice(&chunk);
-                        heard.send_modify(|heard| heard.snapshot_bytes += chunk.len() as u64);
+                        received.send_modify(|received| received.snapshot_bytes += chunk.len() as u64);
                     }
                     Some(Err(error)) => break Err(error.to_string()),
                     None => break Ok(bytes),
                 }
             };
             let installed = result.is_ok();
-            heard.send_modify(|heard| heard.snapshots.push(result));
+            received.send_modify(|received| received.snapshots.push(result));
             installed
         });
         let installed = task.await.unwrap().then_some(request.meta.last.index);
@@ -204,7 +203,7 @@ impl Recorder {
     }
 }
 
-/// A node that is served.
+/// A node with a running server.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) address: String,
@@ -286,31 +285,31 @@ pub(crate) fn install_snapshot(leader: u64, size_bytes: Option<u64>) -> InstallS
     }
 }
 
-/// An address where nobody listens.
+/// A local address with no listener.
 pub(crate) fn free_address() -> String {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
 
-/// A way to a node that can fall silent without breaking, or break.
+/// A TCP proxy to a node, which can stall its connections silently or break them.
 pub(crate) struct Link {
     pub(crate) address: String,
     traffic: Arc<Traffic>,
     is_frozen: Arc<watch::Sender<bool>>,
-    /// Each open connection has one, and so has the task.
+    /// Each open connection holds a clone, and so does the accept task.
     open: Arc<()>,
     task: tokio::task::JoinHandle<()>,
 }
 
-/// What has passed to the node.
+/// The traffic towards the node.
 #[derive(Default)]
 struct Traffic {
     bytes: AtomicU64,
-    /// The next connection breaks that has carried the first of these, and so on.
+    /// Byte counts. A connection that has carried the first count breaks, and consumes it.
     cuts: Mutex<VecDeque<u64>>,
 }
 
 impl Traffic {
-    /// Whether the connection holds that has now carried `sum`.
+    /// Counts `bytes`, and returns whether a connection that has carried `sum` in total stays open.
     fn pass(&self, bytes: u64, sum: u64) -> bool {
         self.bytes.fetch_add(bytes, Ordering::SeqCst);
         let mut cuts = self.cuts.lock().unwrap();
@@ -324,38 +323,38 @@ impl Link {
         Self::slow_to(target, Duration::ZERO).await
     }
 
-    /// One on which each connection needs so long before anything passes.
+    /// A proxy that delays the first bytes of each connection by `start`.
     pub(crate) async fn slow_to(target: &str, start: Duration) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let is_frozen = Arc::new(watch::Sender::new(false));
         let (frozen, target, open) = (is_frozen.clone(), target.to_owned(), Arc::new(()));
         let (opened, traffic) = (open.clone(), Arc::new(Traffic::default()));
-        let passing = traffic.clone();
+        let shared_traffic = traffic.clone();
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((near, _)) = listener.accept().await {
                 let far = tokio::net::TcpStream::connect(&target).await.unwrap();
                 let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
-                let there = carry(near_read, far_write, frozen.subscribe(), passing.clone());
+                let upstream = forward(near_read, far_write, frozen.subscribe(), shared_traffic.clone());
                 let is_open = opened.clone();
                 connections.spawn(async move {
                     tokio::time::sleep(start).await; // paces the handshake
-                    there.await;
+                    upstream.await;
                     drop(is_open);
                 });
-                connections.spawn(carry(far_read, near_write, frozen.subscribe(), Arc::default()));
+                connections.spawn(forward(far_read, near_write, frozen.subscribe(), Arc::default()));
             }
         });
         Self { address, traffic, is_frozen, open, task }
     }
 
-    /// How many bytes have passed to the node.
+    /// The bytes forwarded to the node.
     pub(crate) fn bytes(&self) -> u64 {
         self.traffic.bytes.load(Ordering::SeqCst)
     }
 
-    /// Breaks a connection that has carried the first of these, then one that has carried the second, and so on.
+    /// Breaks one connection after the first byte count, the next one after the second, and so on.
     pub(crate) fn cut_after(&self, bytes: &[u64]) {
         self.traffic.cuts.lock().unwrap().extend(bytes);
     }
@@ -364,17 +363,17 @@ impl Link {
         self.traffic.cuts.lock().unwrap().len()
     }
 
-    /// How many the sender has not closed.
+    /// The number of connections that the sender has not closed.
     pub(crate) fn connections(&self) -> usize {
         Arc::strong_count(&self.open) - 2
     }
 
-    /// From now on nothing passes, on connections that are open and on new ones.
+    /// Stops forwarding, on open connections and on new ones.
     pub(crate) fn freeze(&self) {
         self.is_frozen.send_replace(true);
     }
 
-    /// New connections work again; those that were frozen never will.
+    /// Forwards on new connections again. Frozen connections stay frozen.
     pub(crate) fn thaw(&self) {
         self.is_frozen.send_replace(false);
     }
@@ -386,7 +385,7 @@ impl Drop for Link {
     }
 }
 
-async fn carry(
+async fn forward(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     mut frozen: watch::Receiver<bool>,

@@ -1,4 +1,4 @@
-//! Slow links, long links, and peers with several addresses.
+//! Links with low bandwidth or high latency, and peers with several addresses.
 
 use futures::stream;
 use openconsensus::{RaftNetwork, snapshot_stream};
@@ -7,46 +7,46 @@ use openconsensus_network_grpc::GrpcConfig;
 use crate::common::tunnel::*;
 use crate::common::*;
 
-/// No connection attempt times out on a busy machine.
-async fn patient(id: u64) -> Node {
+/// Starts a node whose connection attempts do not time out on a busy machine.
+async fn start_node(id: u64) -> Node {
     let config = GrpcConfig { connect_timeout_ms: 20_000, ..config() };
     Node::start_with(id, config, Recorder::default(), "127.0.0.1:0").await
 }
 
 #[tokio::test]
-async fn groups_that_name_a_host_by_different_addresses_keep_their_connections() {
-    let (a, b) = (patient(1).await, patient(2).await);
+async fn each_address_of_a_peer_keeps_its_connection() {
+    let (a, b) = (start_node(1).await, start_node(2).await);
     let tunnels =
         [Tunnel::to(&b.address, Shape::default()).await, Tunnel::to(&b.address, Shape::default()).await];
     for round in 1..=10 {
         a.network.send(2, Some(&tunnels[round % 2].address), vec![heartbeat(1)]);
         b.recorder
-            .until("a heartbeat", |heard| heard.urgent.get(&1).is_some_and(|all| all.len() == round))
+            .until("a heartbeat", |received| received.urgent.get(&1).is_some_and(|all| all.len() == round))
             .await;
     }
     assert_eq!(tunnels.map(|tunnel| tunnel.attempts()), [1, 1]);
-    assert_eq!(a.recorder.heard().unreachable, [0; 0]);
+    assert_eq!(a.recorder.received().unreachable, [0; 0]);
 }
 
 #[tokio::test]
-async fn a_dead_address_does_not_disturb_a_working_one_and_falls_back_to_the_inbound_route() {
-    let (a, b) = (patient(1).await, patient(2).await);
+async fn dead_address_is_isolated_and_falls_back_to_inbound_route() {
+    let (a, b) = (start_node(1).await, start_node(2).await);
     let working = Tunnel::to(&b.address, Shape::default()).await;
     let dead = Tunnel::limited(&b.address, Shape::default(), 0).await;
     a.network.send(2, Some(&working.address), vec![heartbeat(1000)]);
-    b.recorder.until("a heartbeat", |heard| heard.urgent.contains_key(&1)).await;
+    b.recorder.until("a heartbeat", |received| received.urgent.contains_key(&1)).await;
     a.heartbeat_until(2, &dead.address, "failures", || 3 <= dead.attempts()).await;
-    assert_eq!(a.recorder.heard().unreachable, [0; 0]);
+    assert_eq!(a.recorder.received().unreachable, [0; 0]);
     a.network.send(2, Some(&working.address), vec![heartbeat(1001)]);
-    b.recorder.until("the next heartbeat", |heard| heard.urgent[&1] == [1000, 1001]).await;
+    b.recorder.until("the next heartbeat", |received| received.urgent[&1] == [1000, 1001]).await;
     assert_eq!(working.attempts(), 1);
     b.send(&a, vec![heartbeat(1)]);
-    a.heartbeat_until(2, &dead.address, "a copy", || 2 < b.recorder.heard().urgent[&1].len()).await;
+    a.heartbeat_until(2, &dead.address, "a copy", || 2 < b.recorder.received().urgent[&1].len()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn keepalive_cuts_neither_an_entry_nor_a_snapshot_at_two_megabits() {
+async fn keepalive_tolerates_slow_entry_and_snapshot() {
     let config = GrpcConfig { keepalive_interval_ms: 200, keepalive_timeout_ms: 2000, ..config() };
     let a = Node::start_with(1, config.clone(), Recorder::default(), "127.0.0.1:0").await;
     let b = Node::start_with(2, config, Recorder::default(), "127.0.0.1:0").await;
@@ -54,14 +54,14 @@ async fn keepalive_cuts_neither_an_entry_nor_a_snapshot_at_two_megabits() {
     a.network.send(2, Some(&tunnel.address), vec![append(1, 1_200_000)]);
     let data = snapshot_stream(stream::iter([Ok(vec![7; 1_200_000].into())]));
     a.network.send_snapshot(2, &tunnel.address, install_snapshot(1, None), data).await.unwrap();
-    b.recorder.until("the entry", |heard| heard.bulk.contains_key(&1)).await;
+    b.recorder.until("the entry", |received| received.bulk.contains_key(&1)).await;
     assert_eq!((tunnel.attempts(), a.network.last_error(2)), (2, None));
 }
 
 #[tokio::test]
-async fn a_snapshot_leaves_no_connection_open_and_fails_on_a_dead_link() {
+async fn snapshot_closes_its_connection_and_fails_on_dead_link() {
     let config = GrpcConfig { keepalive_interval_ms: 50, keepalive_timeout_ms: 400, ..config() };
-    let (a, b) = (Node::start_with(1, config, Recorder::default(), "127.0.0.1:0").await, patient(2).await);
+    let (a, b) = (Node::start_with(1, config, Recorder::default(), "127.0.0.1:0").await, start_node(2).await);
     let link = Link::to(&b.address).await;
     let send = || {
         let data = snapshot_stream(stream::iter([Ok(vec![7; 100].into())]));
@@ -79,8 +79,9 @@ async fn a_snapshot_leaves_no_connection_open_and_fails_on_a_dead_link() {
 
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn the_default_inflight_limit_fits_into_the_window_at_300_ms() {
-    let (a, b) = (patient(1).await, Node::start_with(2, config(), Recorder::stalled(), "127.0.0.1:0").await);
+async fn default_inflight_limit_fits_window_at_300_ms() {
+    let (a, b) =
+        (start_node(1).await, Node::start_with(2, config(), Recorder::stalled(), "127.0.0.1:0").await);
     let link = Link::to(&b.address).await;
     let tunnel = Tunnel::to(&link.address, RTT_300_MS).await;
     let limit = openconsensus::Tuning::default().inflight_bytes_max;

@@ -1,4 +1,4 @@
-//! Tests of the network with real sockets.
+//! Integration tests of the gRPC transport, mostly over real sockets.
 
 mod admission;
 mod cluster;

@@ -1,4 +1,4 @@
-//! The network and its node are each given an id.
+//! A node that is started on the network of another node id.
 
 use openconsensus::{
     Config, Entry, Host, LogId, Membership, Payload, Raft, RaftLogStorage, StartError, TokioRuntime,
@@ -10,7 +10,7 @@ use openconsensus_network_grpc::GrpcNetwork;
 use crate::common::config;
 
 #[tokio::test]
-async fn only_a_node_without_peers_starts_on_the_network_of_another_node() {
+async fn mismatched_network_id_is_rejected_if_node_has_peers() {
     let network = |id| GrpcNetwork::<Kv>::new(config(), id).unwrap();
     let log = MemLog::new();
     let start = |id| {

@@ -12,13 +12,13 @@ use openconsensus_network_grpc::{GrpcNetwork, GrpcServer};
 use crate::common::*;
 
 #[tokio::test]
-async fn a_resolver_redirects_messages_and_snapshots_and_closes_no_working_connection() {
+async fn resolver_redirects_traffic_and_keeps_working_connections() {
     let (a, b, stored) = (Node::start(1).await, Node::start(2).await, free_address());
     let current = Arc::new(Mutex::new(None));
-    let (book, expected) = (current.clone(), stored.clone());
+    let (resolved, expected) = (current.clone(), stored.clone());
     let network = a.network.clone().with_resolver(move |peer, address| {
         assert_eq!((peer, address), (2, expected.as_str()));
-        book.lock().unwrap().clone()
+        resolved.lock().unwrap().clone()
     });
     let fails_with = |text: &str| network.last_error(2).is_some_and(|error| error.text.contains(text));
     a.heartbeat_until(2, &stored, "the stored address to fail", || fails_with(&stored)).await;
@@ -26,17 +26,19 @@ async fn a_resolver_redirects_messages_and_snapshots_and_closes_no_working_conne
     a.heartbeat_until(2, &stored, "an error", || fails_with("\"no-port\" is not a node address")).await;
 
     *current.lock().unwrap() = Some(b.address.clone());
-    a.heartbeat_until(2, &stored, "a heartbeat", || b.recorder.heard().urgent.contains_key(&1)).await;
+    a.heartbeat_until(2, &stored, "a heartbeat", || b.recorder.received().urgent.contains_key(&1)).await;
     let data = snapshot_stream(stream::iter([Ok(vec![7; 100].into())]));
     network.send_snapshot(2, &stored, install_snapshot(1, None), data).await.unwrap();
 
     *current.lock().unwrap() = None;
     network.send(2, Some(&stored), vec![heartbeat(0)]);
-    b.recorder.until("a heartbeat on the open connection", |heard| heard.urgent[&1].last() == Some(&0)).await;
+    b.recorder
+        .until("a heartbeat on the open connection", |received| received.urgent[&1].last() == Some(&0))
+        .await;
 }
 
 #[tokio::test]
-async fn hosts_whose_addresses_all_changed_find_each_other() {
+async fn hosts_reconnect_after_all_addresses_change() {
     let disks = [MemGroups::new(), MemGroups::new()];
     // All four ports are bound together, so the new ones differ from the old.
     let bind = async || GrpcServer::bind("127.0.0.1:0").await.unwrap();
@@ -46,10 +48,10 @@ async fn hosts_whose_addresses_all_changed_find_each_other() {
             (1..).zip(servers.iter().map(|it| it.local_addr().to_string())).collect();
         let mut running = Vec::new();
         for ((id, server), disk) in (1..).zip(servers).zip(&disks) {
-            let book = addresses.clone();
+            let resolved = addresses.clone();
             let network = GrpcNetwork::<Kv>::new(config(), id)
                 .unwrap()
-                .with_resolver(move |host, _| has_moved.then(|| book[&host].clone()));
+                .with_resolver(move |host, _| has_moved.then(|| resolved[&host].clone()));
             let config = Config { election_timeout_ms: 500, ..Config::default() };
             let host = Host::start(id, config, TokioRuntime, network.clone(), disk.clone()).await.unwrap();
             running.push((

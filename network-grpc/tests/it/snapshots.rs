@@ -1,4 +1,5 @@
-//! Snapshots between nodes: broken off, corrupted, held back. The suite of conformance checks whole and refused ones.
+//! Snapshot transfers that are interrupted, corrupt or stalled. The conformance suite checks complete and rejected
+//! ones.
 
 use std::io;
 
@@ -10,20 +11,20 @@ use openconsensus_network_grpc::GrpcConfig;
 
 use crate::common::*;
 
-/// `size` bytes that are no pattern, in chunks of sizes up to a mebibyte.
+/// `size` pseudo-random bytes, and a stream of them in chunks of up to 1 MiB.
 fn image(size: usize) -> (Vec<u8>, SnapshotStream) {
     let mut rng = fastrand::Rng::with_seed(7);
     let bytes: Vec<u8> = std::iter::repeat_with(|| rng.u8(..)).take(size).collect();
-    let mut rest = Bytes::from(bytes.clone());
+    let mut remaining = Bytes::from(bytes.clone());
     let mut chunks = Vec::new();
-    while !rest.is_empty() {
-        chunks.push(Ok(rest.split_to(rng.usize(1..=1 << 20).min(rest.len()))));
+    while !remaining.is_empty() {
+        chunks.push(Ok(remaining.split_to(rng.usize(1..=1 << 20).min(remaining.len()))));
     }
     (bytes, snapshot_stream(stream::iter(chunks)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_the_leader_cannot_read_is_aborted_on_both_sides() {
+async fn read_error_aborts_transfer_on_both_sides() {
     let (a, b) = (Node::start(1).await, Node::start(2).await);
     let (_, data) = image(3 << 20);
     let data = data.take(2).chain(stream::iter([Err(io::Error::other("the disk is gone"))]));
@@ -31,14 +32,14 @@ async fn a_snapshot_that_the_leader_cannot_read_is_aborted_on_both_sides() {
         a.network.send_snapshot(2, &b.address, install_snapshot(1, None), snapshot_stream(data)).await;
     let Err(NetworkError::Aborted(error)) = result else { panic!("{result:?}") };
     assert!(error.to_string().contains("the disk is gone"), "{error}");
-    b.recorder.until("the broken snapshot", |heard| heard.snapshots.len() == 1).await;
-    let heard = b.recorder.heard();
-    let error = heard.snapshots[0].as_ref().unwrap_err();
+    b.recorder.until("the broken snapshot", |received| received.snapshots.len() == 1).await;
+    let received = b.recorder.received();
+    let error = received.snapshots[0].as_ref().unwrap_err();
     assert!(error.contains("the disk is gone"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_of_another_length_than_announced_is_refused() {
+async fn rejects_snapshot_of_wrong_length() {
     let (a, b) = (Node::start(1).await, Node::start(2).await);
     for (announced, text) in [(2000, "announced with 2000 bytes"), (4000, "4000 were announced")] {
         let (_, data) = image(3000);
@@ -47,12 +48,12 @@ async fn a_snapshot_of_another_length_than_announced_is_refused() {
         let Err(NetworkError::Aborted(error)) = result else { panic!("{result:?}") };
         assert!(error.to_string().contains(text), "{error}");
     }
-    assert!(b.recorder.heard().snapshots.iter().all(Result::is_err));
+    assert!(b.recorder.received().snapshots.iter().all(Result::is_err));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dropping_the_transfer_ends_the_stream_of_the_receiver_in_an_error() {
-    // The receiver reads everything that comes, the sender has no more; and: the receiver has stopped reading.
+async fn dropped_transfer_fails_receiver_stream() {
+    // Two cases: the receiver waits for more data, or it has stopped reading.
     for recorder in [Recorder::default(), Recorder::stalled()] {
         let a = Node::start(1).await;
         let b = Node::start_with(2, config(), recorder, "127.0.0.1:0").await;
@@ -60,7 +61,7 @@ async fn dropping_the_transfer_ends_the_stream_of_the_receiver_in_an_error() {
         let transfer =
             a.network.send_snapshot(2, &b.address, install_snapshot(1, None), snapshot_stream(data));
         let transfer = tokio::spawn(transfer);
-        // All of it is more than a stalled receiver lets in; so the last one may wait.
+        // This is more than the window of a stalled receiver, so a send may block.
         for _ in 0..32 {
             let chunk = Ok(Bytes::from(vec![7; 1 << 20]));
             let sent = tokio::time::timeout(std::time::Duration::from_millis(200), source.send(chunk));
@@ -70,15 +71,15 @@ async fn dropping_the_transfer_ends_the_stream_of_the_receiver_in_an_error() {
         }
         transfer.abort();
         b.recorder.chunk_gate.add_permits(1000);
-        b.recorder.until("the broken snapshot", |heard| heard.snapshots.len() == 1).await;
-        let heard = b.recorder.heard();
-        let error = heard.snapshots[0].as_ref().unwrap_err();
+        b.recorder.until("the broken snapshot", |received| received.snapshots.len() == 1).await;
+        let received = b.recorder.received();
+        let error = received.snapshots[0].as_ref().unwrap_err();
         assert!(error.contains("was interrupted"), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_that_takes_nothing_holds_the_sender_back() {
+async fn stalled_receiver_applies_backpressure() {
     let window = 64 << 10;
     let limits = GrpcConfig { stream_window_bytes: window, snapshot_chunk_bytes: 16 << 10, ..config() };
     let a = Node::start_with(1, limits.clone(), Recorder::default(), "127.0.0.1:0").await;
@@ -96,7 +97,7 @@ async fn a_receiver_that_takes_nothing_holds_the_sender_back() {
     for chunks in 1..20 {
         b.recorder.chunk_gate.add_permits(1);
         eventually("the next chunk", || window + chunks * (16 << 10) <= taken()).await;
-        // Beside the window, a few chunks are being packed and unpacked.
+        // In addition to the window, a few chunks are being encoded and decoded.
         let bound = 2 * window + (chunks + 8) * (16 << 10);
         assert!(taken() <= bound, "{} bytes were taken, at most {bound} are allowed", taken());
     }
@@ -105,38 +106,38 @@ async fn a_receiver_that_takes_nothing_holds_the_sender_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sender_is_told_whether_a_peer_is_away_or_another_one() {
+async fn error_distinguishes_unreachable_peer_from_wrong_node() {
     let (a, c) = (Node::start(1).await, Node::start(3).await);
-    let nobody = free_address();
-    for (address, is_refused, text) in
-        [(&nobody, false, "refused"), (&c.address, true, "wants to reach node 2, this is node 3")]
+    let unused = free_address();
+    for (address, is_rejected, text) in
+        [(&unused, false, "refused"), (&c.address, true, "wants to reach node 2, this is node 3")]
     {
         let (_, data) = image(1 << 20);
         let result = a.network.send_snapshot(2, address, install_snapshot(1, None), data).await;
         let error = match result {
-            Err(NetworkError::Unreachable(error)) if !is_refused => error,
-            Err(NetworkError::Refused(error)) if is_refused => error,
+            Err(NetworkError::Unreachable(error)) if !is_rejected => error,
+            Err(NetworkError::Refused(error)) if is_rejected => error,
             other => panic!("{other:?}"),
         };
         assert!(error.to_string().contains(text), "{error}");
         assert!(error.to_string().contains(address), "{error}");
     }
-    assert!(c.recorder.heard().snapshots.is_empty());
+    assert!(c.recorder.received().snapshots.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_that_shuts_down_aborts_the_transfer() {
+async fn receiver_shutdown_aborts_transfer() {
     let a = Node::start(1).await;
     let b = Node::start(2).await;
     let (mut source, data) = mpsc::channel(0);
     let transfer = a.network.send_snapshot(2, &b.address, install_snapshot(1, None), snapshot_stream(data));
     let transfer = tokio::spawn(transfer);
     source.send(Ok(Bytes::from_static(b"first"))).await.unwrap();
-    b.recorder.until("the first chunk", |heard| heard.snapshot_bytes == 5).await;
+    b.recorder.until("the first chunk", |received| received.snapshot_bytes == 5).await;
     let Node { serving, recorder, .. } = b;
     serving.shutdown().await;
     let result = tokio::time::timeout(DEADLINE, transfer).await.unwrap().unwrap();
     assert!(matches!(result, Err(NetworkError::Aborted(_))), "{result:?}");
-    recorder.until("the broken snapshot", |heard| heard.snapshots.len() == 1).await;
-    assert!(recorder.heard().snapshots[0].is_err());
+    recorder.until("the broken snapshot", |received| received.snapshots.len() == 1).await;
+    assert!(recorder.received().snapshots[0].is_err());
 }

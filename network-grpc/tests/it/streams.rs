@@ -33,7 +33,7 @@ async fn next_frame(input: &mut BufReader<OwnedReadHalf>) -> (u8, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn the_server_announces_a_limit_on_concurrent_calls() {
+async fn server_announces_concurrent_call_limit() {
     const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
     let node = Node::start(2).await;
     let (input, mut output) = TcpStream::connect(&node.address).await.unwrap().into_split();
@@ -46,12 +46,12 @@ async fn the_server_announces_a_limit_on_concurrent_calls() {
 
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn a_connection_is_closed_after_too_many_malformed_calls() {
+async fn too_many_malformed_calls_close_connection() {
     const END_HEADERS: u8 = 4;
     // POST, http, / and `content-length: x`, from HPACK's static table.
     const MALFORMED: &[u8] = &[0x83, 0x86, 0x84, 0x0f, 0x0d, 1, b'x'];
-    let patient = GrpcConfig { keepalive_timeout_ms: 3_600_000, ..config() };
-    let node = Node::start_with(2, patient, Recorder::default(), "127.0.0.1:0").await;
+    let no_timeout = GrpcConfig { keepalive_timeout_ms: 3_600_000, ..config() };
+    let node = Node::start_with(2, no_timeout, Recorder::default(), "127.0.0.1:0").await;
     let (input, mut output) = TcpStream::connect(&node.address).await.unwrap().into_split();
     let mut input = BufReader::new(input);
     output.as_ref().set_nodelay(true).unwrap();
@@ -87,8 +87,10 @@ async fn calls_over_the_limit_wait_and_peers_need_only_one() {
     let first = first.await.unwrap().unwrap();
     let (_end, second) = call();
     let peer = Node::start(3).await;
-    peer.heartbeat_until(2, &address, "the peer to be heard", || recorder.heard().urgent.contains_key(&3))
-        .await;
+    peer.heartbeat_until(2, &address, "a heartbeat from the peer", || {
+        recorder.received().urgent.contains_key(&3)
+    })
+    .await;
     assert!(!second.is_finished());
     drop((end, first));
     timeout(DEADLINE, second).await.unwrap().unwrap().unwrap();

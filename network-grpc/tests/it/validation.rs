@@ -1,5 +1,4 @@
-//! Who is let in, and what bytes from outside can do: a client that speaks the schema itself, and says what no node
-//! would.
+//! Validation of handshakes, requests and settings. A raw client sends what a correct node never would.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -26,15 +25,15 @@ async fn client(node: &Node) -> RaftClient<Channel> {
     RaftClient::connect(format!("http://{}", node.address)).await.unwrap()
 }
 
-/// Sends requests and returns how the call ends.
-async fn end_of_call(node: &Node, requests: Vec<MessagesRequest>) -> Result<(), Status> {
+/// Sends `requests` on a `Messages` call, and returns its final status.
+async fn run_call(node: &Node, requests: Vec<MessagesRequest>) -> Result<(), Status> {
     let responses = client(node).await.messages(stream::iter(requests)).await?;
     let mut responses = responses.into_inner();
     while responses.message().await?.is_some() {}
     Ok(())
 }
 
-async fn end_of_snapshot(node: &Node, kinds: Vec<install_snapshot_request::Kind>) -> Status {
+async fn run_snapshot_call(node: &Node, kinds: Vec<install_snapshot_request::Kind>) -> Status {
     let request = |kind| InstallSnapshotRequest { kind: Some(kind) };
     client(node).await.install_snapshot(stream::iter(kinds).map(request)).await.unwrap_err()
 }
@@ -49,7 +48,7 @@ fn encoded(message: &openconsensus::Message<Blob>) -> RaftMessage {
     RaftMessage::new::<_, PostcardCodec>(message).unwrap()
 }
 
-/// An append whose entries are these bytes.
+/// An append whose encoded entries are `bytes`.
 fn records(bytes: &[u8]) -> RaftMessage {
     let entries = vec![Bytes::copy_from_slice(bytes)];
     let append = Append { entries, ..Append::default() };
@@ -57,44 +56,44 @@ fn records(bytes: &[u8]) -> RaftMessage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_does_not_fit_is_refused_with_both_values() {
+async fn rejects_mismatched_hello_naming_both_values() {
     let node = Node::start(2).await;
-    type Spoil = fn(&mut Hello);
-    let wrong: [(Spoil, [&str; 2]); 4] = [
+    type Mutation = fn(&mut Hello);
+    let wrong: [(Mutation, [&str; 2]); 4] = [
         (|hello| hello.wire_version = 9, ["wire version 9", "wire version 6"]),
         (|hello| hello.cluster = "other".into(), ["\"other\"", "\"test\""]),
         (|hello| hello.recipient_id = "3".into(), ["reach node 3", "this is node 2"]),
         (|hello| hello.codec = "json".into(), ["\"json\"", "\"postcard/2\""]),
     ];
-    for (spoil, names) in wrong {
+    for (mutate, names) in wrong {
         let mut hello = hello();
-        spoil(&mut hello);
-        let status = end_of_call(&node, vec![start(hello), batch(vec![encoded(&append(1, 10))])]).await;
+        mutate(&mut hello);
+        let status = run_call(&node, vec![start(hello), batch(vec![encoded(&append(1, 10))])]).await;
         let status = status.unwrap_err();
         assert_eq!(status.code(), Code::FailedPrecondition);
         for name in names {
-            assert!(status.message().contains(name), "{name} is missing in: {}", status.message());
+            assert!(status.message().contains(name), "{name} is missing from: {}", status.message());
         }
     }
-    assert!(node.recorder.heard().bulk.is_empty());
+    assert!(node.recorder.received().bulk.is_empty());
 }
 
-/// The node that refused a caller told nobody but the caller.
+/// The operator of the rejecting node must see the rejection too, not only the caller.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_is_refused_is_counted_and_named() {
+async fn rejection_is_counted_and_names_caller() {
     let node = Node::start(2).await;
-    end_of_call(&node, vec![start(hello())]).await.unwrap();
+    run_call(&node, vec![start(hello())]).await.unwrap();
     assert_eq!(node.network.refused_calls(), RefusedCalls::default());
     let other = Hello { cluster: "other".into(), ..hello() };
-    end_of_call(&node, vec![start(other)]).await.unwrap_err();
+    run_call(&node, vec![start(other)]).await.unwrap_err();
     let RefusedCalls { count, last, .. } = node.network.refused_calls();
-    let text = last.expect("it was just now").text;
+    let text = last.expect("a recent rejection").text;
     assert_eq!(count, 1);
     assert!(text.contains("a call from 127.0.0.1:") && text.contains("cluster \"other\""), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sender_learns_why_it_is_refused() {
+async fn sender_receives_rejection_reason() {
     let (a, c) = (Node::start(1).await, Node::start(3).await);
     let other = GrpcConfig { cluster: "other".into(), ..config() };
     let d = Node::start_with(4, other, Recorder::default(), "127.0.0.1:0").await;
@@ -102,19 +101,19 @@ async fn the_sender_learns_why_it_is_refused() {
         (2, &c, ["wants to reach node 2", "this is node 3"]),
         (4, &d, ["cluster \"test\"", "cluster \"other\""]),
     ] {
-        a.heartbeat_until(id, &node.address, "a refusal", || a.network.last_error(id).is_some()).await;
+        a.heartbeat_until(id, &node.address, "a rejection", || a.network.last_error(id).is_some()).await;
         let error = a.network.last_error(id).unwrap();
         assert_eq!(error.kind, PeerErrorKind::Refused);
         for name in names.into_iter().chain([&*node.address]) {
-            assert!(error.text.contains(name), "{name} is missing in: {error}");
+            assert!(error.text.contains(name), "{name} is missing from: {error}");
         }
-        assert!(a.recorder.heard().unreachable.contains(&id));
-        assert!(node.recorder.heard().urgent.is_empty());
+        assert!(a.recorder.received().unreachable.contains(&id));
+        assert!(node.recorder.received().urgent.is_empty());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_node_would_say_ends_the_call() {
+async fn protocol_violation_ends_call() {
     let node = Node::start(2).await;
     for (requests, text) in [
         (vec![batch(vec![])], "must introduce its sender"),
@@ -122,30 +121,30 @@ async fn what_no_node_would_say_ends_the_call() {
         (vec![start(hello()), start(hello())], "only batches may follow"),
         (vec![start(hello()), batch(vec![records(b"\xff\xff\xff")])], "cannot be decoded"),
     ] {
-        let status = end_of_call(&node, requests).await.unwrap_err();
+        let status = run_call(&node, requests).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument);
-        assert!(status.message().contains(text), "{text} is missing in: {}", status.message());
+        assert!(status.message().contains(text), "{text} is missing from: {}", status.message());
     }
-    assert!(node.recorder.heard().bulk.is_empty());
+    assert!(node.recorder.received().bulk.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_oversize_request_is_refused_with_the_limit() {
+async fn rejects_oversized_request_naming_limit() {
     let small = GrpcConfig { message_bytes_max: 4096, snapshot_chunk_bytes: 512, ..config() };
     let node = Node::start_with(2, small, Recorder::default(), "127.0.0.1:0").await;
-    let status = end_of_call(&node, vec![start(hello()), batch(vec![encoded(&append(1, 5000))])]).await;
+    let status = run_call(&node, vec![start(hello()), batch(vec![encoded(&append(1, 5000))])]).await;
     let status = status.unwrap_err();
     assert_eq!(status.code(), Code::OutOfRange);
     assert!(status.message().contains("message_bytes_max of node 2 is 4096"), "{}", status.message());
-    assert!(node.recorder.heard().bulk.is_empty());
+    assert!(node.recorder.received().bulk.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_in_valid_frames_never_panics_and_the_node_goes_on() {
+async fn node_survives_corrupt_entries_in_valid_frames() {
     let node = Node::start(2).await;
     let valid: Vec<RaftMessage> = (1..=3).map(|index| encoded(&append(index, 40))).collect();
     let mut rng = fastrand::Rng::with_seed(0xbad);
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..300 {
         let mut messages = valid.clone();
         let Some(raft_message::Body::Append(append)) = &mut messages[rng.usize(0..3)].body else {
@@ -153,25 +152,25 @@ async fn garbage_in_valid_frames_never_panics_and_the_node_goes_on() {
         };
         let mut bytes = append.entries[0].to_vec();
         for _ in 0..rng.usize(1..5) {
-            let place = rng.usize(0..bytes.len());
-            bytes[place] = if rng.bool() { 0xff } else { rng.u8(..) };
+            let offset = rng.usize(0..bytes.len());
+            bytes[offset] = if rng.bool() { 0xff } else { rng.u8(..) };
         }
         if rng.u8(..) < 50 {
             bytes.truncate(rng.usize(1..bytes.len()));
         }
         append.entries[0] = bytes.into();
-        match end_of_call(&node, vec![start(hello()), batch(messages)]).await {
+        match run_call(&node, vec![start(hello()), batch(messages)]).await {
             Ok(()) => {}
             Err(status) => {
                 assert_eq!(status.code(), Code::InvalidArgument, "{status}");
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    assert!(100 < refused, "only {refused} of 300 were refused");
-    let before = node.recorder.heard().bulk.get(&1).map_or(0, Vec::len);
-    end_of_call(&node, vec![start(hello()), batch(valid)]).await.unwrap();
-    assert_eq!(node.recorder.heard().bulk[&1].len(), before + 3);
+    assert!(100 < rejected, "only {rejected} of 300 were rejected");
+    let before = node.recorder.received().bulk.get(&1).map_or(0, Vec::len);
+    run_call(&node, vec![start(hello()), batch(valid)]).await.unwrap();
+    assert_eq!(node.recorder.received().bulk[&1].len(), before + 3);
 }
 
 #[test]
@@ -182,36 +181,36 @@ fn mutated_requests_never_panic() {
         InstallSnapshotRequest { kind: Some(snapshot_start(1)) }.encode_to_vec(),
     ];
     let mut rng = fastrand::Rng::with_seed(0xbad);
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..30_000 {
         let mut bytes = valid[rng.usize(0..3)].clone();
         for _ in 0..rng.usize(1..5) {
-            let place = rng.usize(0..bytes.len());
-            bytes[place] = if rng.bool() { 0xff } else { rng.u8(..) };
+            let offset = rng.usize(0..bytes.len());
+            bytes[offset] = if rng.bool() { 0xff } else { rng.u8(..) };
         }
         let messages = MessagesRequest::decode(&*bytes);
         let snapshot = InstallSnapshotRequest::decode(&*bytes);
         if messages.is_err() && snapshot.is_err() {
-            refused += 1;
+            rejected += 1;
         }
     }
-    assert!(5_000 < refused, "only {refused} of 30000 were refused");
+    assert!(5_000 < rejected, "only {rejected} of 30000 were rejected");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_was_corrupted_or_cut_is_refused() {
+async fn rejects_corrupt_or_truncated_snapshot() {
     use install_snapshot_request::Kind;
     let node = Node::start(2).await;
     let chunk = || Kind::Chunk(Bytes::from_static(b"0123456789"));
-    let right = crc32fast::hash(b"0123456789");
+    let crc32 = crc32fast::hash(b"0123456789");
     for (kinds, code, text) in [
         (
-            vec![snapshot_start(1), chunk(), Kind::End(SnapshotEnd { bytes: 10, crc32: right ^ 1 })],
+            vec![snapshot_start(1), chunk(), Kind::End(SnapshotEnd { bytes: 10, crc32: crc32 ^ 1 })],
             Code::DataLoss,
             "checksum",
         ),
         (
-            vec![snapshot_start(1), chunk(), Kind::End(SnapshotEnd { bytes: 11, crc32: right })],
+            vec![snapshot_start(1), chunk(), Kind::End(SnapshotEnd { bytes: 11, crc32: crc32 })],
             Code::DataLoss,
             "has 10 bytes, the sender sent 11",
         ),
@@ -219,24 +218,24 @@ async fn a_snapshot_that_was_corrupted_or_cut_is_refused() {
         (vec![snapshot_start(1), chunk(), snapshot_start(1)], Code::InvalidArgument, "may follow"),
         (vec![snapshot_start(1), Kind::Abort("no more".into())], Code::DataLoss, "no more"),
     ] {
-        let status = end_of_snapshot(&node, kinds).await;
+        let status = run_snapshot_call(&node, kinds).await;
         assert_eq!(status.code(), code, "{status}");
-        assert!(status.message().contains(text), "{text} is missing in: {}", status.message());
+        assert!(status.message().contains(text), "{text} is missing from: {}", status.message());
     }
-    let heard = node.recorder.heard();
-    assert_eq!(heard.snapshots.len(), 5);
-    assert!(heard.snapshots.iter().all(Result::is_err));
-    drop(heard);
+    let received = node.recorder.received();
+    assert_eq!(received.snapshots.len(), 5);
+    assert!(received.snapshots.iter().all(Result::is_err));
+    drop(received);
 
-    let status = end_of_snapshot(&node, vec![snapshot_start(3)]).await;
+    let status = run_snapshot_call(&node, vec![snapshot_start(3)]).await;
     assert!(status.message().contains("node 1 sends a snapshot in the name of node 3"), "{status}");
-    let status = end_of_snapshot(&node, vec![chunk()]).await;
+    let status = run_snapshot_call(&node, vec![chunk()]).await;
     assert!(status.message().contains("must introduce its sender"), "{status}");
-    assert_eq!(node.recorder.heard().snapshots.len(), 5);
+    assert_eq!(node.recorder.received().snapshots.len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_says_nothing_is_not_waited_for() {
+async fn call_without_first_request_times_out() {
     let limits = GrpcConfig { connect_timeout_ms: 50, ..config() };
     let node = Node::start_with(2, limits, Recorder::default(), "127.0.0.1:0").await;
     let status = client(&node).await.messages(stream::pending()).await.unwrap_err();
@@ -245,7 +244,7 @@ async fn a_caller_that_says_nothing_is_not_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_occupied_port_is_named() {
+async fn bind_error_names_address() {
     let first = GrpcServer::bind("127.0.0.1:0").await.unwrap();
     let address = first.local_addr().to_string();
     let error = GrpcServer::bind(&address).await.unwrap_err();
@@ -259,14 +258,14 @@ async fn an_occupied_port_is_named() {
 }
 
 #[tokio::test]
-async fn a_network_with_wrong_values_is_refused() {
+async fn network_rejects_invalid_config() {
     let wrong = GrpcConfig { queue_messages_max: 0, ..config() };
     let error = GrpcNetwork::<Blob>::new(wrong, 1).unwrap_err();
     assert!(matches!(&error, NewNetworkError::Config(error) if error.name == "queue_messages_max"));
 }
 
 #[test]
-fn a_network_outside_a_runtime_is_refused() {
+fn network_requires_tokio_runtime() {
     let error = GrpcNetwork::<Blob>::new(config(), 1).unwrap_err();
     assert_eq!(error, NewNetworkError::NoRuntime);
 }

@@ -1,4 +1,4 @@
-//! A TCP proxy with a rate and a delay.
+//! A TCP proxy that limits bandwidth and adds latency.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -35,7 +35,7 @@ impl Tunnel {
         Self::limited(target, shape, usize::MAX).await
     }
 
-    /// Carries the first `connections`, and closes all later ones. It ends with the runtime.
+    /// Forwards the first `connections` connections, and closes all later ones. Runs until the runtime shuts down.
     pub(crate) async fn limited(target: &str, shape: Shape, connections: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let tunnel = Self { address: listener.local_addr().unwrap().to_string(), attempts: Arc::default() };
@@ -46,8 +46,8 @@ impl Tunnel {
                     && let Ok(far) = TcpStream::connect(&target).await
                 {
                     let (near, far) = (near.into_split(), far.into_split());
-                    tokio::spawn(carry(near.0, far.1, shape));
-                    tokio::spawn(carry(far.0, near.1, shape));
+                    tokio::spawn(forward(near.0, far.1, shape));
+                    tokio::spawn(forward(far.0, near.1, shape));
                 }
             }
         });
@@ -59,7 +59,7 @@ impl Tunnel {
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, shape: Shape) {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, shape: Shape) {
     let (queue, mut queued) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let (mut buffer, mut sent) = (vec![0; 16 << 10], Instant::now());

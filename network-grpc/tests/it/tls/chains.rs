@@ -1,4 +1,4 @@
-//! Certificate chains with one defect each, judged in real handshakes and by OpenSSL.
+//! Certificate chains with one defect each, verified in real handshakes and by OpenSSL.
 
 use std::process::{Command, Output, Stdio};
 
@@ -49,7 +49,7 @@ fn constrain(params: &mut CertificateParams, domain: &str) {
     params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
 }
 
-/// A certificate of node 1 with its key, and the CA file that judges it.
+/// A certificate and key of node 1, and the CA file to verify it against.
 struct Case {
     name: String,
     identity: (String, String),
@@ -68,12 +68,13 @@ fn cases() -> Vec<Case> {
                 change_at(name)(&mut params);
                 params
             });
-            let root = Authority(CertifiedIssuer::self_signed(root, KeyPair::generate().unwrap()).unwrap());
+            let root = TestCa(CertifiedIssuer::self_signed(root, KeyPair::generate().unwrap()).unwrap());
             let middle =
-                Authority(CertifiedIssuer::signed_by(middle, KeyPair::generate().unwrap(), &root.0).unwrap());
+                TestCa(CertifiedIssuer::signed_by(middle, KeyPair::generate().unwrap(), &root.0).unwrap());
             let (cert, key) = middle.sign(CLUSTER, 1, change_at("leaf"));
             let ca = root.pem() + &root.revoke(REVOKED) + &middle.revoke(REVOKED);
-            // The third placement tries to reverse the verdict.
+            // The third case tries to reverse the result: a valid chain loses its intermediate, and an invalid one has
+            // it twice.
             for (presented, in_ca_file) in [(true, false), (false, true), (!is_valid, !is_valid)] {
                 let with_middle = |text: &str, has: bool| text.to_owned() + &middle.pem().repeat(has.into());
                 cases.push(Case {
@@ -90,7 +91,7 @@ fn cases() -> Vec<Case> {
 
 /// Whether a node with the CA file `ca` accepts `identity` from a client, and from a server.
 async fn accepts(identity: &(String, String), ca: &str) -> [bool; 2] {
-    let own = Authority::named("judge");
+    let own = TestCa::named("judge");
     let files = [Files::new(identity.clone(), &own.pem()), Files::new(own.node(CLUSTER, 2), ca)];
     let [one, two] = files.each_ref().map(|files| files.tls(CLUSTER));
     let nodes = (start(1, &one).await, start(2, &two).await);
@@ -103,7 +104,7 @@ fn openssl(files: &Files, arguments: &str) -> Output {
     command.output().expect("the program openssl")
 }
 
-fn must(files: &Files, arguments: &str) {
+fn run_openssl(files: &Files, arguments: &str) {
     let output = openssl(files, arguments);
     assert!(output.status.success(), "{arguments}: {output:?}");
 }
@@ -114,31 +115,30 @@ async fn handshakes_and_openssl_accept_the_same_chains() {
     let (cases, mut wrong) = (cases(), Vec::new());
     for case in &cases {
         let files = Files::new(case.identity.clone(), &case.ca);
-        let theirs = ["sslclient", "sslserver"].map(|purpose| {
+        let by_openssl = ["sslclient", "sslserver"].map(|purpose| {
             let trust = "-no-CApath -no-CAstore -CAfile ca.pem -crl_check_all -untrusted cert.pem";
             openssl(&files, &format!("verify -purpose {purpose} {trust} cert.pem")).status.success()
         });
         let ours = accepts(&case.identity, &case.ca).await;
-        if [ours, theirs] != [[case.is_valid; 2]; 2] {
-            wrong.push(format!("{}: ours {ours:?}, OpenSSL {theirs:?}", case.name));
+        if [ours, by_openssl] != [[case.is_valid; 2]; 2] {
+            wrong.push(format!("{}: ours {ours:?}, OpenSSL {by_openssl:?}", case.name));
         }
     }
     assert!(wrong.is_empty(), "{} of {} cases: {wrong:#?}", wrong.len(), cases.len());
 }
 
 #[tokio::test]
-async fn a_ca_in_the_ca_file_is_verified_like_any_other() {
+async fn ca_in_ca_file_is_verified() {
     for case in cases().iter().filter(|case| case.name.ends_with("presented: false, in the CA file: true")) {
         assert_eq!(accepts(&case.identity, &case.ca).await, [case.is_valid; 2], "{}", case.name);
     }
 }
 
 #[tokio::test]
-async fn an_intermediate_ca_or_a_self_signed_certificate_can_be_trusted_alone() {
-    let (root, mut params) = (Authority::new(), ca_params("intermediate"));
+async fn intermediate_or_self_signed_certificate_can_be_trust_anchor() {
+    let (root, mut params) = (TestCa::new(), ca_params("intermediate"));
     params.serial_number = Some(REVOKED.into());
-    let middle =
-        Authority(CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &root.0).unwrap());
+    let middle = TestCa(CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &root.0).unwrap());
     assert_eq!(accepts(&middle.node(CLUSTER, 1), &middle.pem()).await, [true; 2]);
     assert_eq!(accepts(&middle.node(CLUSTER, 1), &(middle.pem() + &root.revoke(REVOKED))).await, [false; 2]);
     let own = rcgen::generate_simple_self_signed([Subject::Node("1").dns_name(CLUSTER).unwrap()]).unwrap();
@@ -149,15 +149,21 @@ async fn an_intermediate_ca_or_a_self_signed_certificate_can_be_trusted_alone() 
 fn issue(ca_key: &str, key: &str) -> Files {
     let files = Files(tempfile::tempdir().unwrap());
     files.write("extensions", "subjectAltName=DNS:node-1.test.openconsensus");
-    must(&files, &format!("req -x509 -newkey {ca_key} -nodes -subj /CN=ca -keyout ca-key.pem -out ca.pem"));
-    must(&files, &format!("req -newkey {key} -nodes -subj /CN=node -keyout key.pem -out request"));
-    must(&files, "x509 -req -in request -CA ca.pem -CAkey ca-key.pem -extfile extensions -out cert.pem");
+    run_openssl(
+        &files,
+        &format!("req -x509 -newkey {ca_key} -nodes -subj /CN=ca -keyout ca-key.pem -out ca.pem"),
+    );
+    run_openssl(&files, &format!("req -newkey {key} -nodes -subj /CN=node -keyout key.pem -out request"));
+    run_openssl(
+        &files,
+        "x509 -req -in request -CA ca.pem -CAkey ca-key.pem -extfile extensions -out cert.pem",
+    );
     files
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program openssl"]
-async fn keys_of_openssl_work_or_are_rejected_with_the_remedy() {
+async fn openssl_keys_work_or_are_rejected_with_remedy() {
     let [p256, p384, p521] = [256, 384, 521].map(|bits| format!("ec -pkeyopt ec_paramgen_curve:P-{bits}"));
     for key in [p256.as_str(), &p384, "ed25519", "rsa:2048"] {
         let files = issue(key, key);
@@ -165,7 +171,7 @@ async fn keys_of_openssl_work_or_are_rejected_with_the_remedy() {
         let node = start(1, &tls).await;
         tls.connect("1", &node.address).await.expect(key);
         let options = "-CAfile ca.pem -cert cert.pem -key key.pem -verify_return_error";
-        must(&files, &format!("s_client -connect {} {options}", node.address));
+        run_openssl(&files, &format!("s_client -connect {} {options}", node.address));
     }
     let rejects = |files: &Files, reason: &str| {
         let error = Tls::new(files.config(CLUSTER)).and_then(|tls| tls.check_own(Subject::Node("1")));
@@ -177,7 +183,7 @@ async fn keys_of_openssl_work_or_are_rejected_with_the_remedy() {
     let files = issue(&p521, &p256);
     rejects(&files, "cert.pem: the certificate has an unsupported signature algorithm");
     for format in ["pkey", "pkey -traditional"] {
-        must(&files, &format!("{format} -in ca-key.pem -aes256 -passout pass:secret -out key.pem"));
+        run_openssl(&files, &format!("{format} -in ca-key.pem -aes256 -passout pass:secret -out key.pem"));
         rejects(&files, "key.pem: line 1: the private key is encrypted");
     }
 }

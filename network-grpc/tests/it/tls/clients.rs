@@ -53,23 +53,23 @@ impl UnaryService<Bytes> for Echo {
 
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn a_call_at_two_megabits_outlasts_keepalive_and_connection_age() {
+async fn slow_call_outlasts_keepalive_and_connection_age() {
     tokio::join!(echo(TWO_MBIT), echo(TWO_MBIT_UNBUFFERED));
 }
 
 async fn echo(shape: Shape) {
-    let (ca, name) = (Authority::new(), Subject::Client.dns_name(CLUSTER).unwrap());
+    let (ca, name) = (TestCa::new(), Subject::Client.dns_name(CLUSTER).unwrap());
     let name = rcgen::SanType::DnsName(name.try_into().unwrap());
     let files =
         Files::new(ca.sign(CLUSTER, 1, |params| params.subject_alt_names.push(name.clone())), &ca.pem());
-    let server = GrpcServer::bind("127.0.0.1:0").await.unwrap().with_tls(files.hasty_tls());
+    let server = GrpcServer::bind("127.0.0.1:0").await.unwrap().with_tls(files.short_lived_tls());
     let config = GrpcConfig { keepalive_interval_ms: 100, keepalive_timeout_ms: 1500, ..config() };
     let echo = Echo::default();
     let serving = server.serve_clients(&config, Services::default().with(echo.clone()));
     let tunnel = Tunnel::to(&serving.local_addr().to_string(), shape).await;
 
     let dialer = Dialer::default()
-        .with_tls(files.hasty_tls())
+        .with_tls(files.short_lived_tls())
         .with_keepalive(Duration::from_millis(100), Duration::from_millis(1500));
     let endpoint = Endpoint::from_shared(format!("http://{}", tunnel.address)).unwrap();
     // The response fits into the window, and the client sends a window update after the server has written all of it.

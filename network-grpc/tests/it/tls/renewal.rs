@@ -10,7 +10,7 @@ fn year(year: i32) -> SystemTime {
     date_time_ymd(year, 1, 1).into()
 }
 
-fn until(ca: &Authority, year: i32) -> (String, String) {
+fn until(ca: &TestCa, year: i32) -> (String, String) {
     ca.sign(CLUSTER, 2, |params| params.not_after = date_time_ymd(year, 1, 1))
 }
 
@@ -20,8 +20,8 @@ fn install(files: &Files, (cert, key): &(String, String)) {
 }
 
 #[tokio::test]
-async fn a_bad_reload_keeps_the_good_certificate_and_is_reported() {
-    let (ca, next) = (Authority::new(), Authority::named("next"));
+async fn bad_reload_keeps_certificate_and_is_reported() {
+    let (ca, next) = (TestCa::new(), TestCa::named("next"));
     let files = Files::new(until(&ca, 2200), &(ca.pem() + &ca.revoke(7)));
     let (tls, peer) = (files.tls(CLUSTER), Files::new(ca.node(CLUSTER, 1), &ca.pem()));
     let node = start(2, &tls).await;
@@ -44,7 +44,7 @@ async fn a_bad_reload_keeps_the_good_certificate_and_is_reported() {
         assert!(status.reload_error.as_ref().is_some_and(|error| error.contains(reason)), "{status:?}");
         assert_eq!((status.certificate_expires, status.error), (year(2200), None));
     }
-    // The last one only came before its CA.
+    // The last certificate was rejected only because its CA was not in the file yet.
     files.write("ca.pem", &(ca.pem() + &next.pem()));
     let status = tls.status().await;
     assert_eq!((status.certificate_expires, status.reload_error), (year(2300), None));
@@ -52,9 +52,9 @@ async fn a_bad_reload_keeps_the_good_certificate_and_is_reported() {
 
 #[tokio::test]
 async fn expiry_and_revocation_are_errors_until_renewal() {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let ca_until = |year| {
-        let mut params = ca_params("authority");
+        let mut params = ca_params("root CA");
         params.not_after = date_time_ymd(year, 1, 1);
         params.self_signed(ca.0.key()).unwrap().pem()
     };
@@ -75,7 +75,7 @@ async fn expiry_and_revocation_are_errors_until_renewal() {
     files.write("ca.pem", &ca.pem()[..100]);
     assert!(tls.status().await.error.unwrap().contains("no matching END line"));
 
-    files.write("ca.pem", &(ca_until(2021) + &ca_until(2150) + &Authority::named("other").pem()));
+    files.write("ca.pem", &(ca_until(2021) + &ca_until(2150) + &TestCa::named("other").pem()));
     let status = tls.status().await;
     assert_eq!((status.error, status.ca_expires), (None, Some(year(2150))));
     tls.check_own(Subject::Node("2")).unwrap();

@@ -8,14 +8,14 @@ use super::*;
 
 /// Node 9, listening, and the CA of its cluster.
 struct Server {
-    ca: Authority,
+    ca: TestCa,
     files: Files,
     node: Node,
 }
 
 impl Server {
     async fn start() -> Self {
-        let ca = Authority::new();
+        let ca = TestCa::new();
         let files = Files::new(ca.node(CLUSTER, 9), &ca.pem());
         let node = start(9, &files.tls(CLUSTER)).await;
         Self { ca, files, node }
@@ -42,7 +42,7 @@ fn der(crl: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn every_crl_of_an_issuer_counts_in_any_order_for_clients_and_servers() {
+async fn every_crl_of_an_issuer_applies_in_any_order() {
     let server = Server::start().await;
     for order in [[1, 2, 9], [9, 2, 1], [2, 9, 1]] {
         let ca = server.ca.pem() + &order.map(|id| server.ca.revoke(id)).concat();
@@ -55,7 +55,7 @@ async fn every_crl_of_an_issuer_counts_in_any_order_for_clients_and_servers() {
 }
 
 #[tokio::test]
-async fn a_crl_counts_however_it_was_saved() {
+async fn crl_applies_in_every_file_format() {
     let server = Server::start().await;
     let (ca, crl) = (server.ca.pem(), server.ca.revoke(1));
     let both = format!("{ca}{crl}");
@@ -82,9 +82,9 @@ async fn a_crl_counts_however_it_was_saved() {
 
 #[test]
 fn content_that_may_hide_a_crl_is_rejected_with_file_and_line() {
-    let authority = Authority::new();
-    let (ca, crl) = (authority.pem(), authority.revoke(1));
-    let files = Files::new(authority.node(CLUSTER, 1), &ca);
+    let issuer = TestCa::new();
+    let (ca, crl) = (issuer.pem(), issuer.revoke(1));
+    let files = Files::new(issuer.node(CLUSTER, 1), &ca);
     let mut cases: Vec<(Vec<u8>, &str)> = vec![
         (crl.replace("X509 CRL", "PKCS7").into(), "unsupported PEM label"),
         (crl.replace("END X509 CRL", "END CERTIFICATE").into(), "no matching END line"),
@@ -112,7 +112,7 @@ fn content_that_may_hide_a_crl_is_rejected_with_file_and_line() {
 }
 
 #[tokio::test]
-async fn no_connection_is_accepted_or_made_while_the_ca_file_is_invalid() {
+async fn invalid_ca_file_blocks_new_connections() {
     let server = Server::start().await;
     let (ca, crl) = (server.ca.pem(), server.ca.revoke(1));
     let optional = Tls::new(TlsConfig { optional: true, ..server.files.config(CLUSTER) }).unwrap();
@@ -127,7 +127,7 @@ async fn no_connection_is_accepted_or_made_while_the_ca_file_is_invalid() {
 }
 
 #[tokio::test]
-async fn a_crl_counts_while_other_files_are_being_replaced() {
+async fn crl_applies_while_other_files_are_replaced() {
     let server = Server::start().await;
     server.files.write("key.pem", &server.ca.node(CLUSTER, 9).1);
     server.files.write("ca.pem", &(server.ca.pem() + &server.ca.revoke(1)));
@@ -150,7 +150,7 @@ async fn revoking_an_intermediate_ca_revokes_its_certificates() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.serial_number = Some(SerialNumber::from(50));
     let intermediate =
-        Authority(CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &server.ca.0).unwrap());
+        TestCa(CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &server.ca.0).unwrap());
     let (cert, key) = intermediate.node(CLUSTER, 1);
     let (identity, ca) = ((cert + &intermediate.pem(), key), server.ca.pem());
     server.files.write("ca.pem", &(server.ca.pem() + &server.ca.revoke(49)));
@@ -160,16 +160,16 @@ async fn revoking_an_intermediate_ca_revokes_its_certificates() {
 }
 
 #[tokio::test]
-async fn a_crl_with_a_wrong_signature_is_named_as_the_cause() {
+async fn error_names_crl_with_bad_signature() {
     let server = Server::start().await;
-    let ca = server.ca.pem() + &Authority::new().revoke(5);
+    let ca = server.ca.pem() + &TestCa::new().revoke(5);
     let error = server.connect_with(server.ca.node(CLUSTER, 1), &ca).await.unwrap_err();
     assert!(error.contains("a CRL in") && error.contains("BadSignature"), "{error}");
 }
 
 #[tokio::test]
-async fn a_ca_that_is_commented_out_is_not_trusted() {
-    let (server, other) = (Server::start().await, Authority::named("other"));
+async fn commented_out_ca_is_not_trusted() {
+    let (server, other) = (Server::start().await, TestCa::named("other"));
     server.files.write("ca.pem", &format!("{}# {}", server.ca.pem(), other.pem().replace('\n', "\n# ")));
     server.connect_with(other.node(CLUSTER, 1), &server.ca.pem()).await.unwrap_err();
     server.connect_as(1).await.unwrap();
