@@ -1,12 +1,12 @@
 //! The conformance suite for `RaftLogStorage` and `RaftLogReader`.
 
 mod basics;
-mod beside;
+mod concurrency;
 mod crashing;
-mod cutting;
 mod model;
 mod random;
 mod reading;
+mod removal;
 mod subject;
 
 use std::future::Future;
@@ -108,34 +108,34 @@ checks! {
     reading::memberships_that_are_known_are_those_of_the_entries: [
         "`memberships` returns all stored memberships in `range`, in order, or `None`.",
     ];
-    cutting::truncation_removes_the_end_wherever_it_begins: [
+    removal::truncation_removes_the_end_wherever_it_begins: [
         "`truncate` removes the entries at and after `from`.",
     ];
-    cutting::truncated_entries_do_not_come_back: [
+    removal::truncated_entries_do_not_come_back: [
         "Truncated entries never reappear, even if a later append crashes.",
     ];
-    cutting::truncation_to_the_purged_entry_empties_the_log: [
+    removal::truncation_to_the_purged_entry_empties_the_log: [
         "`truncate` removes the entries at and after `from`.",
         "`last` is the last entry, or `purged` if the log is empty.",
     ];
-    cutting::truncation_behind_the_end_changes_nothing: [
+    removal::truncation_behind_the_end_changes_nothing: [
         "`truncate` removes the entries at and after `from`.",
     ];
-    cutting::a_purge_removes_the_start_and_is_remembered: [
+    removal::a_purge_removes_the_start_and_is_remembered: [
         "`purge` removes the entries up to and including `upto`, and records it.",
         "`purged` is the last purged entry, or `LogId::ZERO`.",
     ];
-    cutting::a_purge_of_nothing_changes_nothing: [
+    removal::a_purge_of_nothing_changes_nothing: [
         "`purge` removes the entries up to and including `upto`, and records it.",
     ];
-    cutting::a_purge_to_the_last_entry_empties_the_log: [
+    removal::a_purge_to_the_last_entry_empties_the_log: [
         "`purge` removes the entries up to and including `upto`, and records it.",
         "`last` is the last entry, or `purged` if the log is empty.",
     ];
-    cutting::a_purge_behind_the_end_begins_the_log_anew: [
+    removal::a_purge_behind_the_end_begins_the_log_anew: [
         "A purge at or beyond the last entry empties the log, which continues at `upto.index + 1`.",
     ];
-    cutting::a_large_purge_is_complete_at_once: [
+    removal::a_large_purge_is_complete_at_once: [
         "`purge` removes the entries up to and including `upto`, and records it.",
     ];
     crashing::everything_is_found_after_every_write: [
@@ -154,7 +154,7 @@ checks! {
     crashing::damage_is_an_error_and_never_an_empty_log: [
         "A corrupt store returns an error; it never appears empty.",
     ];
-    beside::readers_see_the_log_of_one_moment: [
+    concurrency::readers_see_the_log_of_one_moment: [
         "Readers run concurrently with writes.",
         "`read` may or may not see an append in flight.",
         "`read` never mixes entries from before and after a truncation.",

@@ -1,6 +1,6 @@
 //! The suite for networks: `RaftNetwork` on one side, and what it hands to the node on the other.
 
-mod crowd;
+mod member;
 mod messages;
 mod peers;
 mod recorder;

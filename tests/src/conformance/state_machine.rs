@@ -5,8 +5,8 @@ mod crashing;
 mod digests;
 mod image;
 mod installing;
+mod scenario;
 mod snapshots;
-mod story;
 mod subject;
 
 use std::future::Future;

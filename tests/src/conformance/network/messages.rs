@@ -8,7 +8,7 @@ use openconsensus::{
 };
 
 use super::NetworkFactory;
-use super::crowd::{Member, append, eventually, heartbeat, spawn};
+use super::member::{Member, append, eventually, heartbeat, spawn};
 use super::recorder::is_same;
 use crate::conformance::samples::{commands_of, mixed};
 use crate::conformance::verdict::{Flaw, holds, same, skip};

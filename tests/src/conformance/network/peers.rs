@@ -5,7 +5,7 @@ use std::time::Duration;
 use openconsensus::{AsyncRuntime, Body, Introduction, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
-use super::crowd::{Member, eventually, heartbeat};
+use super::member::{Member, eventually, heartbeat};
 use super::recorder::Recorder;
 use crate::conformance::verdict::{Flaw, holds, same, skip};
 

@@ -14,7 +14,7 @@ use openconsensus::{
 };
 
 use super::NetworkFactory;
-use super::crowd::{Member, eventually, heartbeat};
+use super::member::{Member, eventually, heartbeat};
 use super::transfer::{Ended, begin, bytes_of, counted, request};
 use crate::conformance::verdict::{Flaw, holds, same, wrong};
 
@@ -154,7 +154,7 @@ where
         let data = snapshot_stream(data);
         let transfer = a.network.send_snapshot(b.id, &b.node, request(factory, &a, 1, None), data);
         let (give_up, given_up) = futures::channel::oneshot::channel::<()>();
-        let task = super::crowd::spawn(&factory.runtime(), async move {
+        let task = super::member::spawn(&factory.runtime(), async move {
             drop(select(Box::pin(transfer), given_up).await);
         });
         // The receiver of a channel that nobody reads any more is the network's business.
@@ -275,7 +275,7 @@ where
     let (id, node) = (b.id, b.stop(factory).await);
     let (_, data) = bytes_of(100_000);
     let transfer = a.network.send_snapshot(id, &node, request(factory, &a, 1, None), data);
-    let ended = super::crowd::spawn(&factory.runtime(), transfer);
+    let ended = super::member::spawn(&factory.runtime(), transfer);
     let what = "a snapshot to a peer that is down";
     let result = end(factory, what, ended).await?;
     let is_unreachable = matches!(result, Err(NetworkError::Unreachable(_)));

@@ -14,7 +14,7 @@ use openconsensus::{
 };
 
 use super::NetworkFactory;
-use super::crowd::{Member, spawn};
+use super::member::{Member, spawn};
 use crate::conformance::samples::{membership, time};
 
 /// The end of a transfer, when it has come.

@@ -6,7 +6,7 @@ use openconsensus::{AppliedState, RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
 use super::digests::digests_follow_the_contents;
-use super::story::{LENGTH, Story};
+use super::scenario::{LENGTH, Story};
 use super::subject::Subject;
 use crate::conformance::verdict::{Flaw, holds, same, seeded, seeds, skip, works};
 

@@ -6,7 +6,7 @@ use futures::{FutureExt, StreamExt};
 use openconsensus::{Index, RaftStateMachine, Snapshot, TypeConfig, snapshot_stream};
 
 use super::StateMachineFactory;
-use super::story::{LENGTH, Story};
+use super::scenario::{LENGTH, Story};
 use super::subject::Subject;
 use crate::conformance::verdict::{Flaw, holds, same, seeded, seeds, skip, yield_now};
 

@@ -5,7 +5,7 @@ use std::io;
 use openconsensus::{RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
-use super::story::{LENGTH, Story};
+use super::scenario::{LENGTH, Story};
 use super::subject::Subject;
 use crate::conformance::verdict::{Flaw, holds, same, works};
 

@@ -6,7 +6,7 @@ use openconsensus::{RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
 use super::image::Image;
-use super::story::{LENGTH, Story};
+use super::scenario::{LENGTH, Story};
 use super::subject::Subject;
 use crate::conformance::verdict::{Flaw, holds, same, skip, wrong};
 

@@ -4,7 +4,7 @@ use openconsensus::{AppliedState, Index, RaftStateMachine, Snapshot, TypeConfig}
 
 use super::StateMachineFactory;
 use super::image::Image;
-use super::story::Story;
+use super::scenario::Story;
 use crate::conformance::verdict::{Flaw, holds, same, works, wrong};
 
 /// A state machine on a disk of its own that has applied a story up to some entry.
