@@ -19,7 +19,7 @@
 //! use openconsensus_memstore::MemLog;
 //! use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, check_log_storage};
 //!
-//! /// Makes logs for the suite. Here a disk is a handle to a log in memory; for a store in files it is a directory.
+//! /// Creates logs for the suite. Here a disk is a handle to an in-memory log. For a file store it is a directory.
 //! struct MemLogs;
 //!
 //! impl Samples<Kv> for MemLogs {

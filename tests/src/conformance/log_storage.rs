@@ -56,6 +56,7 @@ pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
 
     /// Returns a copy of `disk` that is corrupted differently for each `number`. The log is closed. The default,
     /// `None`, skips this check.
+    #[doc(alias = "corrupted")]
     fn damaged(&self, _disk: &Self::Disk, _number: u64) -> Option<Self::Disk> {
         None
     }
@@ -70,12 +71,12 @@ where
     F: LogStorageFactory<C>,
 {
     let mut report = Report::new("log storage");
-    make_all(&mut report, factory).await;
+    run_checks(&mut report, factory).await;
     report
 }
 
 checks! {
-    make_all where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    run_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
     basics::a_new_log_is_empty: [
         "`load` returns the stored state.",
         "A new log has the default hard state.",

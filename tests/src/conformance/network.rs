@@ -1,4 +1,4 @@
-//! The suite for networks: `RaftNetwork` on one side, and what it hands to the node on the other.
+//! The conformance suite for `RaftNetwork`, and for the receiving side that delivers to the node.
 
 mod member;
 mod messages;
@@ -20,9 +20,9 @@ use super::samples::Samples;
 pub struct Started<C: TypeConfig, N, E> {
     /// Its sending side.
     pub network: N,
-    /// How peers reach it.
+    /// The address at which peers reach it.
     pub node: C::Node,
-    /// Its receiving side, to be stopped.
+    /// Its receiving side, which is passed to [`NetworkFactory::stop`].
     pub endpoint: E,
 }
 
@@ -31,7 +31,7 @@ pub struct Started<C: TypeConfig, N, E> {
 /// The suite supplies its own [`Receiver`] in place of [`Raft`](openconsensus::Raft), so write your server against that
 /// trait.
 pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
-    /// What the network runs on. The suite is called inside it.
+    /// The runtime of the network. Call the suite inside it.
     type Runtime: AsyncRuntime;
 
     /// The sending side of a node.
@@ -40,7 +40,7 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     /// The receiving side of a node.
     type Endpoint;
 
-    /// What the network runs on.
+    /// Returns the runtime of the network.
     fn runtime(&self) -> Self::Runtime;
 
     /// Starts node `id`, which passes messages, snapshots and unreachable reports to `receiver`. It listens at `place`
@@ -76,6 +76,7 @@ pub struct NetworkLimits {
     /// Whether it routes by address rather than by id alone. Default true.
     pub has_addresses: bool,
     /// The timeout for each expected event. Allow for a busy machine. Default 20 seconds.
+    #[doc(alias = "timeout")]
     pub patience: Duration,
 }
 
@@ -105,7 +106,7 @@ impl Default for NetworkLimits {
 /// use openconsensus_tests::conformance::{NetworkFactory, Started, check_network};
 /// use openconsensus_tests::{MemNetwork, MemNetworkNode};
 ///
-/// /// One network in memory for all nodes. Another one would listen on a port for each.
+/// /// One in-memory network for all nodes. A real network would listen on one port per node.
 /// struct Nodes(MemNetwork<Kv>);
 /// # impl Samples<Kv> for Nodes {
 /// #     fn command(&self, number: u64, bytes: usize) -> Command { KvSamples.command(number, bytes) }
@@ -137,7 +138,7 @@ impl Default for NetworkLimits {
 ///     }
 ///
 ///     fn limits(&self) -> NetworkLimits {
-///         // Small messages do not pass large ones here, and nodes are found by their names.
+///         // Small messages do not overtake large ones here, and routing is by id.
 ///         NetworkLimits { passes_bulk: false, has_addresses: false, ..NetworkLimits::default() }
 ///     }
 /// }
@@ -152,12 +153,12 @@ where
     F: NetworkFactory<C>,
 {
     let mut report = Report::new("network");
-    make_all(&mut report, factory).await;
+    run_checks(&mut report, factory).await;
     report
 }
 
 checks! {
-    make_all where [C: TypeConfig<Command: PartialEq>, F: NetworkFactory<C>];
+    run_checks where [C: TypeConfig<Command: PartialEq>, F: NetworkFactory<C>];
     messages::messages_to_one_peer_keep_their_order: [
         "`send` queues messages for one peer, in order.",
         "Messages to a peer stay in order, and small ones overtake bulk data.",

@@ -12,7 +12,7 @@ use futures::{FutureExt, pin_mut};
 
 use crate::panics::text_of;
 
-use super::verdict::Flaw;
+use super::verdict::CheckError;
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,10 @@ pub enum Verdict {
     /// The requirement is violated.
     Failed {
         /// The operation and its observed result.
+        #[doc(alias = "observed")]
         seen: String,
         /// The expected result.
+        #[doc(alias = "expected")]
         right: String,
     },
 }
@@ -51,7 +53,7 @@ pub struct Report {
     outcomes: Vec<Outcome>,
 }
 
-/// A check that takes longer than this has met a call that does not return.
+/// A check that takes longer is considered hung.
 const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
 impl Report {
@@ -79,9 +81,9 @@ impl Report {
         self.named(|verdict| matches!(verdict, Verdict::Passed))
     }
 
-    fn named(&self, is_meant: impl Fn(&Verdict) -> bool) -> Vec<&'static str> {
-        let meant = self.outcomes.iter().filter(|outcome| is_meant(&outcome.verdict));
-        meant.map(|outcome| outcome.check).collect()
+    fn named(&self, predicate: impl Fn(&Verdict) -> bool) -> Vec<&'static str> {
+        let matching = self.outcomes.iter().filter(|outcome| predicate(&outcome.verdict));
+        matching.map(|outcome| outcome.check).collect()
     }
 
     /// Asserts that no check failed. Skipped checks are allowed.
@@ -103,23 +105,25 @@ impl Report {
     #[track_caller]
     pub fn assert_passed_except(&self, skipped: &[&str]) {
         self.assert_passed();
-        assert!(self.skipped() == skipped, "skipped are {:?} and not {skipped:?}\n{self}", self.skipped());
+        assert!(self.skipped() == skipped, "skipped {:?}, expected {skipped:?}\n{self}", self.skipped());
     }
 
-    /// Makes one check. Panics in it are failures, and so is a call that does not return.
+    /// Runs one check, and records its outcome. A panic or a hang is a failure.
     pub(super) async fn check(
         &mut self,
         check: &'static str,
         contract: &'static [&'static str],
-        checking: impl Future<Output = Result<(), Flaw>>,
+        checking: impl Future<Output = Result<(), CheckError>>,
     ) {
         let checking = AssertUnwindSafe(checking).catch_unwind();
-        let (limit, _running) = alarm(CHECK_LIMIT);
+        let (limit, _running) = watchdog(CHECK_LIMIT);
         pin_mut!(checking);
         let verdict = match select(checking, limit).await {
             Either::Left((Ok(Ok(())), _)) => Verdict::Passed,
-            Either::Left((Ok(Err(Flaw::Skip { why })), _)) => Verdict::Skipped { why },
-            Either::Left((Ok(Err(Flaw::Wrong { seen, right })), _)) => Verdict::Failed { seen, right },
+            Either::Left((Ok(Err(CheckError::Skip { why })), _)) => Verdict::Skipped { why },
+            Either::Left((Ok(Err(CheckError::Failed { observed, expected })), _)) => {
+                Verdict::Failed { seen: observed, right: expected }
+            }
             Either::Left((Err(panic), _)) => {
                 let text = text_of(&*panic);
                 Verdict::Failed { seen: format!("a panic: {text}"), right: "no panic".into() }
@@ -133,16 +137,16 @@ impl Report {
     }
 }
 
-/// Resolves after `limit`, on any executor, unless the second value is dropped before.
-pub(super) fn alarm(limit: Duration) -> (oneshot::Receiver<()>, mpsc::Sender<()>) {
+/// A real-time timer that works on any executor. Dropping the second value cancels it.
+pub(super) fn watchdog(limit: Duration) -> (oneshot::Receiver<()>, mpsc::Sender<()>) {
     let (fire, fired) = oneshot::channel();
     let (running, stopped) = mpsc::channel();
     std::thread::spawn(move || {
         if stopped.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
-            // Whoever waited may have gone at this very moment.
+            // The check may have finished at this very moment.
             let _ = fire.send(());
         } else {
-            // The check has ended: the other end is not listened to any more.
+            // The timer was cancelled.
             drop(fire);
         }
     });
@@ -173,8 +177,9 @@ impl fmt::Display for Report {
     }
 }
 
-/// A list of checks, each a function of the factory with the sentences that it holds the part against. Becomes a function
-/// that makes them all.
+/// Defines a function that runs the listed checks, each with the sentences of the contract that it verifies.
+///
+/// The name of a check's function appears in reports and is passed to `assert_passed_except`, so it is public API.
 macro_rules! checks {
     ($name:ident where [$($bounds:tt)+]; $($module:ident::$check:ident: [$($sentence:expr),+ $(,)?];)+) => {
         async fn $name<C, F>(report: &mut Report, factory: &F)
@@ -193,15 +198,15 @@ pub(super) use checks;
 mod tests {
     use futures::executor::block_on;
 
-    use super::super::verdict::{same, skip};
+    use super::super::verdict::{ensure_eq, skip};
     use super::*;
 
     #[test]
-    fn a_report_names_what_failed_with_its_sentence_and_both_values() {
+    fn report_shows_contract_and_both_values() {
         let mut report = Report::new("part");
         block_on(async {
-            report.check("one", &["It works."], async { same("one and one", 2, 2) }).await;
-            report.check("two", &["It adds.", "Always."], async { same("one and two", 4, 3) }).await;
+            report.check("one", &["It works."], async { ensure_eq("one and one", 2, 2) }).await;
+            report.check("two", &["It adds.", "Always."], async { ensure_eq("one and two", 4, 3) }).await;
             report.check("three", &["It lasts."], async { skip("a hammer") }).await;
             report.check("four", &["It stands."], async { panic!("out of {}", "order") }).await;
         });
@@ -211,19 +216,19 @@ mod tests {
         for part in
             ["1 passed, 1 skipped, 2 failed", "contract: Always.", "one and two: 4", "3", "out of order"]
         {
-            assert!(text.contains(part), "{part:?} is missing in {text}");
+            assert!(text.contains(part), "{part:?} is missing from {text}");
         }
-        let refused = std::panic::catch_unwind(|| report.assert_passed());
-        assert!(refused.is_err());
+        let asserted = std::panic::catch_unwind(|| report.assert_passed());
+        assert!(asserted.is_err());
     }
 
     #[test]
-    fn an_alarm_rings_unless_it_is_stopped() {
-        let (rings, running) = alarm(Duration::from_millis(1));
-        assert_eq!(block_on(rings), Ok(()));
+    fn watchdog_fires_unless_cancelled() {
+        let (fired, running) = watchdog(Duration::from_millis(1));
+        assert_eq!(block_on(fired), Ok(()));
         drop(running);
-        let (rings, running) = alarm(Duration::from_secs(1000));
+        let (fired, running) = watchdog(Duration::from_secs(1000));
         drop(running);
-        assert!(block_on(rings).is_err());
+        assert!(block_on(fired).is_err());
     }
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
-use super::report::{Report, alarm, checks};
-use super::verdict::{Flaw, wrong};
+use super::report::{Report, checks, watchdog};
+use super::verdict::{CheckError, fail};
 
 /// Time limits for [`check_runtime`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +29,9 @@ impl Default for RuntimeLimits {
     }
 }
 
-/// What the checks have to work with.
+/// The runtime under test, and the limits of the checks.
 trait Subject<R> {
-    /// A runtime as a node gets it when it starts.
+    /// A runtime for one node start.
     fn runtime(&self) -> R;
 
     fn limits(&self) -> RuntimeLimits;
@@ -52,17 +52,17 @@ impl<R: AsyncRuntime, F: Fn() -> R> Subject<R> for Limited<F> {
     }
 }
 
-/// What `future` returns. A flaw when it takes for ever.
-async fn within<R, S, T>(subject: &S, what: &str, future: impl Future<Output = T>) -> Result<T, Flaw>
+/// Awaits `future`, and fails the check if that times out.
+async fn within<R, S, T>(subject: &S, what: &str, future: impl Future<Output = T>) -> Result<T, CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
 {
     let patience = subject.limits().patience;
-    let (too_late, _running) = alarm(patience);
+    let (too_late, _running) = watchdog(patience);
     match select(std::pin::pin!(future), too_late).await {
         Either::Left((result, _)) => Ok(result),
-        Either::Right(_) => wrong(format!("not after {patience:?} of real time"), what),
+        Either::Right(_) => fail(format!("not after {patience:?} of real time"), what),
     }
 }
 
@@ -77,12 +77,12 @@ pub async fn check_runtime<R: AsyncRuntime>(factory: impl Fn() -> R) -> Report {
 /// As [`check_runtime`], with other limits.
 pub async fn check_runtime_within<R: AsyncRuntime>(factory: impl Fn() -> R, limits: RuntimeLimits) -> Report {
     let mut report = Report::new("runtime");
-    make_all(&mut report, &Limited { factory, limits }).await;
+    run_checks(&mut report, &Limited { factory, limits }).await;
     report
 }
 
 checks! {
-    make_all where [C: AsyncRuntime, F: Subject<C>];
+    run_checks where [C: AsyncRuntime, F: Subject<C>];
     tasks::a_task_runs_beside_its_caller: [
         "`spawn` runs a task to completion, concurrently with the caller.",
     ];

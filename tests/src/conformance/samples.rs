@@ -1,4 +1,4 @@
-//! `Samples`: values of the types that an application chose, for the suites to work with.
+//! `Samples`: values of the application's types, for the suites to use.
 
 use openconsensus::{
     Entries, Entry, Index, LogId, LogTime, Membership, Payload, SessionCommand, SessionId, SessionWrite,
@@ -24,7 +24,7 @@ pub trait Samples<C: TypeConfig> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KvSamples;
 
-/// The samples write to so many keys.
+/// The number of distinct keys that the sample commands write.
 const KEYS: u64 = 13;
 
 impl Samples<Kv> for KvSamples {
@@ -37,7 +37,7 @@ impl Samples<Kv> for KvSamples {
                 Command::Put { key, value },
                 Command::Delete { key: format!("key {}", (number + 1) % KEYS) },
             ]),
-            // Set where there is nothing: so it shows whether the one before was applied.
+            // This succeeds only if the key is absent, so the state shows whether earlier commands were applied.
             5 => Command::CompareAndSet { key, expected: None, value: Some(value) },
             _ => Command::Put { key, value },
         }
@@ -52,12 +52,12 @@ impl Samples<Kv> for KvSamples {
     }
 }
 
-/// What the command of the entry at `index` of `term` is numbered with: no two entries have the same one.
+/// A command number that is unique to the entry at `term` and `index`.
 fn number(term: Term, index: Index) -> u64 {
     index + 1_000_003 * (term - 1)
 }
 
-/// Entries of `term` at `range`, each with a small command that tells it from all others.
+/// Entries of `term` at `range`, each with a small, unique command.
 pub(super) fn commands<C: TypeConfig>(
     samples: &impl Samples<C>,
     term: Term,
@@ -66,7 +66,7 @@ pub(super) fn commands<C: TypeConfig>(
     commands_of(samples, term, range, 0)
 }
 
-/// When the entry at `index` was appended.
+/// The timestamp of the entry at `index`.
 pub(super) fn time(index: Index) -> LogTime {
     LogTime::from_millis(1_000_000_000_000 + 7 * index)
 }
@@ -86,7 +86,7 @@ pub(super) fn commands_of<C: TypeConfig>(
     range.map(entry).collect::<Vec<_>>().into()
 }
 
-/// Entries of `term` at `range`, of every kind: commands mostly, some of them in a session, some blank, some with a membership.
+/// Entries of `term` at `range`, of every kind: plain commands, session commands, blanks and memberships.
 pub(super) fn mixed<C: TypeConfig>(
     samples: &impl Samples<C>,
     term: Term,
@@ -107,7 +107,7 @@ pub(super) fn mixed<C: TypeConfig>(
     range.map(entry).collect::<Vec<_>>().into()
 }
 
-/// A membership that differs for most numbers: some voters, and a learner where the number is odd.
+/// A membership that varies with `number`: up to five voters, and a learner if `number` is odd.
 pub(super) fn membership<C: TypeConfig>(samples: &impl Samples<C>, number: u64) -> Membership<C> {
     let voters: Vec<u64> = (1..=1 + number % 5).collect();
     let learner = (number % 2 == 1).then_some(7);

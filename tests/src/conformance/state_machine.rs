@@ -38,11 +38,13 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     fn contents(&self, machine: &mut Self::Machine) -> impl Future<Output = io::Result<Vec<u8>>>;
 
     /// Whether it rejects a corrupt or truncated snapshot. `false` skips that check.
+    #[doc(alias = "detects_corruption")]
     fn detects_damage(&self) -> bool {
         true
     }
 
     /// Corrupts the stored snapshot while the state machine is open. The default, `false`, skips these checks.
+    #[doc(alias = "corrupt_snapshot")]
     fn damage_snapshot(&self, _disk: &Self::Disk) -> bool {
         false
     }
@@ -108,12 +110,12 @@ where
     F: StateMachineFactory<C>,
 {
     let mut report = Report::new("state machine");
-    make_all(&mut report, factory).await;
+    run_checks(&mut report, factory).await;
     report
 }
 
 checks! {
-    make_all where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    run_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
     applying::a_new_state_machine_has_applied_nothing: [
         "`applied_state` returns the last applied entry.",
     ];

@@ -1,4 +1,4 @@
-//! The words in which checks judge: what was seen, and what would be right.
+//! Assertions for checks. They return the observed and the expected behaviour as an error, instead of panicking.
 
 use std::fmt::{Debug, Display};
 use std::io;
@@ -7,66 +7,81 @@ use std::task::{Context, Poll};
 
 use openconsensus::{Entries, TypeConfig};
 
-/// Why a check has not passed.
+/// Why a check did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum CheckError {
     Skip { why: String },
-    Wrong { seen: String, right: String },
+    Failed { observed: String, expected: String },
 }
 
-/// What is printed of one value at most.
-const SHOWN_CHARS: usize = 400;
+/// A printed value is truncated to this many characters.
+const SHOWN_CHARS: usize = 1200;
 
-/// Ends a check as failed.
-pub(super) fn wrong<T>(seen: impl Display, right: impl Display) -> Result<T, Flaw> {
-    Err(Flaw::Wrong { seen: shorten(seen.to_string()), right: shorten(right.to_string()) })
+/// Fails the check.
+pub(super) fn fail<T>(observed: impl Display, expected: impl Display) -> Result<T, CheckError> {
+    Err(CheckError::Failed {
+        observed: shorten(observed.to_string()),
+        expected: shorten(expected.to_string()),
+    })
 }
 
-/// Ends a check as skipped. `needs` is what the factory would have to offer.
-pub(super) fn skip<T>(needs: impl Display) -> Result<T, Flaw> {
-    Err(Flaw::Skip { why: format!("the factory offers no {needs}") })
+/// Skips the check. `needs` names the capability that the factory lacks.
+pub(super) fn skip<T>(needs: impl Display) -> Result<T, CheckError> {
+    Err(CheckError::Skip { why: format!("the factory offers no {needs}") })
 }
 
-/// Fails unless both are the same.
-pub(super) fn same<T: PartialEq + Debug>(what: impl Display, seen: T, right: T) -> Result<(), Flaw> {
-    if seen == right {
+/// Fails unless the values are equal.
+pub(super) fn ensure_eq<T: PartialEq + Debug>(
+    what: impl Display,
+    observed: T,
+    expected: T,
+) -> Result<(), CheckError> {
+    if observed == expected {
         return Ok(());
     }
-    wrong(format!("{what}: {}", shorten(format!("{seen:?}"))), format!("{right:?}"))
+    fail(format!("{what}: {}", shorten(format!("{observed:?}"))), format!("{expected:?}"))
 }
 
-/// Fails unless it holds.
-pub(super) fn holds(is_so: bool, seen: impl Display, right: impl Display) -> Result<(), Flaw> {
-    if is_so { Ok(()) } else { wrong(seen, right) }
+/// Fails unless `condition` is true.
+pub(super) fn ensure(
+    condition: bool,
+    observed: impl Display,
+    expected: impl Display,
+) -> Result<(), CheckError> {
+    if condition { Ok(()) } else { fail(observed, expected) }
 }
 
-/// Fails unless it worked.
-pub(super) fn works<T>(what: impl Display, result: io::Result<T>) -> Result<T, Flaw> {
-    result.or_else(|error| wrong(format!("{what}: the error {error:?}: {error}"), "it works"))
+/// Fails if `result` is an error.
+pub(super) fn ensure_ok<T>(what: impl Display, result: io::Result<T>) -> Result<T, CheckError> {
+    result.or_else(|error| fail(format!("{what}: the error {error:?}: {error}"), "success"))
 }
 
-/// Fails unless both are the same entries.
-pub(super) fn same_entries<C>(what: impl Display, seen: &Entries<C>, right: &Entries<C>) -> Result<(), Flaw>
+/// Fails unless the entries are equal, and names the first difference.
+pub(super) fn ensure_entries_eq<C>(
+    what: impl Display,
+    observed: &Entries<C>,
+    expected: &Entries<C>,
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
 {
-    if seen == right {
+    if observed == expected {
         return Ok(());
     }
-    let differs = seen.iter().zip(right.iter()).find(|(seen, right)| seen != right);
-    let detail = differs.map_or(String::new(), |(seen, right)| {
+    let differs = observed.iter().zip(expected.iter()).find(|(observed, expected)| observed != expected);
+    let detail = differs.map_or(String::new(), |(observed, expected)| {
         format!(
             "; the first that differs is {} with {}, not {} with {}",
-            seen.log_id,
-            cut(seen),
-            right.log_id,
-            cut(right)
+            observed.log_id,
+            abbreviate(observed),
+            expected.log_id,
+            abbreviate(expected)
         )
     });
-    wrong(format!("{what}: {}{detail}", describe(seen)), describe(right))
+    fail(format!("{what}: {}{detail}", describe(observed)), describe(expected))
 }
 
-fn cut(value: &impl Debug) -> String {
+fn abbreviate(value: &impl Debug) -> String {
     let mut text = format!("{value:?}");
     if let Some((at, _)) = text.char_indices().nth(80) {
         text.truncate(at);
@@ -75,7 +90,7 @@ fn cut(value: &impl Debug) -> String {
     text
 }
 
-/// Which entries they are: those of one term together.
+/// Summarises entries as one index range per term.
 pub(super) fn describe<C: TypeConfig>(entries: &Entries<C>) -> String {
     let mut runs: Vec<(u64, u64, u64)> = Vec::new();
     for entry in entries.iter() {
@@ -94,14 +109,14 @@ pub(super) fn describe<C: TypeConfig>(entries: &Entries<C>) -> String {
 }
 
 fn shorten(mut text: String) -> String {
-    if let Some((at, _)) = text.char_indices().nth(3 * SHOWN_CHARS) {
+    if let Some((at, _)) = text.char_indices().nth(SHOWN_CHARS) {
         text.truncate(at);
         text.push('…');
     }
     text
 }
 
-/// Lets other futures of the same task run, and those that other threads complete.
+/// Yields once, so that the other futures of this task are polled.
 pub(super) async fn yield_now() {
     struct Yield(bool);
     impl Future for Yield {
@@ -117,15 +132,15 @@ pub(super) async fn yield_now() {
     Yield(false).await;
 }
 
-/// What a random check says first, so that it can be repeated.
+/// Appends the seed to a description, so that a failure can be reproduced.
 pub(super) fn seeded(what: &str, seed: u64) -> String {
-    format!("{what} (seed {seed}: CONFORMANCE_SEED={seed} repeats it)")
+    format!("{what} (seed {seed}: CONFORMANCE_SEED={seed} reproduces it)")
 }
 
-/// The seeds of random checks: `fixed`, or the one that the environment variable `CONFORMANCE_SEED` says.
+/// The seeds of a random check: `CONFORMANCE_SEED` if it is set, and otherwise `fixed`.
 pub(super) fn seeds(fixed: std::ops::Range<u64>) -> Vec<u64> {
-    let asked = std::env::var("CONFORMANCE_SEED").ok();
-    match asked.map(|text| text.parse().expect("CONFORMANCE_SEED must be a number")) {
+    let requested = std::env::var("CONFORMANCE_SEED").ok();
+    match requested.map(|text| text.parse().expect("CONFORMANCE_SEED must be a number")) {
         Some(seed) => vec![seed],
         None => fixed.collect(),
     }

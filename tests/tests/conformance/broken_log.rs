@@ -1,4 +1,4 @@
-//! Log storages that break the contract, one sentence each: the suite finds every one, by the check that is meant for it.
+//! Log storages that each violate one sentence of the contract. The intended check must catch each of them.
 
 use std::io;
 use std::ops::Range;
@@ -15,66 +15,66 @@ use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, ch
 use crate::memstore::{copy_of, kv_samples};
 use crate::yield_now;
 
-/// What a log storage does wrong.
+/// The bug of a log storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// A vote that is given in a term that was known before is not stored.
+    /// A vote in an already known term is not stored.
     VoteLost,
-    /// Term and vote are written one after the other.
+    /// The term and the vote are written separately.
     HardStateInTwoSteps,
-    /// The hint counts one entry too many.
+    /// The commit hint is one too high.
     HintAhead,
     /// A membership is stored as a blank entry.
     MembershipLost,
-    /// The time of an entry is not stored.
+    /// The timestamp of an entry is not stored.
     TimeLost,
-    /// What was truncated is hidden and not removed.
+    /// Truncated entries reappear after reopening.
     TruncatedComesBack,
-    /// A purge behind the end removes what is there, and the log goes on where it ended.
+    /// A purge beyond the last entry empties the log, but does not advance it.
     PurgeStopsAtTheEnd,
-    /// The term of the purged entry is not remembered.
+    /// The term of the last purged entry is not stored.
     PurgedTermLost,
-    /// What is purged can still be read.
+    /// A read that starts at a purged index returns entries.
     PurgedIsVisible,
-    /// The end of a range is read too.
+    /// A read includes the end of its range.
     RangeIsInclusive,
-    /// A read does not look at its limit.
+    /// A read ignores its size limit.
     LimitIgnored,
-    /// An entry that is larger than the limit is never read.
+    /// An entry that exceeds the size limit is never returned.
     LargeEntryWithheld,
-    /// An append is acknowledged before it is synced.
+    /// An append is acknowledged before its fsync.
     AcknowledgedTooEarly,
-    /// A write that the disk refused is acknowledged.
+    /// A failed write is acknowledged.
     ErrorSwallowed,
-    /// A damaged store is taken for an empty one.
-    DamageIsEmpty,
-    /// A reader keeps what it has read once.
+    /// A corrupt store opens as an empty one.
+    CorruptIsEmpty,
+    /// A reader serves stale entries from its cache.
     ReaderCaches,
     /// A reader collects entries one by one, while the log changes.
     ReaderTears,
-    /// Of the memberships that it knows, the one in the last entry is left out.
+    /// `memberships` omits a membership in the last entry.
     MembershipUnknown,
-    /// A write panics.
+    /// `purge` panics.
     PurgePanics,
 }
 
-/// A disk: what is on it, and what would be after a crash.
+/// A simulated disk, with its current contents and its crash images.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Default)]
 struct DiskState {
     stored: MemLog<Kv>,
-    /// Shared with the log that is open, and with its readers.
+    /// Simulates a file lock. The open log and its readers hold clones.
     lock: Arc<()>,
-    /// What is there before the last write, when that is not synced yet.
-    behind: Option<MemLog<Kv>>,
+    /// The contents before the last write, while that write is not durable.
+    durable: Option<MemLog<Kv>>,
     crashes: Vec<MemLog<Kv>>,
     operations: Option<u64>,
-    is_damaged: bool,
-    /// Entries that were truncated.
-    ghosts: Entries<Kv>,
+    is_corrupt: bool,
+    /// The most recently truncated entries.
+    truncated: Entries<Kv>,
 }
 
 impl Disk {
@@ -83,7 +83,7 @@ impl Disk {
     }
 }
 
-/// Makes logs with a fault.
+/// Creates logs with a fault.
 struct Logs(Fault);
 
 kv_samples!(Logs);
@@ -97,17 +97,17 @@ impl LogStorageFactory<Kv> for Logs {
     }
 
     async fn open(&self, disk: &Disk) -> io::Result<BrokenLog> {
-        let (mut inner, ghosts, is_damaged, lock) = {
+        let (mut inner, truncated, is_corrupt, lock) = {
             let state = disk.0.lock().unwrap();
-            (state.stored.clone(), state.ghosts.clone(), state.is_damaged, state.lock.clone())
+            (state.stored.clone(), state.truncated.clone(), state.is_corrupt, state.lock.clone())
         };
-        // Stores lock their files, so a suite must close a log, and drop its readers, before it opens the next one.
+        // Real stores lock their files, so the suite must drop a log and its readers before it reopens the log.
         if 2 < Arc::strong_count(&lock) {
             return Err(io::Error::other("the log is still open"));
         }
-        if is_damaged {
+        if is_corrupt {
             return match self.0 {
-                Fault::DamageIsEmpty => {
+                Fault::CorruptIsEmpty => {
                     Ok(BrokenLog { fault: self.0, inner: MemLog::new(), disk: Disk::default(), lock })
                 }
                 _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum is wrong")),
@@ -115,20 +115,21 @@ impl LogStorageFactory<Kv> for Logs {
         }
         if self.0 == Fault::TruncatedComesBack {
             let last = inner.state().last;
-            let ghosts = ghosts.slice(last.index + 1..Index::MAX);
-            // An append whose term falls would be refused.
+            let truncated = truncated.slice(last.index + 1..Index::MAX);
+            // Raise the terms, because `MemLog` rejects an append with a lower term.
             let term = |id: LogId| LogId::new(id.term.max(last.term), id.index);
-            let ghosts = ghosts.iter().map(|ghost| Entry { log_id: term(ghost.log_id), ..ghost.clone() });
+            let truncated =
+                truncated.iter().map(|entry| Entry { log_id: term(entry.log_id), ..entry.clone() });
             inner.load().await?;
-            // One that leaves a gap is refused: there is no ghost then.
-            let _ = inner.append(ghosts.collect::<Vec<_>>().into(), 0).await;
+            // An append that leaves a gap is rejected, and then nothing reappears.
+            let _ = inner.append(truncated.collect::<Vec<_>>().into(), 0).await;
         }
         Ok(BrokenLog { fault: self.0, inner, disk: disk.clone(), lock })
     }
 
     fn crashed(&self, disk: &Disk) -> Option<Disk> {
         let state = disk.0.lock().unwrap();
-        Some(Disk::of(copy_of(state.behind.as_ref().unwrap_or(&state.stored))))
+        Some(Disk::of(copy_of(state.durable.as_ref().unwrap_or(&state.stored))))
     }
 
     fn crashes(&self, disk: &Disk) -> Vec<Disk> {
@@ -141,13 +142,13 @@ impl LogStorageFactory<Kv> for Logs {
     }
 
     fn damaged(&self, disk: &Disk, _number: u64) -> Option<Disk> {
-        let damaged = Disk::of(copy_of(&disk.0.lock().unwrap().stored));
-        damaged.0.lock().unwrap().is_damaged = true;
-        Some(damaged)
+        let copy = Disk::of(copy_of(&disk.0.lock().unwrap().stored));
+        copy.0.lock().unwrap().is_corrupt = true;
+        Some(copy)
     }
 }
 
-/// A log in memory with a fault.
+/// An in-memory log with a fault.
 struct BrokenLog {
     fault: Fault,
     inner: MemLog<Kv>,
@@ -156,16 +157,15 @@ struct BrokenLog {
 }
 
 impl BrokenLog {
-    /// Counts an operation of the disk and remembers what a crash at this moment would leave. Returns whether the write is to
-    /// be carried out.
+    /// Counts a disk operation, and records a crash image. Returns whether to perform the write.
     fn begin(&self) -> io::Result<bool> {
         let mut state = self.disk.0.lock().unwrap();
         let now = copy_of(&self.inner);
-        state.behind = None;
+        state.durable = None;
         state.crashes.push(now);
         match &mut state.operations {
             Some(0) if self.fault == Fault::ErrorSwallowed => return Ok(false),
-            Some(0) => return Err(io::Error::other("the disk does not answer")),
+            Some(0) => return Err(io::Error::other("injected disk failure")),
             Some(operations) => *operations -= 1,
             None => {}
         }
@@ -181,9 +181,9 @@ impl RaftLogStorage<Kv> for BrokenLog {
     type Reader = BrokenReader;
 
     fn reader(&self) -> BrokenReader {
-        let kept = Entries::empty();
+        let cache = Entries::empty();
         let (inner, log) = (self.inner.reader(), self.inner.clone());
-        BrokenReader { fault: self.fault, inner, log, kept, _lock: self.lock.clone() }
+        BrokenReader { fault: self.fault, inner, log, cache, _lock: self.lock.clone() }
     }
 
     async fn load(&mut self) -> io::Result<LogState<Kv>> {
@@ -225,7 +225,7 @@ impl RaftLogStorage<Kv> for BrokenLog {
             return Ok(());
         }
         if self.fault == Fault::AcknowledgedTooEarly {
-            self.disk.0.lock().unwrap().behind = Some(copy_of(&self.inner));
+            self.disk.0.lock().unwrap().durable = Some(copy_of(&self.inner));
         }
         self.inner.append(entries, commit + ahead).await?;
         self.end();
@@ -238,7 +238,7 @@ impl RaftLogStorage<Kv> for BrokenLog {
             return Ok(());
         }
         self.inner.truncate(from).await?;
-        self.disk.0.lock().unwrap().ghosts = cut;
+        self.disk.0.lock().unwrap().truncated = cut;
         self.end();
         Ok(())
     }
@@ -247,7 +247,7 @@ impl RaftLogStorage<Kv> for BrokenLog {
         let last = self.inner.state().last;
         match self.fault {
             Fault::PurgeStopsAtTheEnd if last.index < upto.index => upto = last,
-            Fault::PurgePanics => panic!("a bug of the storage"),
+            Fault::PurgePanics => panic!("injected bug"),
             _ => {}
         }
         if !self.begin()? {
@@ -272,8 +272,8 @@ struct BrokenReader {
     fault: Fault,
     inner: MemLogReader<Kv>,
     log: MemLog<Kv>,
-    /// What was read first.
-    kept: Entries<Kv>,
+    /// The cache of `Fault::ReaderCaches`.
+    cache: Entries<Kv>,
     _lock: Arc<()>,
 }
 
@@ -293,10 +293,10 @@ impl RaftLogReader<Kv> for BrokenReader {
                 self.inner.read(range.start.max(first)..range.end, bytes_max).await
             }
             Fault::ReaderCaches => {
-                if self.kept.at(range.start).is_none() {
-                    self.kept = self.inner.read(range.clone(), u64::MAX).await?;
+                if self.cache.at(range.start).is_none() {
+                    self.cache = self.inner.read(range.clone(), u64::MAX).await?;
                 }
-                Ok(self.kept.slice(range).limit_bytes(bytes_max))
+                Ok(self.cache.slice(range).limit_bytes(bytes_max))
             }
             Fault::ReaderTears => {
                 let mut parts = Vec::new();
@@ -307,7 +307,7 @@ impl RaftLogReader<Kv> for BrokenReader {
                     }
                     yield_now().await;
                 }
-                // What cannot even stand side by side is left out.
+                // `Entries` cannot hold decreasing terms, so such a result is reduced to its first entry.
                 let is_ordered = |pair: &[Entries<Kv>]| match (pair[0].last(), pair[1].first()) {
                     (Some(one), Some(next)) => one.term <= next.term,
                     (None, _) | (_, None) => true,
@@ -334,8 +334,8 @@ impl RaftLogReader<Kv> for BrokenReader {
     }
 }
 
-/// The suite fails, by `check` among others, and passes where nothing is wrong.
-fn is_caught(fault: Fault, check: &str) {
+/// Asserts that `check` catches `fault`, and that some other check still passes.
+fn assert_caught(fault: Fault, check: &str) {
     let report = block_on(check_log_storage(&Logs(fault)));
     let failed = report.failed();
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
@@ -346,47 +346,47 @@ fn is_caught(fault: Fault, check: &str) {
 }
 
 #[test]
-fn a_log_without_a_fault_conforms_with_nothing_skipped() {
+fn correct_log_passes_every_check() {
     block_on(check_log_storage(&Logs(Fault::None))).assert_passed_except(&[]);
 }
 
 #[test]
-fn logs_that_forget_are_caught() {
-    is_caught(Fault::VoteLost, "the_hard_state_is_replaced_as_a_whole");
-    is_caught(Fault::HintAhead, "the_commit_hint_is_kept_or_dropped_and_never_ahead");
-    is_caught(Fault::MembershipLost, "entries_of_every_kind_are_kept");
-    is_caught(Fault::TimeLost, "entries_of_every_kind_are_kept");
+fn catches_wrongly_stored_data() {
+    assert_caught(Fault::VoteLost, "the_hard_state_is_replaced_as_a_whole");
+    assert_caught(Fault::HintAhead, "the_commit_hint_is_kept_or_dropped_and_never_ahead");
+    assert_caught(Fault::MembershipLost, "entries_of_every_kind_are_kept");
+    assert_caught(Fault::TimeLost, "entries_of_every_kind_are_kept");
 }
 
 #[test]
-fn logs_that_cut_wrongly_are_caught() {
-    is_caught(Fault::TruncatedComesBack, "truncated_entries_do_not_come_back");
-    is_caught(Fault::PurgeStopsAtTheEnd, "a_purge_behind_the_end_begins_the_log_anew");
-    is_caught(Fault::PurgedTermLost, "a_purge_removes_the_start_and_is_remembered");
+fn catches_wrong_truncate_and_purge() {
+    assert_caught(Fault::TruncatedComesBack, "truncated_entries_do_not_come_back");
+    assert_caught(Fault::PurgeStopsAtTheEnd, "a_purge_behind_the_end_begins_the_log_anew");
+    assert_caught(Fault::PurgedTermLost, "a_purge_removes_the_start_and_is_remembered");
 }
 
 #[test]
-fn readers_that_return_something_else_are_caught() {
-    is_caught(Fault::PurgedIsVisible, "every_range_is_read_exactly");
-    is_caught(Fault::RangeIsInclusive, "every_range_is_read_exactly");
-    is_caught(Fault::LimitIgnored, "a_limit_in_bytes_is_kept_but_for_the_first_entry");
-    is_caught(Fault::LargeEntryWithheld, "a_limit_in_bytes_is_kept_but_for_the_first_entry");
-    is_caught(Fault::ReaderCaches, "a_reader_sees_what_was_written");
-    is_caught(Fault::MembershipUnknown, "memberships_that_are_known_are_those_of_the_entries");
-    is_caught(Fault::ReaderTears, "readers_see_the_log_of_one_moment");
+fn catches_wrong_reads() {
+    assert_caught(Fault::PurgedIsVisible, "every_range_is_read_exactly");
+    assert_caught(Fault::RangeIsInclusive, "every_range_is_read_exactly");
+    assert_caught(Fault::LimitIgnored, "a_limit_in_bytes_is_kept_but_for_the_first_entry");
+    assert_caught(Fault::LargeEntryWithheld, "a_limit_in_bytes_is_kept_but_for_the_first_entry");
+    assert_caught(Fault::ReaderCaches, "a_reader_sees_what_was_written");
+    assert_caught(Fault::MembershipUnknown, "memberships_that_are_known_are_those_of_the_entries");
+    assert_caught(Fault::ReaderTears, "readers_see_the_log_of_one_moment");
 }
 
 #[test]
-fn logs_that_lose_in_a_crash_are_caught() {
-    is_caught(Fault::AcknowledgedTooEarly, "a_crash_loses_nothing_that_was_acknowledged");
-    is_caught(Fault::HardStateInTwoSteps, "a_crash_in_the_middle_leaves_the_old_or_the_new");
-    is_caught(Fault::ErrorSwallowed, "a_write_that_fails_is_reported");
-    is_caught(Fault::DamageIsEmpty, "damage_is_an_error_and_never_an_empty_log");
+fn catches_data_loss_after_faults() {
+    assert_caught(Fault::AcknowledgedTooEarly, "a_crash_loses_nothing_that_was_acknowledged");
+    assert_caught(Fault::HardStateInTwoSteps, "a_crash_in_the_middle_leaves_the_old_or_the_new");
+    assert_caught(Fault::ErrorSwallowed, "a_write_that_fails_is_reported");
+    assert_caught(Fault::CorruptIsEmpty, "damage_is_an_error_and_never_an_empty_log");
 }
 
 #[test]
-fn a_log_that_panics_fails_the_checks_that_meet_it() {
-    is_caught(Fault::PurgePanics, "a_purge_removes_the_start_and_is_remembered");
+fn reports_panic_as_failure() {
+    assert_caught(Fault::PurgePanics, "a_purge_removes_the_start_and_is_remembered");
     let report = block_on(check_log_storage(&Logs(Fault::PurgePanics)));
-    assert!(report.to_string().contains("a panic: a bug of the storage"), "{report}");
+    assert!(report.to_string().contains("a panic: injected bug"), "{report}");
 }

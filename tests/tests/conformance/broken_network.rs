@@ -1,4 +1,4 @@
-//! Networks that break the contract, one sentence each: the suite finds every one, by the check that is meant for it.
+//! Networks that each violate one sentence of the contract. The intended check must catch each of them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,38 +20,38 @@ use openconsensus_tests::{MemNetwork, MemNetworkNode};
 
 use crate::memstore::kv_samples;
 
-/// What a network does wrong.
+/// The bug of a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// What is sent together arrives in the wrong order.
+    /// The messages of one `send` arrive in reverse order.
     Reverses,
-    /// Every tenth message is lost, though nothing is wrong.
+    /// Every tenth message is lost on a healthy link.
     Loses,
     /// Every message arrives twice.
     Repeats,
     /// Large messages are lost.
     LosesLarge,
-    /// The commit index of a heartbeat is not carried.
-    CarriesHalf,
-    /// The receiver is told that node 1 has sent everything.
-    MixesUp,
-    /// Sending waits until what was sent has arrived.
-    Waits,
-    /// Nobody is told that a peer cannot be reached.
-    Silent,
-    /// A peer that could not be reached once is given up.
-    GivesUp,
-    /// A snapshot that breaks off looks as if it was whole.
+    /// The commit index of a heartbeat is lost.
+    DropsCommitIndex,
+    /// Every message is attributed to node 1.
+    WrongSender,
+    /// `send` blocks until its messages have arrived.
+    Blocks,
+    /// Unreachable peers are not reported.
+    NoUnreachableReport,
+    /// A peer that was unreachable once is never tried again.
+    NeverReconnects,
+    /// An interrupted snapshot stream ends without an error.
     CleanEnd,
-    /// A snapshot is read to its end before it is sent.
+    /// A snapshot is buffered completely before it is sent.
     Buffers,
-    /// A snapshot is said to be installed when all of it was sent.
-    AnswersItself,
-    /// A peer that is down is one whose transfer broke off.
+    /// A snapshot is reported as installed, whatever the peer responds.
+    ForgesResponse,
+    /// A snapshot to a stopped peer fails with `Aborted` instead of `Unreachable`.
     NotUnreachable,
 }
 
-/// Makes nodes on one network in memory, with a fault on both sides.
+/// Creates nodes on one in-memory network, with a fault on the sending or receiving side.
 struct Nodes {
     fault: Fault,
     network: MemNetwork<Kv>,
@@ -100,10 +100,10 @@ impl NetworkFactory<Kv> for Nodes {
     }
 }
 
-/// What both sides of a node know.
+/// The state that both sides of a node share.
 #[derive(Default)]
 struct Shared {
-    given_up: Mutex<BTreeSet<u64>>,
+    unreachable: Mutex<BTreeSet<u64>>,
     sent: AtomicU64,
 }
 
@@ -124,19 +124,19 @@ impl RaftNetwork<Kv> for Sending {
                 messages = messages.iter().flat_map(|message| [message.clone(), message.clone()]).collect()
             }
             Fault::LosesLarge => messages.retain(|message| message.size_bytes() < 1 << 20),
-            Fault::CarriesHalf => messages.iter_mut().for_each(|message| {
+            Fault::DropsCommitIndex => messages.iter_mut().for_each(|message| {
                 if let Body::Heartbeat { commit, .. } = &mut message.body {
                     *commit = LogId::ZERO;
                 }
             }),
-            Fault::GivesUp if self.shared.given_up.lock().unwrap().contains(&peer) => return,
+            Fault::NeverReconnects if self.shared.unreachable.lock().unwrap().contains(&peer) => return,
             _ => {}
         }
         let before = self.network.traffic().delivered;
         let count = messages.len() as u64;
         self.inner.send(peer, node, messages);
-        if self.fault == Fault::Waits {
-            // For some time, so that the test comes to its end.
+        if self.fault == Fault::Blocks {
+            // The wait is bounded, so that the test terminates.
             let deadline = std::time::Instant::now() + Duration::from_millis(60);
             while self.network.traffic().delivered < before + count && std::time::Instant::now() < deadline {
                 std::thread::yield_now();
@@ -168,11 +168,11 @@ impl RaftNetwork<Kv> for Sending {
         let sending = self.inner.send_snapshot(peer, node, request, data);
         async move {
             match sending.await {
-                Ok(_) if fault == Fault::AnswersItself => {
+                Ok(_) if fault == Fault::ForgesResponse => {
                     Ok(InstallSnapshotResponse { term, installed: Some(last), received: None })
                 }
                 Err(NetworkError::Unreachable(_)) if fault == Fault::NotUnreachable => {
-                    Err(NetworkError::Aborted(AnyError::error("nobody there")))
+                    Err(NetworkError::Aborted(AnyError::error("peer is down")))
                 }
                 result => result,
             }
@@ -189,7 +189,7 @@ struct Receiving {
 
 impl Receiver<Kv> for Receiving {
     fn receive(&self, from: u64, messages: Vec<Message<Kv>>) -> BoxFuture<'_, Result<(), Fatal>> {
-        let from = if self.fault == Fault::MixesUp { 1 } else { from };
+        let from = if self.fault == Fault::WrongSender { 1 } else { from };
         self.receiver.receive(from, messages)
     }
 
@@ -206,15 +206,15 @@ impl Receiver<Kv> for Receiving {
     }
 
     fn report_unreachable(&self, peer: u64) {
-        self.shared.given_up.lock().unwrap().insert(peer);
-        if self.fault != Fault::Silent {
+        self.shared.unreachable.lock().unwrap().insert(peer);
+        if self.fault != Fault::NoUnreachableReport {
             self.receiver.report_unreachable(peer);
         }
     }
 }
 
-/// The suite fails, by `check` among others.
-async fn is_caught(fault: Fault, check: &str) {
+/// Asserts that `check` catches `fault`, and that some other check still passes.
+async fn assert_caught(fault: Fault, check: &str) {
     let report = check_network(&Nodes { fault, network: MemNetwork::new(1) }).await;
     let failed = report.failed();
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
@@ -226,36 +226,36 @@ async fn is_caught(fault: Fault, check: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn networks_that_lose_the_order_or_messages_are_caught() {
-    is_caught(Fault::Reverses, "messages_to_one_peer_keep_their_order").await;
-    is_caught(Fault::Repeats, "messages_to_one_peer_keep_their_order").await;
-    is_caught(Fault::Loses, "messages_to_one_peer_keep_their_order").await;
+async fn catches_reordered_duplicated_and_lost_messages() {
+    assert_caught(Fault::Reverses, "messages_to_one_peer_keep_their_order").await;
+    assert_caught(Fault::Repeats, "messages_to_one_peer_keep_their_order").await;
+    assert_caught(Fault::Loses, "messages_to_one_peer_keep_their_order").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn networks_that_carry_something_else_are_caught() {
-    is_caught(Fault::LosesLarge, "large_messages_arrive").await;
-    is_caught(Fault::CarriesHalf, "every_message_arrives_as_it_was_sent").await;
-    is_caught(Fault::MixesUp, "nodes_that_speak_at_once_are_told_apart").await;
+async fn catches_altered_messages() {
+    assert_caught(Fault::LosesLarge, "large_messages_arrive").await;
+    assert_caught(Fault::DropsCommitIndex, "every_message_arrives_as_it_was_sent").await;
+    assert_caught(Fault::WrongSender, "nodes_that_speak_at_once_are_told_apart").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_network_that_makes_its_sender_wait_is_caught() {
-    is_caught(Fault::Waits, "sending_does_not_wait").await;
+async fn catches_blocking_send() {
+    assert_caught(Fault::Blocks, "sending_does_not_wait").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn networks_that_do_not_notice_their_peers_are_caught() {
-    is_caught(Fault::Silent, "a_peer_that_is_down_is_reported").await;
-    is_caught(Fault::GivesUp, "a_peer_that_comes_back_is_reached_again").await;
+async fn catches_mishandled_peer_failures() {
+    assert_caught(Fault::NoUnreachableReport, "a_peer_that_is_down_is_reported").await;
+    assert_caught(Fault::NeverReconnects, "a_peer_that_comes_back_is_reached_again").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn networks_that_mistreat_snapshots_are_caught() {
-    is_caught(Fault::CleanEnd, "a_transfer_that_is_dropped_breaks_the_stream_of_the_receiver").await;
-    is_caught(Fault::Buffers, "a_receiver_that_takes_nothing_holds_the_sender_back").await;
-    is_caught(Fault::AnswersItself, "a_refusal_arrives").await;
-    is_caught(Fault::NotUnreachable, "a_snapshot_to_a_peer_that_is_down_is_unreachable").await;
+async fn catches_mishandled_snapshots() {
+    assert_caught(Fault::CleanEnd, "a_transfer_that_is_dropped_breaks_the_stream_of_the_receiver").await;
+    assert_caught(Fault::Buffers, "a_receiver_that_takes_nothing_holds_the_sender_back").await;
+    assert_caught(Fault::ForgesResponse, "a_refusal_arrives").await;
+    assert_caught(Fault::NotUnreachable, "a_snapshot_to_a_peer_that_is_down_is_unreachable").await;
 }

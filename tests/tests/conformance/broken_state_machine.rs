@@ -1,4 +1,4 @@
-//! State machines that break the contract, one sentence each: the suite finds every one, by the check that is meant for it.
+//! State machines that each violate one sentence of the contract. The intended check must catch each of them.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -20,66 +20,66 @@ use openconsensus_tests::conformance::{KvSamples, Samples, StateMachineFactory, 
 use crate::memstore::kv_samples;
 use crate::yield_now;
 
-/// What a state machine does wrong.
+/// The bug of a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// The responses to a batch come in the wrong order.
+    /// The responses to a batch are in reverse order.
     ResponsesReversed,
-    /// A batch without a command does not count as applied.
+    /// A batch without a command does not advance the applied state.
     BlanksNotApplied,
-    /// What a command does depends on which instance carries it out.
+    /// `apply` is not deterministic across instances.
     InstancesDiffer,
     /// The applied state is written before the effects.
     AppliedBeforeEffects,
-    /// Half of a batch stays when the other half cannot be written.
+    /// A batch is written in two parts, and a failure can leave only the first.
     HalfABatch,
-    /// It says that it has failed when its first snapshot is built.
-    FailureInvented,
-    /// The view of a snapshot is taken when its future is polled first.
+    /// `failed` resolves after the first snapshot is built.
+    SpuriousFailure,
+    /// A snapshot reads the state when its future runs, instead of at the call.
     ViewTakenLate,
-    /// A snapshot is said to have the membership that is in force when it is finished.
+    /// A snapshot records the membership at the end of the build.
     LaterMembership,
-    /// A snapshot is only in memory.
+    /// A snapshot is lost on restart.
     SnapshotNotDurable,
-    /// A snapshot is current as soon as it is asked for.
+    /// A snapshot becomes current before its build has finished.
     CurrentTooEarly,
-    /// A snapshot that is finished late replaces a later one.
+    /// A build that finishes late replaces a newer snapshot.
     LateSnapshotWins,
-    /// A stream reads what is current now, and not what was.
+    /// An open stream switches to the bytes of a newer snapshot.
     StreamFollows,
-    /// Installing begins with clearing the state.
+    /// An install clears the state before the data has arrived.
     ClearedBeforeItArrives,
-    /// Installing leaves keys that the snapshot does not have.
+    /// An install keeps keys that the snapshot does not have.
     Merged,
-    /// The snapshot that was installed does not become the current one.
+    /// An installed snapshot does not become the current one.
     NotMadeCurrent,
-    /// The time of the last entry in a snapshot that was installed is forgotten.
+    /// An install loses the timestamp of the last entry.
     TimeForgotten,
-    /// A stream that breaks off is taken for one that ends.
+    /// A stream error is treated as the end of the stream.
     ErrorTakenForEnd,
-    /// What is said of sessions is not stored.
+    /// Session rows are not stored.
     SessionsForgotten,
-    /// What was stored of sessions stays for ever.
+    /// Session rows are never deleted.
     SessionsGrow,
-    /// The checksum of a snapshot is not looked at.
+    /// The checksum of a snapshot is not verified.
     ChecksumIgnored,
-    /// A snapshot that came damaged is said to be the disk's fault.
-    DamageBlamedOnTheDisk,
-    /// What is read to be sent is not checked.
-    DamageNotSeen,
-    /// A damaged snapshot of the same state is not replaced.
-    DamageKept,
+    /// A corrupt incoming snapshot fails with another kind than `InvalidData`.
+    WrongErrorKind,
+    /// The stored snapshot is not verified when it is read.
+    CorruptionUndetected,
+    /// A rebuild at the same entry does not replace a corrupt snapshot.
+    CorruptSnapshotKept,
     /// A digest reads the state when its future is first polled.
     DigestTakenLate,
     /// A digest omits all pairs.
     DigestOfNothing,
 }
 
-/// Values by their keys.
+/// The key-value pairs.
 type Values = BTreeMap<String, Vec<u8>>;
 
-/// What is on a disk.
+/// The contents of a disk.
 #[derive(Clone, Debug, Default)]
 struct Stored {
     pairs: Values,
@@ -94,7 +94,7 @@ struct DiskState {
     operations: Option<u64>,
 }
 
-/// A disk on which every write is there at once. A clone is another handle to it.
+/// A simulated disk on which every write is durable at once. Clones share their contents.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
@@ -107,13 +107,13 @@ impl Disk {
         self.0.lock().unwrap()
     }
 
-    /// Carries out one change: a crash finds all of it or nothing.
+    /// Performs one atomic write, and records crash images before and after it.
     fn write(&self, change: impl FnOnce(&mut Stored)) -> io::Result<()> {
         let mut state = self.lock();
         let now = state.stored.clone();
         state.crashes.push(now);
         match &mut state.operations {
-            Some(0) => return Err(io::Error::other("the disk does not answer")),
+            Some(0) => return Err(io::Error::other("injected disk failure")),
             Some(operations) => *operations -= 1,
             None => {}
         }
@@ -124,7 +124,7 @@ impl Disk {
     }
 }
 
-/// Makes state machines with a fault.
+/// Creates state machines with a fault.
 struct Machines {
     fault: Fault,
     instances: AtomicU64,
@@ -154,9 +154,9 @@ impl StateMachineFactory<Kv> for Machines {
 
     fn damage_snapshot(&self, disk: &Disk) -> bool {
         if let Some((_, bytes)) = &mut disk.lock().stored.snapshot {
-            let mut damaged = bytes.to_vec();
-            damaged[0] ^= 1;
-            *bytes = damaged.into();
+            let mut corrupt = bytes.to_vec();
+            corrupt[0] ^= 1;
+            *bytes = corrupt.into();
         }
         true
     }
@@ -175,7 +175,7 @@ impl StateMachineFactory<Kv> for Machines {
     }
 }
 
-/// Keys and values with their lengths, and a checksum behind them.
+/// Encodes length-prefixed keys and values, followed by a checksum.
 fn encode(pairs: &Values) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (key, value) in pairs {
@@ -195,10 +195,10 @@ fn checksum(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Reads what [`encode`] wrote, as far as it can be read. The second value says whether all of it is right.
+/// Decodes as much as possible of the output of [`encode`]. The second value says whether it was intact.
 fn decode(bytes: &[u8]) -> (Values, bool) {
     let (mut body, mut end) = bytes.split_at(bytes.len().saturating_sub(8));
-    let mut is_right = end.len() == 8 && end.get_u64() == checksum(body);
+    let mut is_intact = end.len() == 8 && end.get_u64() == checksum(body);
     let mut pairs = BTreeMap::new();
     let mut piece = || {
         let length = body.try_get_u32().ok()? as usize;
@@ -210,8 +210,8 @@ fn decode(bytes: &[u8]) -> (Values, bool) {
         let Some(value) = piece() else { break };
         pairs.insert(String::from_utf8_lossy(&key).into_owned(), value);
     }
-    is_right &= body.is_empty();
-    (pairs, is_right)
+    is_intact &= body.is_empty();
+    (pairs, is_intact)
 }
 
 /// A persistent key-value state machine with a fault.
@@ -260,7 +260,7 @@ impl Broken {
     }
 }
 
-/// What is stored of sessions has a key that begins so, and then has the key of its row in hexadecimal digits.
+/// The key prefix of session rows. The row's key follows in hexadecimal.
 const SESSION: &str = "a session: ";
 
 impl RaftStateMachine<Kv> for Broken {
@@ -281,8 +281,8 @@ impl RaftStateMachine<Kv> for Broken {
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
         let (fault, disk) = (self.fault, self.disk.clone());
         Box::pin(future::poll_fn(move |_| {
-            let is_invented = fault == Fault::FailureInvented && disk.lock().stored.snapshot.is_some();
-            if is_invented { Poll::Ready(io::Error::other("no reason")) } else { Poll::Pending }
+            let is_spurious = fault == Fault::SpuriousFailure && disk.lock().stored.snapshot.is_some();
+            if is_spurious { Poll::Ready(io::Error::other("no reason")) } else { Poll::Pending }
         }))
     }
 
@@ -335,7 +335,7 @@ impl RaftStateMachine<Kv> for Broken {
             disk.write(|stored| {
                 let current = stored.snapshot.as_ref().map_or(0, |(current, _)| current.last.index);
                 let is_same = current == meta.last.index;
-                if current <= meta.last.index && !(is_same && fault == Fault::DamageKept)
+                if current <= meta.last.index && !(is_same && fault == Fault::CorruptSnapshotKept)
                     || fault == Fault::LateSnapshotWins
                 {
                     stored.snapshot = Some(view);
@@ -360,8 +360,8 @@ impl RaftStateMachine<Kv> for Broken {
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
         let (fault, disk) = (self.fault, self.disk.clone());
         let Some((meta, bytes)) = self.disk.lock().stored.snapshot.clone() else { return Ok(None) };
-        if !decode(&bytes).1 && ![Fault::ChecksumIgnored, Fault::DamageNotSeen].contains(&fault) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is damaged"));
+        if !decode(&bytes).1 && ![Fault::ChecksumIgnored, Fault::CorruptionUndetected].contains(&fault) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is corrupt"));
         }
         let chunks = (0..bytes.len().div_ceil(1000)).map(move |number| {
             let current = disk.lock().stored.snapshot.as_ref().map(|(_, bytes)| bytes.clone());
@@ -385,10 +385,10 @@ impl RaftStateMachine<Kv> for Broken {
                 Err(error) => return Err(error),
             }
         }
-        let (mut pairs, is_right) = decode(&bytes);
-        if !is_right && ![Fault::ChecksumIgnored, Fault::ErrorTakenForEnd].contains(&self.fault) {
+        let (mut pairs, is_intact) = decode(&bytes);
+        if !is_intact && ![Fault::ChecksumIgnored, Fault::ErrorTakenForEnd].contains(&self.fault) {
             let kind = match self.fault {
-                Fault::DamageBlamedOnTheDisk => io::ErrorKind::Other,
+                Fault::WrongErrorKind => io::ErrorKind::Other,
                 _ => io::ErrorKind::InvalidData,
             };
             return Err(io::Error::new(kind, "the checksum of the snapshot is wrong"));
@@ -411,8 +411,8 @@ impl RaftStateMachine<Kv> for Broken {
     }
 }
 
-/// The suite fails, by `check` among others.
-fn is_caught(fault: Fault, check: &str) {
+/// Asserts that `check` catches `fault`, and that some other check still passes.
+fn assert_caught(fault: Fault, check: &str) {
     let report = block_on(check_state_machine(&Machines { fault, instances: AtomicU64::new(0) }));
     let failed = report.failed();
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
@@ -423,49 +423,49 @@ fn is_caught(fault: Fault, check: &str) {
 }
 
 #[test]
-fn a_state_machine_without_a_fault_conforms_with_nothing_skipped() {
+fn correct_state_machine_passes_every_check() {
     let machines = Machines { fault: Fault::None, instances: AtomicU64::new(0) };
     block_on(check_state_machine(&machines)).assert_passed_except(&[]);
 }
 
 #[test]
-fn state_machines_that_apply_wrongly_are_caught() {
-    is_caught(Fault::ResponsesReversed, "each_command_has_its_response_in_order");
-    is_caught(Fault::BlanksNotApplied, "entries_without_a_command_are_applied_too");
-    is_caught(Fault::SessionsForgotten, "what_it_stores_of_sessions_is_part_of_its_state");
-    is_caught(Fault::SessionsGrow, "what_it_stores_of_sessions_is_part_of_its_state");
-    is_caught(Fault::InstancesDiffer, "two_instances_do_the_same");
-    is_caught(Fault::DigestTakenLate, "two_instances_do_the_same");
-    is_caught(Fault::DigestOfNothing, "two_instances_do_the_same");
-    is_caught(Fault::FailureInvented, "who_works_does_not_say_that_it_has_failed");
+fn catches_wrong_apply() {
+    assert_caught(Fault::ResponsesReversed, "each_command_has_its_response_in_order");
+    assert_caught(Fault::BlanksNotApplied, "entries_without_a_command_are_applied_too");
+    assert_caught(Fault::SessionsForgotten, "what_it_stores_of_sessions_is_part_of_its_state");
+    assert_caught(Fault::SessionsGrow, "what_it_stores_of_sessions_is_part_of_its_state");
+    assert_caught(Fault::InstancesDiffer, "two_instances_do_the_same");
+    assert_caught(Fault::DigestTakenLate, "two_instances_do_the_same");
+    assert_caught(Fault::DigestOfNothing, "two_instances_do_the_same");
+    assert_caught(Fault::SpuriousFailure, "who_works_does_not_say_that_it_has_failed");
 }
 
 #[test]
-fn state_machines_that_write_in_parts_are_caught() {
-    is_caught(Fault::AppliedBeforeEffects, "a_crash_at_any_point_leaves_the_state_of_one_moment");
-    is_caught(Fault::HalfABatch, "a_call_that_fails_leaves_nothing_half_done");
+fn catches_non_atomic_apply() {
+    assert_caught(Fault::AppliedBeforeEffects, "a_crash_at_any_point_leaves_the_state_of_one_moment");
+    assert_caught(Fault::HalfABatch, "a_call_that_fails_leaves_nothing_half_done");
 }
 
 #[test]
-fn state_machines_that_build_wrong_snapshots_are_caught() {
-    is_caught(Fault::ViewTakenLate, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
-    is_caught(Fault::LaterMembership, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
-    is_caught(Fault::SnapshotNotDurable, "a_snapshot_that_was_built_is_current");
-    is_caught(Fault::CurrentTooEarly, "a_build_that_is_dropped_leaves_the_snapshot_before_it");
-    is_caught(Fault::LateSnapshotWins, "a_build_that_ends_late_does_not_replace_a_later_snapshot");
-    is_caught(Fault::StreamFollows, "a_stream_outlives_its_snapshot");
-    is_caught(Fault::DamageNotSeen, "a_damaged_snapshot_is_an_error_and_is_replaced_by_the_next");
-    is_caught(Fault::DamageKept, "a_damaged_snapshot_is_an_error_and_is_replaced_by_the_next");
+fn catches_wrong_snapshot_builds() {
+    assert_caught(Fault::ViewTakenLate, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
+    assert_caught(Fault::LaterMembership, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
+    assert_caught(Fault::SnapshotNotDurable, "a_snapshot_that_was_built_is_current");
+    assert_caught(Fault::CurrentTooEarly, "a_build_that_is_dropped_leaves_the_snapshot_before_it");
+    assert_caught(Fault::LateSnapshotWins, "a_build_that_ends_late_does_not_replace_a_later_snapshot");
+    assert_caught(Fault::StreamFollows, "a_stream_outlives_its_snapshot");
+    assert_caught(Fault::CorruptionUndetected, "a_damaged_snapshot_is_an_error_and_is_replaced_by_the_next");
+    assert_caught(Fault::CorruptSnapshotKept, "a_damaged_snapshot_is_an_error_and_is_replaced_by_the_next");
 }
 
 #[test]
-fn state_machines_that_install_in_part_are_caught() {
-    is_caught(Fault::ClearedBeforeItArrives, "a_stream_that_breaks_leaves_all_as_before");
-    is_caught(Fault::ClearedBeforeItArrives, "a_crash_while_a_snapshot_arrives_leaves_all_as_before");
-    is_caught(Fault::Merged, "a_snapshot_replaces_everything");
-    is_caught(Fault::NotMadeCurrent, "a_snapshot_replaces_everything");
-    is_caught(Fault::TimeForgotten, "a_snapshot_replaces_everything");
-    is_caught(Fault::ErrorTakenForEnd, "a_stream_that_breaks_leaves_all_as_before");
-    is_caught(Fault::DamageBlamedOnTheDisk, "wrong_bytes_are_refused_as_a_whole");
-    is_caught(Fault::ChecksumIgnored, "wrong_bytes_are_refused_as_a_whole");
+fn catches_wrong_snapshot_installs() {
+    assert_caught(Fault::ClearedBeforeItArrives, "a_stream_that_breaks_leaves_all_as_before");
+    assert_caught(Fault::ClearedBeforeItArrives, "a_crash_while_a_snapshot_arrives_leaves_all_as_before");
+    assert_caught(Fault::Merged, "a_snapshot_replaces_everything");
+    assert_caught(Fault::NotMadeCurrent, "a_snapshot_replaces_everything");
+    assert_caught(Fault::TimeForgotten, "a_snapshot_replaces_everything");
+    assert_caught(Fault::ErrorTakenForEnd, "a_stream_that_breaks_leaves_all_as_before");
+    assert_caught(Fault::WrongErrorKind, "wrong_bytes_are_refused_as_a_whole");
+    assert_caught(Fault::ChecksumIgnored, "wrong_bytes_are_refused_as_a_whole");
 }

@@ -1,4 +1,5 @@
-//! The conformance suites: every part of this workspace passes them, and parts that are broken on purpose do not.
+//! Runs the conformance suites. The implementations in this workspace must pass, and deliberately broken ones must
+//! fail.
 
 mod broken_log;
 mod broken_network;
@@ -7,7 +8,7 @@ mod memstore;
 mod networks;
 mod requests;
 
-/// Lets other futures of the same task run.
+/// Yields once, so that the other futures of this task are polled.
 async fn yield_now() {
     let mut has_yielded = false;
     std::future::poll_fn(|context| {

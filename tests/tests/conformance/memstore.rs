@@ -1,4 +1,4 @@
-//! The stores in memory.
+//! The in-memory stores.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use openconsensus_tests::conformance::{
     KvSamples, LogStorageFactory, Samples, StateMachineFactory, check_log_storage, check_state_machine,
 };
 
-/// Implements the samples of the key-value store for a factory.
+/// Implements `Samples<Kv>` for a factory.
 macro_rules! kv_samples {
     ($factory:ty) => {
         impl Samples<Kv> for $factory {
@@ -31,7 +31,7 @@ macro_rules! kv_samples {
 }
 pub(crate) use kv_samples;
 
-/// Another log in memory with the same content: what a crash leaves of one whose memory is its disk.
+/// A deep copy of a log. Every write to a `MemLog` is durable at once, so this is also its crash image.
 pub(crate) fn copy_of(log: &MemLog<Kv>) -> MemLog<Kv> {
     let LogState { hard_state, purged, .. } = log.state();
     let mut copy = MemLog::new();
@@ -42,7 +42,7 @@ pub(crate) fn copy_of(log: &MemLog<Kv>) -> MemLog<Kv> {
         copy.save_hard_state(hard_state).await
     };
     let copied = copying.now_or_never().expect("a log in memory completes at once");
-    copied.expect("what was stored can be stored again");
+    copied.expect("a valid log can be copied");
     copy
 }
 
@@ -68,8 +68,8 @@ impl LogStorageFactory<Kv> for MemLogs {
 }
 
 #[test]
-fn the_log_in_memory_conforms() {
-    // A write in memory has no middle, does not fail, and cannot be damaged.
+fn mem_log_conforms() {
+    // An in-memory write is atomic, never fails, and cannot be corrupted.
     block_on(check_log_storage(&MemLogs)).assert_passed_except(&[
         "a_crash_in_the_middle_leaves_the_old_or_the_new",
         "a_write_that_fails_is_reported",
@@ -77,14 +77,14 @@ fn the_log_in_memory_conforms() {
     ]);
 }
 
-/// What the state machine on a disk keeps; `None` is a volatile one.
+/// Creates persistent state machines whose durable state lags by `lag_entries`, or volatile ones for `None`.
 pub(crate) struct MemStateMachines {
     pub(crate) lag_entries: Option<u64>,
 }
 
 kv_samples!(MemStateMachines);
 
-/// Keys with their values, in order.
+/// The keys and values, in order.
 pub(crate) fn contents(machine: &MemStateMachine) -> Vec<u8> {
     let mut contents = Vec::new();
     for (key, value) in machine.reader().scan(.., usize::MAX) {
@@ -119,8 +119,8 @@ impl StateMachineFactory<Kv> for MemStateMachines {
     }
 }
 
-/// What a disk in memory does not offer: it is not lost in a crash, nor does it fail.
-const NO_DISK: &[&str] = &[
+/// The checks that need crash images or failing writes, which `KvDisk` does not simulate.
+const NEED_DISK_FAULTS: &[&str] = &[
     "a_crash_loses_no_snapshot",
     "a_crash_at_any_point_leaves_the_state_of_one_moment",
     "a_crash_while_a_snapshot_arrives_leaves_all_as_before",
@@ -128,14 +128,15 @@ const NO_DISK: &[&str] = &[
 ];
 
 #[test]
-fn the_volatile_state_machine_in_memory_conforms() {
-    block_on(check_state_machine(&MemStateMachines { lag_entries: None })).assert_passed_except(NO_DISK);
+fn volatile_mem_state_machine_conforms() {
+    block_on(check_state_machine(&MemStateMachines { lag_entries: None }))
+        .assert_passed_except(NEED_DISK_FAULTS);
 }
 
 #[test]
-fn the_persistent_state_machine_in_memory_conforms() {
+fn persistent_mem_state_machine_conforms() {
     for entries in [0, 1, 17, 1000] {
         let report = block_on(check_state_machine(&MemStateMachines { lag_entries: Some(entries) }));
-        report.assert_passed_except(NO_DISK);
+        report.assert_passed_except(NEED_DISK_FAULTS);
     }
 }

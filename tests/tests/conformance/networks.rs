@@ -1,4 +1,4 @@
-//! The networks of this workspace: over gRPC, in memory, and of requests.
+//! The gRPC network and the in-memory network.
 
 use std::sync::Arc;
 
@@ -33,10 +33,10 @@ impl NetworkFactory<Kv> for Grpc {
         receiver: Arc<dyn Receiver<Kv>>,
     ) -> Started<Kv, GrpcNetwork<Kv>, Serving> {
         let server = GrpcServer::bind(place.map_or("127.0.0.1:0", String::as_str)).await;
-        let server = server.expect("a port on this machine");
+        let server = server.expect("a free local port");
         let node = server.local_addr().to_string();
         let config = GrpcConfig { backoff_ms_max: 200, ..GrpcConfig::new("conformance") };
-        let network = GrpcNetwork::new(config, id).expect("the configuration is right");
+        let network = GrpcNetwork::new(config, id).expect("a valid configuration");
         let endpoint = server.serve(network.service(receiver), None);
         Started { network, node, endpoint }
     }
@@ -47,11 +47,11 @@ impl NetworkFactory<Kv> for Grpc {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_network_over_grpc_conforms() {
+async fn grpc_network_conforms() {
     check_network(&Grpc).await.assert_passed_except(&[]);
 }
 
-/// One network in memory for all nodes, real or simulated; each is found by its name.
+/// One in-memory network for all nodes, on tokio or in the simulator.
 pub(crate) struct InMemory<R> {
     runtime: R,
     network: MemNetwork<Kv>,
@@ -101,13 +101,13 @@ impl<R: AsyncRuntime> NetworkFactory<Kv> for InMemory<R> {
     }
 
     fn limits(&self) -> NetworkLimits {
-        // It stands for a wire that is one line, and on which nodes are found by their names.
+        // `MemNetwork` has a single lane, and routes by id.
         NetworkLimits { passes_bulk: false, has_addresses: false, ..NetworkLimits::default() }
     }
 }
 
-/// What a wire that is one line does not offer.
-const ONE_LINE: &[&str] = &[
+/// The checks that need two lanes or addresses.
+const NEED_LANES_OR_ADDRESSES: &[&str] = &[
     "small_messages_pass_bulk_data",
     "a_peer_that_moves_is_followed",
     "a_message_for_another_node_is_refused",
@@ -115,17 +115,17 @@ const ONE_LINE: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_network_in_memory_conforms() {
-    check_network(&InMemory::new()).await.assert_passed_except(ONE_LINE);
+async fn mem_network_conforms() {
+    check_network(&InMemory::new()).await.assert_passed_except(NEED_LANES_OR_ADDRESSES);
 }
 
 #[test]
-fn the_simulated_network_conforms_for_every_seed() {
+fn simulated_network_conforms() {
     for seed in 0..5 {
         let sim = Sim::new(seed);
         let network = MemNetwork::on(sim.world().any(), seed);
         let report = sim.run(check_network(&InMemory { runtime: sim.world(), network }));
         assert!(report.failed().is_empty(), "seed {seed}: {report}");
-        report.assert_passed_except(ONE_LINE);
+        report.assert_passed_except(NEED_LANES_OR_ADDRESSES);
     }
 }

@@ -1,4 +1,4 @@
-//! The network of requests, over a transport that is a table of nodes.
+//! `RequestNetwork`, over an in-process transport.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::memstore::kv_samples;
 
-/// Who listens at which address.
+/// The listening nodes, by address.
 #[derive(Clone, Default)]
 struct Table {
     listening: Arc<Mutex<BTreeMap<String, Listening>>>,
@@ -71,13 +71,13 @@ impl RequestTransport<Kv> for Calls {
         mut data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
         let Listening { receiver, mut alive, .. } = self.find(peer, node)?;
-        // `None` says that it is the end; a channel that closes without it is a broken connection.
+        // `None` marks the end of the data. A channel that closes without it simulates a broken connection.
         let (chunks, arriving) = mpsc::channel::<Option<Bytes>>(1);
-        let (answer, mut answered) = oneshot::channel();
+        let (response_sender, mut response) = oneshot::channel();
         let mut stopped = alive.clone();
         tokio::spawn(async move {
             tokio::select! {
-                response = receiver.receive_snapshot(request, stream_of(arriving)) => drop(answer.send(response)),
+                response = receiver.receive_snapshot(request, stream_of(arriving)) => drop(response_sender.send(response)),
                 _ = stopped.changed() => {}
             }
         });
@@ -88,17 +88,17 @@ impl RequestTransport<Kv> for Calls {
                     break;
                 }
             }
-            // A receiver that does not want the end has its reasons, and its answer says which.
+            // The receiver may have responded without reading to the end. Its response is the result.
             let _ = chunks.send(None).await;
             std::future::pending::<()>().await;
             Ok(())
         };
         tokio::select! {
             biased;
-            answer = &mut answered => match answer {
+            result = &mut response => match result {
                 Ok(Ok(response)) => Ok(response),
                 Ok(Err(fatal)) => Err(aborted(&fatal.to_string())),
-                Err(_) => Err(aborted("the receiver has gone")),
+                Err(_) => Err(aborted("the receiver was dropped")),
             },
             _ = alive.changed() => Err(aborted("the receiver has stopped")),
             Err(error) = sending => Err(error),
@@ -124,7 +124,7 @@ struct Requests {
 
 kv_samples!(Requests);
 
-/// The address, and what is alive as long as somebody listens there.
+/// The address, and a sender that is dropped when the node stops.
 type Endpoint = (String, watch::Sender<()>);
 
 impl NetworkFactory<Kv> for Requests {
@@ -160,6 +160,6 @@ impl NetworkFactory<Kv> for Requests {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_network_of_requests_conforms() {
+async fn request_network_conforms() {
     check_network(&Requests { table: Table::default() }).await.assert_passed_except(&[]);
 }

@@ -1,13 +1,13 @@
-//! What is saved is found again: hard state, hint, entries of every kind and size.
+//! The hard state, the commit hint, and entries of every kind and size survive reopening.
 
 use openconsensus::{Entries, RaftLogReader, TypeConfig};
 
 use super::LogStorageFactory;
 use super::subject::Subject;
 use crate::conformance::samples::{commands, commands_of, mixed};
-use crate::conformance::verdict::{Flaw, same, same_entries, works};
+use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_eq, ensure_ok};
 
-pub(super) async fn a_new_log_is_empty<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_new_log_is_empty<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -18,12 +18,12 @@ where
     subject.reopen("a reopened empty log").await
 }
 
-pub(super) async fn the_hard_state_is_replaced_as_a_whole<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn the_hard_state_is_replaced_as_a_whole<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
-    // A vote that is not given yet, one that is, one that a new term takes back, another in the next.
+    // No vote, a vote, a new term that clears the vote, and a different vote in the next term.
     let states =
         [(1, None, 0), (1, Some(2), 0), (4, None, 2), (5, Some(1), 2), (5, Some(1), 7), (9, Some(3), 7)];
     let mut subject = Subject::new(factory).await?;
@@ -31,7 +31,7 @@ where
         subject.save(term, vote, commit).await?;
         subject.reopen("a hard state").await?;
     }
-    // Several between two openings: the last one counts. Entries leave it alone.
+    // Of several saves between two openings the last one wins, and writing entries does not change it.
     subject.save(10, None, 7).await?;
     subject.save(11, Some(2), 8).await?;
     subject.append(mixed(factory, 11, 1..20), 0).await?;
@@ -40,7 +40,9 @@ where
     subject.reopen("a hard state, then entries").await
 }
 
-pub(super) async fn the_commit_hint_is_kept_or_dropped_and_never_ahead<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn the_commit_hint_is_kept_or_dropped_and_never_ahead<C, F>(
+    factory: &F,
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -49,7 +51,7 @@ where
     subject.save(1, Some(1), 0).await?;
     subject.append(mixed(factory, 1, 1..6), 3).await?;
     subject.reopen("a hint").await?;
-    // The hard state that is saved later says less: it replaces the term, and the hint may still count.
+    // A later hard state with a lower commit index replaces the term, but the hint may still apply.
     subject.save(2, None, 2).await?;
     subject.reopen("a hint before a hard state").await?;
     subject.append(mixed(factory, 2, 6..8), 5).await?;
@@ -59,54 +61,54 @@ where
     subject.reopen("a later hard state").await
 }
 
-pub(super) async fn entries_of_every_kind_are_kept<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn entries_of_every_kind_are_kept<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
-    // One by one, many at once, in terms that follow each other and that do not.
+    // Single entries and batches, in consecutive terms and with gaps between terms.
     for (term, count) in [(1, 1), (1, 1), (1, 12), (2, 1), (7, 25), (7, 1), (1 << 40, 3)] {
         subject.append_next(term, count).await?;
         subject.check("an append").await?;
     }
-    // A view that was put together from several.
+    // A batch that is concatenated from several.
     let next = subject.model.last().index + 1;
     let parts = [(0, 5), (5, 6), (6, 15)];
     let parts = parts.map(|(from, to)| mixed(factory, 1 << 41, next + from..next + to));
     subject.append(Entries::concat(parts), 0).await?;
-    subject.check_twice("an append of several batches in one").await?;
+    subject.check_and_reopen("an append of several batches in one").await?;
     subject.append_next(1 << 41, 4).await?;
-    subject.check_twice("a later append").await
+    subject.check_and_reopen("a later append").await
 }
 
-pub(super) async fn large_entries_and_large_batches_are_kept<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn large_entries_and_large_batches_are_kept<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
-    // As large as a command may be by default, between small ones.
+    // A command of the default maximum size, between small ones.
     subject.append(commands(factory, 1, 1..3), 0).await?;
     subject.append(commands_of(factory, 1, 3..4, 4 << 20), 0).await?;
     subject.append(commands(factory, 1, 4..6), 0).await?;
     subject.reopen("an entry of 4 MiB").await?;
     let one = subject.read(3..6, 1).await?;
-    same("the entries that are read with a limit far below the first one", one.range(), 3..4)?;
+    ensure_eq("the entries read with a limit below the size of the first", one.range(), 3..4)?;
     subject.append(commands(factory, 2, 6..3000), 0).await?;
     subject.check("an append of thousands of entries").await?;
     subject.truncate(3).await?;
     subject.append(commands_of(factory, 3, 3..60, 20_000), 0).await?;
-    subject.check_twice("entries that replace large ones").await
+    subject.check_and_reopen("entries that replace large ones").await
 }
 
-pub(super) async fn a_reader_sees_what_was_written<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_reader_sees_what_was_written<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
-    // Made while the log is empty, and its clone.
+    // A reader that was created while the log was empty, and its clone.
     let first = subject.reader();
     let mut readers = [first.clone(), first];
     for step in 0..12_u64 {
@@ -117,8 +119,8 @@ where
         }
         let start = subject.model.purged.index + 1;
         for reader in &mut readers {
-            let seen = works("reading after a write", reader.read(start..1000, u64::MAX).await)?;
-            same_entries(format!("a reader after write {step}"), &seen, &subject.model.entries)?;
+            let seen = ensure_ok("reading after a write", reader.read(start..1000, u64::MAX).await)?;
+            ensure_entries_eq(format!("a reader after write {step}"), &seen, &subject.model.entries)?;
         }
     }
     Ok(())

@@ -10,24 +10,24 @@ use super::LogStorageFactory;
 use super::model::Model;
 use super::random::Workload;
 use super::subject::Subject;
-use crate::conformance::verdict::{Flaw, describe, seeded, seeds, works, wrong, yield_now};
+use crate::conformance::verdict::{CheckError, describe, ensure_ok, fail, seeded, seeds, yield_now};
 
-/// Writes that are carried out beside the readers.
+/// The number of writes that run concurrently with the readers.
 const WRITES: usize = 120;
 
-pub(super) async fn readers_see_the_log_of_one_moment<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn readers_see_the_log_of_one_moment<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
     for seed in seeds(0..2) {
         let mut subject = Subject::with_entries(factory, 20).await?;
-        // Every state of the log so far and the one that is being written, and how far the writer is.
+        // Every state of the log so far, including the one being written.
         let history = RefCell::new(vec![subject.model.clone()]);
         let progress = Progress { written: Cell::new(0), is_done: Cell::new(false) };
         let readers = (0..4_u64).map(|number| {
             let random = Rng::with_seed(seed * 31 + number);
-            read_beside(subject.reader().clone(), &history, &progress, random, seed)
+            read_concurrently(subject.reader().clone(), &history, &progress, random, seed)
         });
         let readers = join_all(readers.collect::<Vec<_>>());
         let mut workload = Workload::new(seed);
@@ -35,7 +35,7 @@ where
             for _ in 0..WRITES {
                 let write = workload.next(factory, &subject.model);
                 let mut next = subject.model.clone();
-                next.carry_out(&write);
+                next.apply(&write);
                 history.borrow_mut().push(next);
                 let result = subject.write(write).await;
                 progress.written.set(progress.written.get() + 1);
@@ -55,20 +55,20 @@ where
     Ok(())
 }
 
-/// How far the writer is.
+/// The writer's progress.
 struct Progress {
-    /// The place in the history of the last state that has been written.
+    /// The position in the history of the last completed write.
     written: Cell<usize>,
     is_done: Cell<bool>,
 }
 
-async fn read_beside<C: TypeConfig<Command: PartialEq>>(
+async fn read_concurrently<C: TypeConfig<Command: PartialEq>>(
     mut reader: impl RaftLogReader<C>,
     history: &RefCell<Vec<Model<C>>>,
     progress: &Progress,
     mut random: Rng,
     seed: u64,
-) -> Result<(), Flaw> {
+) -> Result<(), CheckError> {
     while !progress.is_done.get() {
         let first = progress.written.get();
         let start = {
@@ -78,21 +78,21 @@ async fn read_beside<C: TypeConfig<Command: PartialEq>>(
         let range = start..start + random.u64(1..60);
         let bytes_max = if random.bool() { u64::MAX } else { random.u64(0..5000) };
         let what = seeded(&format!("reading {range:?} with at most {bytes_max} bytes during writes"), seed);
-        let seen = works(&what, reader.read(range.clone(), bytes_max).await)?;
-        let is_of_a_moment = {
+        let seen = ensure_ok(&what, reader.read(range.clone(), bytes_max).await)?;
+        let is_consistent = {
             let history = history.borrow();
             let expected: Vec<_> =
                 history[first..].iter().map(|model| model.read(range.clone(), bytes_max)).collect();
             expected.contains(&seen)
                 || expected.windows(2).any(|states| is_between(&states[0], &seen, &states[1]))
         };
-        if !is_of_a_moment {
+        if !is_consistent {
             let states = history.borrow();
-            let right: Vec<_> =
+            let allowed: Vec<_> =
                 states[first..].iter().map(|model| describe(&model.read(range.clone(), bytes_max))).collect();
-            return wrong(
+            return fail(
                 format!("{what}: {}", describe(&seen)),
-                format!("the log at one instant of the read: {}", right.join("; or ")),
+                format!("the log at one instant of the read: {}", allowed.join("; or ")),
             );
         }
         yield_now().await;
@@ -100,15 +100,15 @@ async fn read_beside<C: TypeConfig<Command: PartialEq>>(
     Ok(())
 }
 
-/// Whether `seen` is what is found while entries are being appended: all that was there, and a start of what is added.
+/// Whether a read during an append may return `seen`: all the earlier entries, and a prefix of the appended ones.
 fn is_between<C>(before: &Entries<C>, seen: &Entries<C>, after: &Entries<C>) -> bool
 where
     C: TypeConfig<Command: PartialEq>,
 {
-    let is_start = |short: &Entries<C>, long: &Entries<C>| {
+    let is_prefix = |short: &Entries<C>, long: &Entries<C>| {
         short.len() <= long.len() && short.iter().zip(long.iter()).all(|(short, long)| short == long)
     };
-    is_start(before, seen) && is_start(seen, after)
+    is_prefix(before, seen) && is_prefix(seen, after)
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
     use crate::conformance::samples::{KvSamples, commands};
 
     #[test]
-    fn a_start_of_what_is_appended_may_be_seen_and_nothing_else() {
+    fn read_during_append_may_see_only_a_prefix() {
         let all = |end| commands::<Kv>(&KvSamples, 1, 1..end);
         assert!(is_between(&all(3), &all(5), &all(7)));
         assert!(is_between(&all(3), &all(3), &all(7)));
@@ -128,7 +128,7 @@ mod tests {
         assert!(!is_between(&all(3), &all(8), &all(7)));
         assert!(!is_between(&all(3), &commands(&KvSamples, 2, 1..5), &all(7)));
         let mut model = Model::default();
-        model.carry_out(&Write::Append(all(4), 0));
+        model.apply(&Write::Append(all(4), 0));
         assert_eq!(model.read(2..9, u64::MAX), all(4).slice(2..4));
     }
 }

@@ -5,16 +5,16 @@ use openconsensus::{HardState, RaftLogReader, RaftLogStorage, TypeConfig};
 use super::LogStorageFactory;
 use super::model::{Model, Write};
 use super::random::Workload;
-use super::subject::{Subject, check_found};
+use super::subject::{Subject, check_recovered};
 use crate::conformance::samples::{commands, commands_of, mixed};
-use crate::conformance::verdict::{Flaw, describe, holds, seeded, seeds, skip, works};
+use crate::conformance::verdict::{CheckError, describe, ensure, ensure_ok, seeded, seeds, skip};
 
-/// How many operations are let through before one fails, at most.
+/// The maximum number of disk operations that succeed before the injected failure.
 const OPERATIONS_MAX: u64 = 60;
-/// In how many ways a store is damaged.
-const DAMAGES: u64 = 24;
+/// The number of different corruptions to try.
+const CORRUPTIONS: u64 = 24;
 
-pub(super) async fn everything_is_found_after_every_write<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn everything_is_found_after_every_write<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -30,7 +30,7 @@ where
     Ok(())
 }
 
-pub(super) async fn a_crash_loses_nothing_that_was_acknowledged<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_crash_loses_nothing_that_was_acknowledged<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -45,13 +45,15 @@ where
             let Some(disk) = factory.crashed(&subject.disk) else {
                 return skip("`crashed`: a crash image");
             };
-            check_found(factory, &disk, std::slice::from_ref(&subject.model), &what).await?;
+            check_recovered(factory, &disk, std::slice::from_ref(&subject.model), &what).await?;
         }
     }
     Ok(())
 }
 
-pub(super) async fn a_crash_in_the_middle_leaves_the_old_or_the_new<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_crash_in_the_middle_leaves_the_old_or_the_new<C, F>(
+    factory: &F,
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -59,25 +61,25 @@ where
     let mut points = 0;
     for seed in seeds(0..2) {
         let mut subject = Subject::new(factory).await?;
-        // From here on.
+        // Start recording crash images.
         drop(factory.crashes(&subject.disk));
         let mut workload = Workload::new(seed);
         for step in 0..30 {
             let write = workload.next(factory, &subject.model);
-            let allowed = subject.model.around(&write);
+            let allowed = subject.model.crash_states(&write);
             let what = format!("a crash in write {step}, {write}");
             subject.write(write).await?;
             for (number, disk) in factory.crashes(&subject.disk).into_iter().enumerate() {
                 points += 1;
                 let what = seeded(&format!("{what}, at point {number}"), seed);
-                check_found(factory, &disk, &allowed, &what).await?;
+                check_recovered(factory, &disk, &allowed, &what).await?;
             }
         }
     }
     if points == 0 { skip("`crashes`: crash images from within writes") } else { Ok(()) }
 }
 
-pub(super) async fn a_write_that_fails_is_reported<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_write_that_fails_is_reported<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -95,32 +97,32 @@ where
             let write = workload.next(factory, &subject.model);
             if let Err(error) = subject.try_write(&write).await {
                 failures += 1;
-                let allowed = subject.model.around(&write);
+                let allowed = subject.model.crash_states(&write);
                 let what = format!("write {step}, {write}, which partly failed ({error})");
-                after_failure(&mut subject, allowed, &what).await?;
+                check_after_failure(&mut subject, allowed, &what).await?;
                 break;
             }
-            subject.model.carry_out(&write);
+            subject.model.apply(&write);
         }
     }
-    holds(
+    ensure(
         failures > OPERATIONS_MAX / 2,
         format!("{failures} of {OPERATIONS_MAX} failing disks caused a write error"),
         "an error from every write that the disk fails",
     )
 }
 
-/// What was acknowledged is there after a write has failed; what is acknowledged behind it is there, too.
-async fn after_failure<C, F>(
+/// Checks that a failed write loses no acknowledged write, whether that was acknowledged before or after the failure.
+async fn check_after_failure<C, F>(
     subject: &mut Subject<'_, C, F>,
     mut allowed: Vec<Model<C>>,
     what: &str,
-) -> Result<(), Flaw>
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
-    // No node writes again. A storage that lets it be done must not say that it was.
+    // A node never writes after a failure. If the store acknowledges such a write anyway, it must be durable.
     let term = subject.model.hard_state.term + 1;
     let later =
         HardState { term, voted_for: Some(subject.factory.node_id(3)), commit: 0, ..HardState::default() };
@@ -130,10 +132,10 @@ where
     let Some(disk) = subject.factory.crashed(&subject.disk) else {
         return skip("`crashed`: a crash image after failed writes");
     };
-    check_found(subject.factory, &disk, &allowed, what).await
+    check_recovered(subject.factory, &disk, &allowed, what).await
 }
 
-pub(super) async fn damage_is_an_error_and_never_an_empty_log<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn damage_is_an_error_and_never_an_empty_log<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -145,20 +147,20 @@ where
     subject.truncate(215).await?;
     subject.purge_to(9).await?;
     subject.close();
-    for number in 0..DAMAGES {
+    for number in 0..CORRUPTIONS {
         let Some(disk) = factory.damaged(&subject.disk, number) else {
             return skip("`damaged`: a corrupt store");
         };
-        let what = format!("damage {number}");
-        // An error wherever it is noticed is right. So is a store in which nothing that counts was damaged.
+        let what = format!("corruption {number}");
+        // An error at any step is correct. So is success with the right data, if the corruption hit unused bytes.
         let Ok(mut log) = factory.open(&disk).await else { continue };
         let Ok(state) = log.load().await else { continue };
         subject.model.check_state(&what, &state)?;
         let Ok(found) = log.reader().read(10..300, u64::MAX).await else { continue };
         let seen = format!("{what}, reading all: {}", describe(&found));
-        holds(found == subject.model.entries, seen, "an error, or what was stored")?;
+        ensure(found == subject.model.entries, seen, "an error, or the stored entries")?;
     }
-    // The one that is not damaged is what it was.
-    let state = works("opening it again", factory.open(&subject.disk).await)?.load().await;
-    subject.model.check_state("the intact store", &works("loading it", state)?)
+    // The original disk is unaffected.
+    let state = ensure_ok("reopening the intact store", factory.open(&subject.disk).await)?.load().await;
+    subject.model.check_state("the intact store", &ensure_ok("loading the intact store", state)?)
 }

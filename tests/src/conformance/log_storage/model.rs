@@ -1,23 +1,23 @@
-//! What a log must be: the model that log storages are compared with.
+//! The reference model that log storages are compared with.
 
 use std::fmt;
 use std::ops::Range;
 
 use openconsensus::{Entries, HardState, Index, LogId, LogState, TypeConfig};
 
-use crate::conformance::verdict::{Flaw, describe, holds, same};
+use crate::conformance::verdict::{CheckError, describe, ensure, ensure_eq};
 
-/// What is stored, if the storage is right.
+/// The contents of a correct log storage.
 #[derive(Clone, Debug)]
 pub(super) struct Model<C: TypeConfig> {
     pub(super) hard_state: HardState<C>,
-    /// The greatest commit index that came with entries.
+    /// The highest commit hint passed to `append`.
     pub(super) hint: Index,
     pub(super) purged: LogId,
     pub(super) entries: Entries<C>,
 }
 
-/// One call of the writing side.
+/// One write call of `RaftLogStorage`.
 #[derive(Clone)]
 pub(super) enum Write<C: TypeConfig> {
     HardState(HardState<C>),
@@ -50,7 +50,7 @@ impl<C: TypeConfig> Model<C> {
         self.entries.last().unwrap_or(self.purged)
     }
 
-    /// The name of the entry at `index`, if it is stored or the last that was purged.
+    /// The log id at `index`, if that entry is stored or is the last purged one.
     pub(super) fn log_id(&self, index: Index) -> Option<LogId> {
         if index == self.purged.index {
             return Some(self.purged);
@@ -58,7 +58,7 @@ impl<C: TypeConfig> Model<C> {
         self.entries.at(index).map(|entry| entry.log_id)
     }
 
-    /// What a reader must return.
+    /// The result that a reader must return.
     pub(super) fn read(&self, range: Range<Index>, bytes_max: u64) -> Entries<C> {
         if self.entries.at(range.start).is_none() {
             return Entries::empty();
@@ -66,7 +66,7 @@ impl<C: TypeConfig> Model<C> {
         self.entries.slice(range).limit_bytes(bytes_max)
     }
 
-    pub(super) fn carry_out(&mut self, write: &Write<C>) {
+    pub(super) fn apply(&mut self, write: &Write<C>) {
         match write {
             Write::HardState(state) => self.hard_state = *state,
             Write::Append(entries, commit) => {
@@ -81,32 +81,33 @@ impl<C: TypeConfig> Model<C> {
         }
     }
 
-    /// What a crash in the middle of `write` may leave: all of it, none of it, or a start of what is appended.
-    pub(super) fn around(&self, write: &Write<C>) -> Vec<Self> {
+    /// The states that a crash during `write` may leave: the complete write first, then no write, then each prefix of
+    /// an append.
+    pub(super) fn crash_states(&self, write: &Write<C>) -> Vec<Self> {
         let mut after = self.clone();
-        after.carry_out(write);
+        after.apply(write);
         let mut allowed = vec![after, self.clone()];
         if let Write::Append(entries, commit) = write {
             for end in entries.range().skip(1) {
                 let mut between = self.clone();
-                between.carry_out(&Write::Append(entries.slice(0..end), *commit));
+                between.apply(&Write::Append(entries.slice(0..end), *commit));
                 allowed.push(between);
             }
         }
         allowed
     }
 
-    /// Fails unless a storage that holds this may report `state`.
-    pub(super) fn check_state(&self, what: &str, state: &LogState<C>) -> Result<(), Flaw> {
-        same(format!("{what}, the purged entry"), state.purged, self.purged)?;
-        same(format!("{what}, the last entry"), state.last, self.last())?;
-        same(format!("{what}, the term"), state.hard_state.term, self.hard_state.term)?;
-        same(format!("{what}, the vote"), state.hard_state.voted_for, self.hard_state.voted_for)?;
+    /// Fails unless a store with these contents may return `state` from `load`.
+    pub(super) fn check_state(&self, what: &str, state: &LogState<C>) -> Result<(), CheckError> {
+        ensure_eq(format!("{what}, the purged entry"), state.purged, self.purged)?;
+        ensure_eq(format!("{what}, the last entry"), state.last, self.last())?;
+        ensure_eq(format!("{what}, the term"), state.hard_state.term, self.hard_state.term)?;
+        ensure_eq(format!("{what}, the vote"), state.hard_state.voted_for, self.hard_state.voted_for)?;
         let (least, most) = (self.hard_state.commit, self.hard_state.commit.max(self.hint));
-        holds(
+        ensure(
             (least..=most).contains(&state.hard_state.commit),
             format!("{what}, the commit index: {}", state.hard_state.commit),
-            format!("{least}, which was saved last, or a later hint, {most} at most"),
+            format!("between the saved commit index {least} and the highest hint {most}"),
         )
     }
 }

@@ -1,4 +1,4 @@
-//! Random writes, the same for the same seed.
+//! A seeded random workload.
 
 use fastrand::Rng;
 use openconsensus::{HardState, LogId, TypeConfig};
@@ -7,9 +7,9 @@ use super::LogStorageFactory;
 use super::model::{Model, Write};
 use super::subject::Subject;
 use crate::conformance::samples::{Samples, commands_of, mixed};
-use crate::conformance::verdict::{Flaw, seeded, seeds};
+use crate::conformance::verdict::{CheckError, seeded, seeds};
 
-/// Writes that a driver might ask for, one after the other.
+/// Generates a sequence of writes that a driver could issue.
 pub(super) struct Workload {
     pub(super) random: Rng,
 }
@@ -19,11 +19,11 @@ impl Workload {
         Self { random: Rng::with_seed(seed) }
     }
 
-    /// The next write for a log that holds what `model` says.
+    /// The next write for a log in the state `model`.
     pub(super) fn next<C: TypeConfig>(&mut self, samples: &impl Samples<C>, model: &Model<C>) -> Write<C> {
         let random = &mut self.random;
         let last = model.last();
-        // Nothing is truncated that the storage was told to be committed.
+        // A driver never truncates entries that it has declared committed.
         let committed = model.hint.max(model.hard_state.commit).max(model.purged.index);
         match random.u8(0..12) {
             0..=5 => {
@@ -34,8 +34,8 @@ impl Workload {
                 } else {
                     mixed(samples, term, first..first + random.u64(1..30))
                 };
-                let news = if random.u8(0..4) == 0 { random.u64(0..4) } else { 0 };
-                Write::Append(entries, (committed + news).min(last.index))
+                let advance = if random.u8(0..4) == 0 { random.u64(0..4) } else { 0 };
+                Write::Append(entries, (committed + advance).min(last.index))
             }
             6 | 7 if committed < last.index => Write::Truncate(random.u64(committed + 1..=last.index + 1)),
             8 if model.purged.index < last.index => {
@@ -57,7 +57,7 @@ impl Workload {
     }
 }
 
-pub(super) async fn a_random_workload_does_as_the_model<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_random_workload_does_as_the_model<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,

@@ -5,14 +5,14 @@ use openconsensus::{MembershipAt, RaftLogReader, TypeConfig};
 use super::LogStorageFactory;
 use super::subject::Subject;
 use crate::conformance::samples::commands_of;
-use crate::conformance::verdict::{Flaw, holds, same_entries, works};
+use crate::conformance::verdict::{CheckError, ensure, ensure_entries_eq, ensure_ok};
 
-pub(super) async fn every_range_is_read_exactly<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn every_range_is_read_exactly<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
-    // Batches that begin and end at various places; the first ones are purged, in the middle of one.
+    // Batches of different lengths. The purge ends inside the first one.
     let mut subject = Subject::new(factory).await?;
     for (term, count) in [(1, 4), (1, 1), (2, 5), (3, 1), (3, 3)] {
         subject.append_next(term, count).await?;
@@ -24,16 +24,18 @@ where
         for stop in (0..=end).chain([u64::MAX]) {
             let range = start..stop;
             let what = format!("reading {range:?} of {:?}", subject.model.entries.range());
-            let seen = works(&what, reader.read(range.clone(), u64::MAX).await)?;
-            let right =
+            let seen = ensure_ok(&what, reader.read(range.clone(), u64::MAX).await)?;
+            let expected =
                 if range.is_empty() { Default::default() } else { subject.model.read(range, u64::MAX) };
-            same_entries(&what, &seen, &right)?;
+            ensure_entries_eq(&what, &seen, &expected)?;
         }
     }
     Ok(())
 }
 
-pub(super) async fn a_limit_in_bytes_is_kept_but_for_the_first_entry<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_limit_in_bytes_is_kept_but_for_the_first_entry<C, F>(
+    factory: &F,
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
@@ -44,7 +46,7 @@ where
     }
     subject.append(commands_of(factory, 2, 12..40, 100), 0).await?;
     for start in 1..=14 {
-        // The limits at which one entry more fits, and those right below and above.
+        // The limits at which one more entry fits, and one byte below and above each.
         let mut sums = vec![0, 1, u64::MAX];
         let mut sum = 0;
         for entry in subject.model.entries.slice(start..start + 8).iter() {
@@ -53,20 +55,22 @@ where
         }
         for limit in sums {
             let seen = subject.read(start..40, limit).await?;
-            let right = subject.model.read(start..40, limit);
-            same_entries(format!("reading {start}..40 with at most {limit} bytes"), &seen, &right)?;
+            let expected = subject.model.read(start..40, limit);
+            ensure_entries_eq(format!("reading {start}..40 with at most {limit} bytes"), &seen, &expected)?;
         }
     }
     Ok(())
 }
 
-pub(super) async fn memberships_that_are_known_are_those_of_the_entries<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn memberships_that_are_known_are_those_of_the_entries<C, F>(
+    factory: &F,
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
-    // Entries of every kind, cut at both ends and appended again; then found again.
+    // Entries of every kind, with a truncation, a further append and a purge. Checked before and after reopening.
     for (term, count) in [(1, 9), (1, 1), (2, 17)] {
         subject.append_next(term, count).await?;
     }
@@ -78,18 +82,18 @@ where
         let end = subject.model.last().index + 3;
         for start in 0..=end {
             for stop in [start, start + 1, start + 7, end, u64::MAX] {
-                let what = format!("the memberships in {start}..{stop}, {opening} it was opened again");
-                let Some(found) = works(&what, reader.memberships(start..stop).await)? else { continue };
+                let what = format!("the memberships in {start}..{stop}, {opening} reopening");
+                let Some(found) = ensure_ok(&what, reader.memberships(start..stop).await)? else { continue };
                 let stored = subject.model.entries.slice(start..stop.max(start));
-                let right = stored.iter().filter_map(|entry| {
+                let expected = stored.iter().filter_map(|entry| {
                     let membership = entry.payload.membership()?.clone();
                     Some(MembershipAt { log_id: entry.log_id, membership })
                 });
-                let right: Vec<_> = right.collect();
-                holds(found == right, format!("{what}: {found:?}"), format!("{right:?}"))?;
+                let expected: Vec<_> = expected.collect();
+                ensure(found == expected, format!("{what}: {found:?}"), format!("{expected:?}"))?;
             }
         }
-        // No reader may be left when the log is opened again: the store may have locked its files.
+        // A reader may hold the store's file lock, so drop it before reopening.
         drop(reader);
         subject.reopen("memberships").await?;
     }

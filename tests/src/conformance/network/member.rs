@@ -1,4 +1,4 @@
-//! `Crowd`: nodes that the suite has started, and waiting for what they hear.
+//! `Member`: a node that the suite has started, and helpers that wait for messages to arrive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use openconsensus::{AsyncRuntime, Body, LogId, MaybeSend, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
-use super::recorder::{Heard, Recorder};
+use super::recorder::{Received, Recorder};
 use crate::conformance::samples::commands_of;
-use crate::conformance::verdict::{Flaw, wrong};
+use crate::conformance::verdict::{CheckError, fail};
 
-/// How often a condition is looked at.
-const PAUSE: Duration = Duration::from_millis(2);
+/// The interval at which conditions are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A node under test: the network of the implementer, with a recorder in the place of Raft.
+/// A node with the network under test, and a recorder in place of Raft.
 pub(super) struct Member<C: TypeConfig, F: NetworkFactory<C>> {
     pub(super) id: C::NodeId,
     pub(super) node: C::Node,
@@ -23,7 +23,7 @@ pub(super) struct Member<C: TypeConfig, F: NetworkFactory<C>> {
 }
 
 impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
-    /// Starts the node of this number.
+    /// Starts node `number`.
     pub(super) async fn start(factory: &F, number: u64) -> Self {
         Self::start_at(factory, number, None, Recorder::new()).await
     }
@@ -31,11 +31,11 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
     pub(super) async fn start_at(
         factory: &F,
         number: u64,
-        place: Option<&C::Node>,
+        address: Option<&C::Node>,
         recorder: Recorder<C>,
     ) -> Self {
         let id = factory.node_id(number);
-        let started = factory.start(id, place, Arc::new(recorder.clone())).await;
+        let started = factory.start(id, address, Arc::new(recorder.clone())).await;
         Self {
             id,
             node: started.node,
@@ -45,7 +45,7 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
         }
     }
 
-    /// Stops the node, and returns where it was.
+    /// Stops the node, and returns its address.
     pub(super) async fn stop(self, factory: &F) -> C::Node {
         drop(self.network);
         factory.stop(self.endpoint).await;
@@ -56,14 +56,14 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
         self.network.send(to.id, Some(&to.node), messages);
     }
 
-    /// The rounds of the heartbeats of `from` that have arrived here.
+    /// The rounds of the heartbeats received from `from`.
     pub(super) fn heartbeats(&self, from: &Self) -> Vec<u64> {
-        self.recorder.heard().heartbeats.get(&from.id).cloned().unwrap_or_default()
+        self.recorder.received().heartbeats.get(&from.id).cloned().unwrap_or_default()
     }
 
-    /// The indexes of the appends of `from` that have arrived here.
+    /// The first indexes of the appends received from `from`.
     pub(super) fn appends(&self, from: &Self) -> Vec<u64> {
-        self.recorder.heard().appends.get(&from.id).cloned().unwrap_or_default()
+        self.recorder.received().appends.get(&from.id).cloned().unwrap_or_default()
     }
 
     /// Sends heartbeats to `peer` at `node`, as a leader does, until the condition holds. Returns the last round.
@@ -73,9 +73,9 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
         peer: C::NodeId,
         node: &C::Node,
         first: u64,
-        right: &str,
+        expectation: &str,
         is_true: impl Fn() -> bool,
-    ) -> Result<u64, Flaw> {
+    ) -> Result<u64, CheckError> {
         let runtime = factory.runtime();
         let patience = factory.limits().patience;
         let deadline = runtime.now() + patience;
@@ -83,31 +83,31 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
         while !is_true() {
             if deadline <= runtime.now() {
                 let what = format!("heartbeats from {} to {peer} at {node:?}", self.id);
-                return wrong(format!("{what}: {}", self.why_not(peer, patience)), right);
+                return fail(format!("{what}: {}", self.describe_timeout(peer, patience)), expectation);
             }
             self.network.send(peer, Some(node), vec![heartbeat(round)]);
             round += 1;
-            runtime.sleep_until(runtime.now() + 2 * PAUSE).await; // paces the heartbeats
+            runtime.sleep_until(runtime.now() + 2 * POLL_INTERVAL).await; // paces the heartbeats
         }
         Ok(round)
     }
 
-    /// Waits until what was heard from `sender` fulfils a condition.
+    /// Waits until this node's received messages satisfy a condition. A timeout includes the last error of `sender`.
     pub(super) async fn until(
         &self,
         factory: &F,
         sender: &Self,
         seen: &str,
-        right: &str,
-        is_true: impl Fn(&Heard<C>) -> bool,
-    ) -> Result<(), Flaw> {
-        let waited = eventually(factory, seen, right, || is_true(&self.recorder.heard())).await;
-        let why = sender.why_not(self.id, factory.limits().patience);
-        waited.or_else(|_too_late| wrong(format!("{seen}: {why}"), right))
+        expectation: &str,
+        is_true: impl Fn(&Received<C>) -> bool,
+    ) -> Result<(), CheckError> {
+        let waited = eventually(factory, seen, expectation, || is_true(&self.recorder.received())).await;
+        let why = sender.describe_timeout(self.id, factory.limits().patience);
+        waited.or_else(|_timed_out| fail(format!("{seen}: {why}"), expectation))
     }
 
-    /// What there is to say when something has not reached `peer` in time. The network may know the cause.
-    fn why_not(&self, peer: C::NodeId, patience: Duration) -> String {
+    /// Describes a timeout, with the network's last error for `peer` if it has one.
+    fn describe_timeout(&self, peer: C::NodeId, patience: Duration) -> String {
         let cause = self.network.failure(peer).map_or_else(String::new, |error| format!(", because {error}"));
         format!("not within {patience:?}{cause}")
     }
@@ -117,28 +117,28 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
 pub(super) async fn eventually<C: TypeConfig>(
     factory: &impl NetworkFactory<C>,
     seen: &str,
-    right: &str,
+    expectation: &str,
     is_true: impl Fn() -> bool,
-) -> Result<(), Flaw> {
+) -> Result<(), CheckError> {
     let (runtime, patience) = (factory.runtime(), factory.limits().patience);
     let deadline = runtime.now() + patience;
     while !is_true() {
         if deadline <= runtime.now() {
-            return wrong(format!("{seen}: not within {patience:?}"), right);
+            return fail(format!("{seen}: not within {patience:?}"), expectation);
         }
-        runtime.sleep_until(runtime.now() + PAUSE).await; // paces the looks
+        runtime.sleep_until(runtime.now() + POLL_INTERVAL).await; // paces the polling
     }
     Ok(())
 }
 
-/// Runs `task` on the runtime. The result is found in what is returned, when there is one.
+/// Spawns `task`, and returns a channel that receives its result.
 pub(super) fn spawn<T: MaybeSend + 'static>(
     runtime: &impl AsyncRuntime,
     task: impl Future<Output = T> + MaybeSend + 'static,
 ) -> futures::channel::oneshot::Receiver<T> {
     let (sender, receiver) = futures::channel::oneshot::channel();
     runtime.spawn(async move {
-        // Whoever waited may have given up.
+        // The check may have timed out and dropped the receiver.
         let _ = sender.send(task.await);
     });
     receiver

@@ -1,4 +1,4 @@
-//! Messages between healthy nodes: order, content, size, and senders that are never made to wait.
+//! Messages between healthy nodes: order, content, size, and a `send` that never blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ use openconsensus::{
 
 use super::NetworkFactory;
 use super::member::{Member, append, eventually, heartbeat, spawn};
-use super::recorder::is_same;
+use super::recorder::{Received, is_same};
 use crate::conformance::samples::{commands_of, mixed};
-use crate::conformance::verdict::{Flaw, holds, same, skip};
+use crate::conformance::verdict::{CheckError, ensure, ensure_eq, skip};
 
-pub(super) async fn messages_to_one_peer_keep_their_order<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn messages_to_one_peer_keep_their_order<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
@@ -22,7 +22,7 @@ where
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
     let mut sent = 0;
     while sent < MESSAGES {
-        // One, many, and none at a time; small and large ones mixed.
+        // Vary the batch size, and mix small and large messages.
         let count = [1, 7, 40, 0][(sent % 4) as usize].max(u64::from(sent % 4 == 3)).min(MESSAGES - sent);
         let mut messages = Vec::new();
         for number in sent + 1..=sent + count {
@@ -35,7 +35,7 @@ where
         if sent % 100 < count {
             b.send(&a, vec![heartbeat(sent / 100)]);
         }
-        // A sender that stays below the limits loses nothing.
+        // Stay below the queue limit, so that the network has no reason to drop messages.
         let queued = factory.limits().queued_messages / 3;
         eventually(
             factory,
@@ -48,33 +48,33 @@ where
         )
         .await?;
     }
-    let right = "every message arrives once, in order";
-    b.until(factory, &a, "all messages sent", right, |heard| {
+    let expectation = "every message arrives once, in order";
+    b.until(factory, &a, "all messages sent", expectation, |received| {
         let all =
             |lane: &BTreeMap<C::NodeId, Vec<u64>>| lane.values().any(|all| all.len() as u64 >= MESSAGES);
-        all(&heard.heartbeats) && all(&heard.appends)
+        all(&received.heartbeats) && all(&received.appends)
     })
     .await?;
     let expected: Vec<u64> = (1..=MESSAGES).collect();
-    holds(b.heartbeats(&a) == expected, first_fault("heartbeats", &b.heartbeats(&a)), right)?;
-    holds(b.appends(&a) == expected, first_fault("appends", &b.appends(&a)), right)?;
+    ensure(b.heartbeats(&a) == expected, first_mismatch("heartbeats", &b.heartbeats(&a)), expectation)?;
+    ensure(b.appends(&a) == expected, first_mismatch("appends", &b.appends(&a)), expectation)?;
     let back = a.heartbeats(&b);
-    holds(back.windows(2).all(|pair| pair[0] <= pair[1]), first_fault("answers", &back), right)?;
+    ensure(back.windows(2).all(|pair| pair[0] <= pair[1]), first_mismatch("responses", &back), expectation)?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())
 }
 
-/// Where a sequence that should be 1, 2, 3, … is not.
-fn first_fault(what: &str, seen: &[u64]) -> String {
-    let fault = (1..).zip(seen).find(|(right, seen)| right != *seen);
-    match fault {
-        Some((right, seen)) => format!("{what}: number {right} to arrive is {seen}"),
+/// Describes the first deviation from the sequence 1, 2, 3, ….
+fn first_mismatch(what: &str, seen: &[u64]) -> String {
+    let mismatch = (1..).zip(seen).find(|(expectation, seen)| expectation != *seen);
+    match mismatch {
+        Some((expectation, seen)) => format!("{what}: position {expectation} holds {seen}"),
         None => format!("{what}: {} arrived", seen.len()),
     }
 }
 
-pub(super) async fn every_message_arrives_as_it_was_sent<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn every_message_arrives_as_it_was_sent<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
@@ -126,26 +126,25 @@ where
     for target in [None, Some(a.id)] {
         bodies.push(Body::TransferRequest { transfer: u64::MAX, target });
     }
-    bodies.extend(transfer_answers(b.id).map(|answer| Body::TransferResponse { transfer: 4, answer }));
+    bodies.extend(transfer_responses(b.id).map(|answer| Body::TransferResponse { transfer: 4, answer }));
     bodies.push(Body::Removed { campaign: 7, membership: last });
     let messages: Vec<Message<C>> = (1..).zip(bodies).map(|(term, body)| Message::new(term, body)).collect();
     a.send(&b, messages.clone());
-    let right = "all arrive";
-    b.until(factory, &a, "one message of each kind", right, |heard| messages.len() <= heard.messages.len())
-        .await?;
-    // Small ones may pass large ones; the term tells which is which.
-    let mut arrived = b.recorder.heard().messages.clone();
+    let has_all = |received: &Received<C>| messages.len() <= received.messages.len();
+    b.until(factory, &a, "one message of each kind", "all arrive", has_all).await?;
+    // Small messages may overtake large ones, so sort by the term, which is unique here.
+    let mut arrived = b.recorder.received().messages.clone();
     arrived.sort_by_key(|message| message.term);
-    same("the messages that arrived", arrived.len(), messages.len())?;
+    ensure_eq("the messages that arrived", arrived.len(), messages.len())?;
     for (arrived, sent) in arrived.iter().zip(&messages) {
-        holds(is_same(arrived, sent), format!("{arrived:?} arrived"), format!("{sent:?}, which was sent"))?;
+        ensure(is_same(arrived, sent), format!("{arrived:?} arrived"), format!("{sent:?}, which was sent"))?;
     }
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())
 }
 
-/// Changes of the membership, and answers to them.
+/// Sample membership changes and responses.
 fn changes<C: TypeConfig>(nodes: BTreeMap<C::NodeId, C::Node>, first: LogId) -> Vec<Body<C>> {
     let ids: BTreeSet<_> = nodes.keys().copied().collect();
     let changes = [
@@ -153,8 +152,8 @@ fn changes<C: TypeConfig>(nodes: BTreeMap<C::NodeId, C::Node>, first: LogId) -> 
         (MembershipChange::Remove(ids.clone()), Some(LogId::ZERO)),
         (MembershipChange::Set { voters: ids.clone(), nodes }, Some(first)),
     ];
-    let silent = JoinError::Silent { nodes: ids.clone(), reason: Some("it is away".into()) };
-    let answers = [
+    let silent = JoinError::Silent { nodes: ids.clone(), reason: Some("unreachable".into()) };
+    let responses = [
         Ok(first),
         Err(ChangeMembershipError::NotLeader { leader: None }),
         Err(ChangeMembershipError::Mismatch { expected: LogId::ZERO, actual: first }),
@@ -167,13 +166,13 @@ fn changes<C: TypeConfig>(nodes: BTreeMap<C::NodeId, C::Node>, first: LogId) -> 
         change: Box::new(change),
         expected,
     });
-    let answers = answers.into_iter().map(|answer| answer.map_err(Box::new));
-    requests.chain(answers.map(|answer| Body::ChangeResponse { number: 6, answer })).collect()
+    let responses = responses.into_iter().map(|answer| answer.map_err(Box::new));
+    requests.chain(responses.map(|answer| Body::ChangeResponse { number: 6, answer })).collect()
 }
 
-/// Everything that a leader may say to a transfer.
-fn transfer_answers<C: TypeConfig>(target: C::NodeId) -> impl Iterator<Item = TransferAnswer<C>> {
-    let refusals = [
+/// Every possible response to a transfer request.
+fn transfer_responses<C: TypeConfig>(target: C::NodeId) -> impl Iterator<Item = TransferAnswer<C>> {
+    let rejections = [
         TransferRefusal::InProgress { target },
         TransferRefusal::NotAVoter { target },
         TransferRefusal::NoTarget,
@@ -184,17 +183,17 @@ fn transfer_answers<C: TypeConfig>(target: C::NodeId) -> impl Iterator<Item = Tr
     ];
     [TransferAnswer::Begun { target }, TransferAnswer::Leads { leader: target }]
         .into_iter()
-        .chain(refusals.into_iter().map(TransferAnswer::Refused))
+        .chain(rejections.into_iter().map(TransferAnswer::Refused))
 }
 
-pub(super) async fn large_messages_arrive<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn large_messages_arrive<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
 {
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
     let bytes = factory.limits().message_bytes as usize;
-    // One large command, and many small ones that are as much together.
+    // One large command, and many small ones of about the same total size.
     let many = commands_of(factory, 1, 3..3 + 512, bytes / 600);
     let many = Message::new(1, Body::Append { prev: LogId::new(1, 2), entries: many, commit: 0 });
     let messages =
@@ -202,18 +201,18 @@ where
     for message in &messages {
         a.send(&b, vec![message.clone()]);
     }
-    let (seen, right) = ("messages of up to `message_bytes`", "all arrive, also the large ones");
-    b.until(factory, &a, seen, right, |heard| messages.len() <= heard.messages.len()).await?;
-    let arrived = b.recorder.heard().messages.clone();
-    let is_right = arrived.len() == messages.len()
+    let (seen, expectation) = ("messages of up to `message_bytes`", "all arrive, also the large ones");
+    b.until(factory, &a, seen, expectation, |received| messages.len() <= received.messages.len()).await?;
+    let arrived = b.recorder.received().messages.clone();
+    let is_intact = arrived.len() == messages.len()
         && arrived.iter().zip(&messages).all(|(arrived, sent)| is_same(arrived, sent));
-    holds(is_right, format!("appends at {:?} arrived", b.appends(&a)), "what was sent, in order")?;
+    ensure(is_intact, format!("appends at {:?} arrived", b.appends(&a)), "what was sent, in order")?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())
 }
 
-pub(super) async fn nodes_that_speak_at_once_are_told_apart<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn nodes_that_speak_at_once_are_told_apart<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
@@ -222,12 +221,12 @@ where
     for number in 1..=4 {
         members.push(Member::start(factory, number).await);
     }
-    // Everybody to everybody; the round says who.
-    for turn in 1..=50 {
+    // Every node sends to every other. The round encodes the sender and the recipient.
+    for sequence in 1..=50 {
         for (from, sender) in (1..).zip(&members) {
             for (to, peer) in (1..).zip(&members) {
                 if from != to {
-                    sender.send(peer, vec![heartbeat(100_000 * from + 1000 * to + turn)]);
+                    sender.send(peer, vec![heartbeat(100_000 * from + 1000 * to + sequence)]);
                 }
             }
         }
@@ -239,8 +238,8 @@ where
             }
             let what = format!("50 heartbeats from {} to {}", sender.id, peer.id);
             eventually(factory, &what, "all arrive", || 50 <= peer.heartbeats(sender).len()).await?;
-            let expected: Vec<u64> = (1..=50).map(|turn| 100_000 * from + 1000 * to + turn).collect();
-            same(what, peer.heartbeats(sender), expected)?;
+            let expected: Vec<u64> = (1..=50).map(|sequence| 100_000 * from + 1000 * to + sequence).collect();
+            ensure_eq(what, peer.heartbeats(sender), expected)?;
         }
     }
     for member in members {
@@ -249,63 +248,64 @@ where
     Ok(())
 }
 
-pub(super) async fn small_messages_pass_bulk_data<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn small_messages_pass_bulk_data<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
 {
     if !factory.limits().passes_bulk {
-        return skip("`passes_bulk`: a way for small messages past bulk data");
+        return skip("`passes_bulk`: priority for small messages over bulk data");
     }
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
-    b.recorder.refuse_bulk();
-    // More than any window or buffer on the way holds, though some of it may be dropped.
+    b.recorder.stall_bulk();
+    // Enough to fill any window or buffer on the path. The network may drop some of it.
     for index in 1..=24 {
         a.send(&b, vec![append(factory, index, 1 << 20)]);
     }
     for round in 1..=50 {
         a.send(&b, vec![heartbeat(round)]);
-        let right = "it arrives while the receiver takes no appends";
-        eventually(factory, &format!("heartbeat {round}"), right, || b.heartbeats(&a).last() == Some(&round))
-            .await?;
+        let expectation = "it arrives while appends are stalled";
+        eventually(factory, &format!("heartbeat {round}"), expectation, || {
+            b.heartbeats(&a).last() == Some(&round)
+        })
+        .await?;
     }
-    same("the appends that were taken meanwhile", b.appends(&a), Vec::new())?;
+    ensure_eq("the appends delivered during the stall", b.appends(&a), Vec::new())?;
     b.recorder.release();
-    eventually(factory, "appends that were held up", "they arrive then", || !b.appends(&a).is_empty())
+    eventually(factory, "stalled appends", "they arrive after the stall", || !b.appends(&a).is_empty())
         .await?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())
 }
 
-pub(super) async fn sending_does_not_wait<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn sending_does_not_wait<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
 {
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
-    let away = Member::start(factory, 3).await;
-    let (away_id, away_node) = (away.id, away.node.clone());
-    away.stop(factory).await;
-    b.recorder.refuse_bulk();
-    // Far more than may wait, to a peer that takes nothing and to one that is not there.
+    let stopped = Member::start(factory, 3).await;
+    let (stopped_id, stopped_node) = (stopped.id, stopped.node.clone());
+    stopped.stop(factory).await;
+    b.recorder.stall_bulk();
+    // Far more than any queue holds, to a stalled peer and to a stopped one.
     let (network, id, node) = (a.network.clone(), b.id, b.node.clone());
     let messages: Vec<_> = (1..=64).map(|index| append(factory, index, 64 << 10)).collect();
     let mut sending = spawn(&factory.runtime(), async move {
         for _ in 0..40 {
             network.send(id, Some(&node), messages.clone());
-            network.send(away_id, Some(&away_node), messages.clone());
+            network.send(stopped_id, Some(&stopped_node), messages.clone());
         }
     });
     let is_done = std::cell::RefCell::new(&mut sending);
-    let ended =
-        eventually(factory, "2560 appends of 64 KiB to a peer that takes none", "`send` returns", || {
-            matches!(is_done.borrow_mut().try_recv(), Ok(Some(())))
-        })
-        .await;
+    let ended = eventually(factory, "2560 appends of 64 KiB to a stalled peer", "`send` returns", || {
+        matches!(is_done.borrow_mut().try_recv(), Ok(Some(())))
+    })
+    .await;
     b.recorder.release();
     ended?;
-    // It goes on when the peer does.
+    // The network recovers when the peer does.
     let (id, node) = (b.id, b.node.clone());
     a.heartbeat_until(factory, id, &node, 1, "a heartbeat arrives", || !b.heartbeats(&a).is_empty()).await?;
     a.stop(factory).await;

@@ -1,4 +1,4 @@
-//! `Recorder`: stands in the place of a node, and remembers what it was handed.
+//! `Recorder`: a `Receiver` that records what the network delivers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,9 +11,9 @@ use openconsensus::{
     TypeConfig,
 };
 
-/// What a node was handed. A clone is another handle to the same.
+/// Takes the place of a node. Clones share their state.
 pub(super) struct Recorder<C: TypeConfig> {
-    state: Arc<Mutex<Heard<C>>>,
+    state: Arc<Mutex<Received<C>>>,
 }
 
 impl<C: TypeConfig> Clone for Recorder<C> {
@@ -22,38 +22,38 @@ impl<C: TypeConfig> Clone for Recorder<C> {
     }
 }
 
-/// What was heard so far.
-pub(super) struct Heard<C: TypeConfig> {
-    /// The rounds of the heartbeats of each node, by its name, in the order in which they arrived.
+/// Everything received so far.
+pub(super) struct Received<C: TypeConfig> {
+    /// The heartbeat rounds from each sender, in order of arrival.
     pub(super) heartbeats: BTreeMap<C::NodeId, Vec<u64>>,
-    /// The indexes of the first entries of the appends of each node, as they arrived.
+    /// The first index of each append from each sender, in order of arrival.
     pub(super) appends: BTreeMap<C::NodeId, Vec<u64>>,
     /// Every message.
     pub(super) messages: Vec<Message<C>>,
-    /// The nodes that were reported to be unreachable.
+    /// The peers that were reported as unreachable.
     pub(super) unreachable: Vec<C::NodeId>,
-    /// The bytes of snapshots that were taken.
+    /// The snapshot bytes read.
     pub(super) snapshot_bytes: u64,
-    /// How many snapshots have begun.
+    /// The number of snapshot transfers that have started.
     pub(super) snapshots_begun: usize,
-    /// Every snapshot that has ended.
-    pub(super) snapshots: Vec<Arrived<C>>,
-    /// Whether appends are taken, or wait.
-    takes_bulk: bool,
-    /// Whether snapshots are read, or wait.
-    takes_snapshots: bool,
-    /// What to answer to a snapshot without reading it.
-    answer: Option<Result<InstallSnapshotResponse, Fatal>>,
+    /// The snapshot transfers that have ended.
+    pub(super) snapshots: Vec<FinishedTransfer<C>>,
+    /// While `false`, the delivery of appends blocks.
+    accepts_bulk: bool,
+    /// While `false`, snapshot data is not read.
+    accepts_snapshots: bool,
+    /// If set, the response to every snapshot, which is then not read.
+    snapshot_response: Option<Result<InstallSnapshotResponse, Fatal>>,
     waiting: Vec<Waker>,
 }
 
-/// A snapshot that has ended: what was announced, and its bytes or the error.
-type Arrived<C> = (InstallSnapshot<C>, Result<Vec<u8>, String>);
+/// A finished transfer: its request, and its bytes or error.
+type FinishedTransfer<C> = (InstallSnapshot<C>, Result<Vec<u8>, String>);
 
 impl<C: TypeConfig> Recorder<C> {
-    /// One that takes everything.
+    /// A recorder that accepts everything.
     pub(super) fn new() -> Self {
-        let heard = Heard {
+        let received = Received {
             heartbeats: BTreeMap::new(),
             appends: BTreeMap::new(),
             messages: Vec::new(),
@@ -61,47 +61,47 @@ impl<C: TypeConfig> Recorder<C> {
             snapshot_bytes: 0,
             snapshots_begun: 0,
             snapshots: Vec::new(),
-            takes_bulk: true,
-            takes_snapshots: true,
-            answer: None,
+            accepts_bulk: true,
+            accepts_snapshots: true,
+            snapshot_response: None,
             waiting: Vec::new(),
         };
-        Self { state: Arc::new(Mutex::new(heard)) }
+        Self { state: Arc::new(Mutex::new(received)) }
     }
 
-    pub(super) fn heard(&self) -> MutexGuard<'_, Heard<C>> {
+    pub(super) fn received(&self) -> MutexGuard<'_, Received<C>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on appends wait, and those who send them.
-    pub(super) fn refuse_bulk(&self) {
-        self.heard().takes_bulk = false;
+    /// Blocks the delivery of appends until [`release`](Self::release).
+    pub(super) fn stall_bulk(&self) {
+        self.received().accepts_bulk = false;
     }
 
-    /// From now on snapshots are not read.
-    pub(super) fn refuse_snapshots(&self) {
-        self.heard().takes_snapshots = false;
+    /// Stops reading snapshots until [`release`](Self::release).
+    pub(super) fn stall_snapshots(&self) {
+        self.received().accepts_snapshots = false;
     }
 
-    /// From now on snapshots are answered without being read.
-    pub(super) fn answer(&self, answer: Result<InstallSnapshotResponse, Fatal>) {
-        self.heard().answer = Some(answer);
+    /// Responds to all later snapshots with `response`, without reading them.
+    pub(super) fn respond_with(&self, response: Result<InstallSnapshotResponse, Fatal>) {
+        self.received().snapshot_response = Some(response);
     }
 
-    /// Takes everything again.
+    /// Resumes the delivery of appends and snapshots.
     pub(super) fn release(&self) {
-        let mut heard = self.heard();
-        (heard.takes_bulk, heard.takes_snapshots) = (true, true);
-        heard.waiting.drain(..).for_each(Waker::wake);
+        let mut received = self.received();
+        (received.accepts_bulk, received.accepts_snapshots) = (true, true);
+        received.waiting.drain(..).for_each(Waker::wake);
     }
 
-    async fn until(&self, is_open: impl Fn(&Heard<C>) -> bool) {
+    async fn until(&self, is_open: impl Fn(&Received<C>) -> bool) {
         poll_fn(|context| {
-            let mut heard = self.heard();
-            if is_open(&heard) {
+            let mut received = self.received();
+            if is_open(&received) {
                 return Poll::Ready(());
             }
-            heard.waiting.push(context.waker().clone());
+            received.waiting.push(context.waker().clone());
             Poll::Pending
         })
         .await;
@@ -113,19 +113,19 @@ impl<C: TypeConfig> Receiver<C> for Recorder<C> {
         Box::pin(async move {
             for message in messages {
                 if message.is_bulk() {
-                    self.until(|heard| heard.takes_bulk).await;
+                    self.until(|received| received.accepts_bulk).await;
                 }
-                let mut heard = self.heard();
+                let mut received = self.received();
                 match &message.body {
                     Body::Heartbeat { round, .. } => {
-                        heard.heartbeats.entry(from).or_default().push(*round);
+                        received.heartbeats.entry(from).or_default().push(*round);
                     }
                     Body::Append { prev, .. } => {
-                        heard.appends.entry(from).or_default().push(prev.index + 1);
+                        received.appends.entry(from).or_default().push(prev.index + 1);
                     }
                     _ => {}
                 }
-                heard.messages.push(message);
+                received.messages.push(message);
             }
             Ok(())
         })
@@ -137,58 +137,58 @@ impl<C: TypeConfig> Receiver<C> for Recorder<C> {
         mut data: SnapshotStream,
     ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
         Box::pin(async move {
-            let answer = self.heard().answer.clone();
-            if let Some(answer) = answer {
-                return answer;
+            let snapshot_response = self.received().snapshot_response.clone();
+            if let Some(snapshot_response) = snapshot_response {
+                return snapshot_response;
             }
-            // Whoever drops this future learns nothing of what came of the stream: that it broke is noted all the same.
+            // The network may drop this future, and the guard then records the transfer as failed.
             let installed = InstallSnapshotResponse {
                 term: request.term,
                 installed: Some(request.meta.last.index),
                 received: None,
             };
-            self.heard().snapshots_begun += 1;
-            let mut note = Note { recorder: self.clone(), ended: None, announced: Some(request) };
+            self.received().snapshots_begun += 1;
+            let mut guard = TransferGuard { recorder: self.clone(), ended: None, announced: Some(request) };
             let mut bytes = Vec::new();
             let result = loop {
-                self.until(|heard| heard.takes_snapshots).await;
+                self.until(|received| received.accepts_snapshots).await;
                 match data.next().await {
                     Some(Ok(chunk)) => {
                         bytes.extend_from_slice(&chunk);
-                        self.heard().snapshot_bytes += chunk.len() as u64;
+                        self.received().snapshot_bytes += chunk.len() as u64;
                     }
                     Some(Err(error)) => break Err(error.to_string()),
                     None => break Ok(bytes),
                 }
             };
             let is_whole = result.is_ok();
-            note.ended = Some(result);
+            guard.ended = Some(result);
             Ok(InstallSnapshotResponse { installed: installed.installed.filter(|_| is_whole), ..installed })
         })
     }
 
     fn report_unreachable(&self, peer: C::NodeId) {
-        self.heard().unreachable.push(peer);
+        self.received().unreachable.push(peer);
     }
 }
 
-/// Remembers how a snapshot ended, also when its receiver is dropped before it has.
-struct Note<C: TypeConfig> {
+/// Records how a transfer ended when it is dropped, even if the transfer's future was cancelled.
+struct TransferGuard<C: TypeConfig> {
     recorder: Recorder<C>,
     ended: Option<Result<Vec<u8>, String>>,
     announced: Option<InstallSnapshot<C>>,
 }
 
-impl<C: TypeConfig> Drop for Note<C> {
+impl<C: TypeConfig> Drop for TransferGuard<C> {
     fn drop(&mut self) {
         let ended = self.ended.take().unwrap_or_else(|| Err("the receiver was dropped".into()));
         if let Some(announced) = self.announced.take() {
-            self.recorder.heard().snapshots.push((announced, ended));
+            self.recorder.received().snapshots.push((announced, ended));
         }
     }
 }
 
-/// Whether it is the same message.
+/// Whether two messages are equal.
 pub(super) fn is_same<C: TypeConfig<Command: PartialEq>>(one: &Message<C>, other: &Message<C>) -> bool {
     match (&one.body, &other.body) {
         (
@@ -198,7 +198,7 @@ pub(super) fn is_same<C: TypeConfig<Command: PartialEq>>(one: &Message<C>, other
             one.term == other.term && (prev, commit) == (other_prev, other_commit) && entries == other_entries
         }
         (Body::Append { .. }, _) | (_, Body::Append { .. }) => false,
-        // Small ones, and there may be more kinds of them some day.
+        // The other messages are small. Comparing their `Debug` output also covers kinds that are added later.
         (_, _) => format!("{one:?}") == format!("{other:?}"),
     }
 }

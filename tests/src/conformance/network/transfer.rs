@@ -1,4 +1,4 @@
-//! Snapshots for the suite to send: bytes that are no pattern, and sources that are watched.
+//! Sample snapshot requests and data streams.
 
 use std::io;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use super::NetworkFactory;
 use super::member::{Member, spawn};
 use crate::conformance::samples::{membership, time};
 
-/// The end of a transfer, when it has come.
+/// Receives the result of a transfer.
 pub(super) type Ended = oneshot::Receiver<Result<InstallSnapshotResponse, NetworkError>>;
 
-/// `size` bytes that are no pattern, in chunks of many sizes, some of them empty.
+/// `size` pseudo-random bytes, and a stream of them in chunks of many sizes, including empty ones.
 pub(super) fn bytes_of(size: usize) -> (Vec<u8>, SnapshotStream) {
     let mut random = Rng::with_seed(size as u64);
     let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(size).collect();
-    let mut rest = Bytes::from(bytes.clone());
+    let mut remaining = Bytes::from(bytes.clone());
     let mut chunks = vec![Ok(Bytes::new())];
-    while !rest.is_empty() {
-        chunks.push(Ok(rest.split_to(random.usize(1..=300_000).min(rest.len()))));
+    while !remaining.is_empty() {
+        chunks.push(Ok(remaining.split_to(random.usize(1..=300_000).min(remaining.len()))));
         if random.u8(0..8) == 0 {
             chunks.push(Ok(Bytes::new()));
         }
@@ -35,8 +35,8 @@ pub(super) fn bytes_of(size: usize) -> (Vec<u8>, SnapshotStream) {
     (bytes, snapshot_stream(stream::iter(chunks)))
 }
 
-/// What `leader` says ahead of `size_bytes` of a snapshot; another one for each `number`. They are the rest of one that broke off, or
-/// none, with a question: a network need not know what that means, and carries it.
+/// A request from `leader` for a transfer of `size_bytes`, different for each `number`. It resumes at an offset, or is
+/// an offset probe if the size is 0. A network must carry these fields without interpreting them.
 pub(super) fn request<C: TypeConfig, F: NetworkFactory<C>>(
     factory: &F,
     leader: &Member<C, F>,
@@ -47,7 +47,7 @@ pub(super) fn request<C: TypeConfig, F: NetworkFactory<C>>(
     let last = LogId::new(2, 50 + number);
     let part =
         SnapshotPart { transfer: 1 << 60 | number, start: 1000 * number, is_question: size_bytes == Some(0) };
-    let size_bytes = size_bytes.map(|rest| part.start + rest);
+    let size_bytes = size_bytes.map(|remaining| part.start + remaining);
     let meta = SnapshotMeta { last, time: time(last.index), membership, size_bytes };
     let recipient = Recipient {
         cluster: ClusterId::new(1 << 100),
@@ -57,7 +57,7 @@ pub(super) fn request<C: TypeConfig, F: NetworkFactory<C>>(
     InstallSnapshot { recipient, term: 9 + number, leader: leader.id, meta, part }
 }
 
-/// Begins to send a snapshot, in a task of its own.
+/// Starts a snapshot transfer in its own task.
 pub(super) fn begin<C: TypeConfig, F: NetworkFactory<C>>(
     factory: &F,
     from: &Member<C, F>,
@@ -68,7 +68,7 @@ pub(super) fn begin<C: TypeConfig, F: NetworkFactory<C>>(
     spawn(&factory.runtime(), from.network.send_snapshot(to.id, &to.node, request, data))
 }
 
-/// A source of `chunks` chunks of `size` bytes that counts the bytes that were taken from it, and then ends as `end` says.
+/// A stream of `chunks` chunks of `size` bytes followed by `end`, and a counter of the bytes read from it.
 pub(super) fn counted(
     chunks: u64,
     size: usize,

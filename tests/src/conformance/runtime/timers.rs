@@ -1,4 +1,4 @@
-//! Timers: not before their deadline, not long after it, each for itself.
+//! Each timer resolves at or soon after its own deadline.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
-use super::super::verdict::{Flaw, holds, same, wrong, yield_now};
+use super::super::verdict::{CheckError, ensure, ensure_eq, fail, yield_now};
 use super::{Subject, within};
 
-/// Timers tick in steps: what is earlier by less than this is not early.
+/// The allowance for timer granularity. A timer counts as early only beyond this.
 const STEP: Duration = Duration::from_millis(10);
 
-/// A deadline that nobody waits for.
+/// A deadline that no check waits for.
 const FAR: Duration = Duration::from_secs(3600);
 
 fn ms(ms: u64) -> Duration {
@@ -25,12 +25,16 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Fails when a timer is later than it may be.
-fn not_late(deadline: Instant, now: Instant, lateness_max: Duration) -> Result<(), Flaw> {
+fn not_late(deadline: Instant, now: Instant, lateness_max: Duration) -> Result<(), CheckError> {
     let late = now.saturating_duration_since(deadline);
-    holds(late <= lateness_max, format!("a timer that is {late:?} late"), format!("at most {lateness_max:?}"))
+    ensure(
+        late <= lateness_max,
+        format!("a timer that is {late:?} late"),
+        format!("at most {lateness_max:?}"),
+    )
 }
 
-pub(super) async fn a_deadline_that_has_passed_is_no_delay<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn a_deadline_that_has_passed_is_no_delay<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -46,7 +50,7 @@ where
     not_late(begin, runtime.now(), subject.limits().lateness_max)
 }
 
-pub(super) async fn a_timer_resolves_at_its_deadline<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn a_timer_resolves_at_its_deadline<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -61,15 +65,15 @@ where
         not_late(deadline, now, subject.limits().lateness_max)?;
         early.extend(deadline.checked_duration_since(now).filter(|early| STEP < *early));
     }
-    // A timer may resolve too early. Most of them must not: a driver would do nothing but arm them anew.
-    holds(
+    // Waking early is allowed, but must be rare: otherwise the driver would spin re-arming its timers.
+    ensure(
         early.len() as u64 * 4 <= TIMERS,
         format!("{} of {TIMERS} timers resolve too early, by {early:?}", early.len()),
         "a timer resolves at its deadline or soon after it",
     )
 }
 
-pub(super) async fn many_timers_resolve_each_at_its_own_deadline<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn many_timers_resolve_each_at_its_own_deadline<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -77,35 +81,35 @@ where
     const TIMERS: u64 = 200;
     let runtime = subject.runtime();
     let begin = runtime.now();
-    let (rang, mut rings) = mpsc::unbounded();
+    let (fired, mut firings) = mpsc::unbounded();
     for number in 0..TIMERS {
-        // Armed in another order than that of their deadlines, some for the same one.
+        // The timers are not armed in deadline order, and some share a deadline.
         let deadline = begin + ms(number * 37 % 100);
-        let (runtime_there, rang) = (runtime.clone(), rang.clone());
+        let (task_runtime, fired) = (runtime.clone(), fired.clone());
         runtime.spawn(async move {
-            runtime_there.sleep_until(deadline).await;
-            let _ = rang.unbounded_send((deadline, runtime_there.now()));
+            task_runtime.sleep_until(deadline).await;
+            let _ = fired.unbounded_send((deadline, task_runtime.now()));
         });
     }
-    drop(rang);
+    drop(fired);
     let mut count = 0;
     let mut early = 0;
-    while let Some((deadline, now)) = within(subject, "each of many timers resolves", rings.next()).await? {
+    while let Some((deadline, now)) = within(subject, "each of many timers resolves", firings.next()).await? {
         count += 1;
         not_late(deadline, now, subject.limits().lateness_max)?;
         if now + STEP < deadline {
             early += 1;
         }
     }
-    same("timers that have resolved", count, TIMERS)?;
-    holds(
+    ensure_eq("timers that have resolved", count, TIMERS)?;
+    ensure(
         early * 4 <= TIMERS,
         format!("{early} of {TIMERS} timers resolve before their own deadline"),
         "each timer resolves at its own deadline",
     )
 }
 
-pub(super) async fn a_timer_that_is_far_away_waits<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn a_timer_that_is_far_away_waits<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -115,11 +119,11 @@ where
     let near = std::pin::pin!(runtime.sleep_until(runtime.now() + ms(30)));
     match within(subject, "a timer of 30 ms resolves", select(far, near)).await? {
         Either::Right(_) => Ok(()),
-        Either::Left(_) => wrong("a timer of an hour resolves before one of 30 ms", "it waits"),
+        Either::Left(_) => fail("a timer of an hour resolves before one of 30 ms", "it waits"),
     }
 }
 
-pub(super) async fn a_timer_that_is_dropped_is_gone<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn a_timer_that_is_dropped_is_gone<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -128,7 +132,7 @@ where
     let deadline = runtime.now() + ms(20);
     for number in 0..500 {
         let mut timer = Box::pin(runtime.sleep_until(deadline + ms(number % 20)));
-        // Some were waited for, some were not.
+        // Half of the timers are polled before they are dropped.
         if number % 2 == 0 {
             let _ = timer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         }
@@ -138,7 +142,7 @@ where
     not_late(last, runtime.now(), subject.limits().lateness_max)
 }
 
-/// Remembers that it was woken.
+/// A waker that records that it was woken.
 struct Flag(AtomicBool);
 
 impl Wake for Flag {
@@ -147,7 +151,7 @@ impl Wake for Flag {
     }
 }
 
-pub(super) async fn a_timer_wakes_whoever_polled_it_last<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn a_timer_wakes_whoever_polled_it_last<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -155,23 +159,23 @@ where
     let runtime = subject.runtime();
     let deadline = runtime.now() + ms(40);
     let mut timer = Box::pin(runtime.sleep_until(deadline));
-    // As when a future is polled by one task first and by another one then.
+    // The timer is polled with one waker and then moves to another task.
     let first = Arc::new(Flag(AtomicBool::new(false)));
     if timer.as_mut().poll(&mut Context::from_waker(&Waker::from(first))).is_ready() {
-        // The machine was so busy that the deadline has passed: there is nothing to be seen.
+        // The deadline has already passed on a busy machine, so the check cannot observe anything.
         return Ok(());
     }
-    let (rang, ring) = futures::channel::oneshot::channel();
+    let (fired, firing) = futures::channel::oneshot::channel();
     runtime.spawn(async move {
         timer.await;
-        let _ = rang.send(());
+        let _ = fired.send(());
     });
-    let rang = within(subject, "a timer wakes the task that polled it last", ring).await?;
-    holds(rang.is_ok(), "the task with the timer was dropped", "it runs to completion")?;
+    let fired = within(subject, "a timer wakes the task that polled it last", firing).await?;
+    ensure(fired.is_ok(), "the task with the timer was dropped", "it runs to completion")?;
     not_late(deadline, runtime.now(), subject.limits().lateness_max)
 }
 
-pub(super) async fn a_timer_need_not_be_watched<R, S>(subject: &S) -> Result<(), Flaw>
+pub(super) async fn a_timer_need_not_be_watched<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
@@ -180,7 +184,7 @@ where
     let deadline = runtime.now() + ms(20);
     let unwatched = runtime.sleep_until(deadline);
     let other = async {
-        // Timers may resolve too early, but not again and again.
+        // A timer may resolve early, but not indefinitely.
         for _ in 0..1000 {
             if deadline < runtime.now() {
                 return;

@@ -6,21 +6,21 @@ use futures::{FutureExt, StreamExt};
 use openconsensus::{Index, RaftStateMachine, Snapshot, TypeConfig, snapshot_stream};
 
 use super::StateMachineFactory;
-use super::scenario::{LENGTH, Story};
+use super::scenario::{LENGTH, Scenario};
 use super::subject::Subject;
-use crate::conformance::verdict::{Flaw, holds, same, seeded, seeds, skip, yield_now};
+use crate::conformance::verdict::{CheckError, ensure, ensure_eq, seeded, seeds, skip, yield_now};
 
-/// How many operations are let through before one fails, at most.
+/// The maximum number of disk operations that succeed before the injected failure.
 const OPERATIONS_MAX: u64 = 24;
 
-pub(super) async fn a_crash_loses_no_snapshot<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_crash_loses_no_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let story = Story::tell(factory, 1).await?;
-    let later = Subject::at(factory, &story, 60).await?.build().await?;
-    let mut subject = Subject::new(factory, &story).await?;
+    let scenario = Scenario::record(factory, 1).await?;
+    let later = Subject::at(factory, &scenario, 60).await?.build().await?;
+    let mut subject = Subject::new(factory, &scenario).await?;
     for (upto, what) in [(5, "built"), (40, "built"), (60, "installed"), (75, "built")] {
         if what == "installed" {
             subject.install(&later, 4096).await?;
@@ -32,26 +32,28 @@ where
         let Some(disk) = factory.crashed(&subject.disk) else {
             return skip("`crashed`: a crash image");
         };
-        let mut found = Subject::found_on(factory, &story, disk, upto, &what).await?;
+        let mut found = Subject::recover_from(factory, &scenario, disk, upto, &what).await?;
         let current = found.current(&what).await?;
-        same(format!("{what}, the current snapshot"), current.meta.last, story.log_id(upto))?;
-        same(format!("{what}, the last entry after the start"), found.at, upto)?;
+        ensure_eq(format!("{what}, the current snapshot"), current.meta.last, scenario.log_id(upto))?;
+        ensure_eq(format!("{what}, the last entry after the start"), found.at, upto)?;
         found.apply_to(LENGTH).await?;
         found.check(&format!("{what}, and the entries after it")).await?;
     }
     Ok(())
 }
 
-pub(super) async fn a_crash_at_any_point_leaves_the_state_of_one_moment<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_crash_at_any_point_leaves_the_state_of_one_moment<C, F>(
+    factory: &F,
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let story = Story::tell(factory, 1).await?;
+    let scenario = Scenario::record(factory, 1).await?;
     let mut points = 0;
     for seed in seeds(0..2) {
         let mut random = Rng::with_seed(seed);
-        let mut subject = Subject::new(factory, &story).await?;
+        let mut subject = Subject::new(factory, &scenario).await?;
         drop(factory.crashes(&subject.disk));
         let mut latest = 0;
         for step in 0..10 {
@@ -63,7 +65,7 @@ where
                 }
                 1 if subject.at < LENGTH => {
                     latest = random.u64(subject.at.max(1)..=LENGTH.min(subject.at + 20));
-                    let image = Subject::at(factory, &story, latest).await?.build().await?;
+                    let image = Subject::at(factory, &scenario, latest).await?.build().await?;
                     subject.install(&image, 4096).await?;
                 }
                 _ => subject.apply_to(LENGTH.min(subject.at + random.u64(1..9))).await?,
@@ -71,29 +73,30 @@ where
             for (number, disk) in factory.crashes(&subject.disk).into_iter().enumerate() {
                 points += 1;
                 let what = seeded(&format!("a crash in step {step}, at point {number}"), seed);
-                check_crash(factory, &story, disk, subject.at, [before, latest], &what).await?;
+                check_crash(factory, &scenario, disk, subject.at, [before, latest], &what).await?;
             }
         }
     }
     if points == 0 { skip("`crashes`: crash images from within calls") } else { Ok(()) }
 }
 
-/// Opens what a crash left. `snapshots` are those that may be current, `upto` is the last entry that was handed over.
+/// Recovers from a crash image. The current snapshot must be one of `snapshots`, and `upto` is the last entry that the
+/// state machine was given.
 async fn check_crash<C, F>(
     factory: &F,
-    story: &Story<C>,
+    scenario: &Scenario<C>,
     disk: F::Disk,
     upto: Index,
     snapshots: [Index; 2],
     what: &str,
-) -> Result<(), Flaw>
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let mut found = Subject::found_on(factory, story, disk, upto, what).await?;
+    let mut found = Subject::recover_from(factory, scenario, disk, upto, what).await?;
     let current = found.find_current(what).await?.map_or(0, |snapshot| snapshot.meta.last.index);
-    holds(
+    ensure(
         snapshots.contains(&current),
         format!("{what}: the current snapshot is of entry {current}"),
         format!("of entry {} or {}", snapshots[0], snapshots[1]),
@@ -104,13 +107,13 @@ where
 
 pub(super) async fn a_crash_while_a_snapshot_arrives_leaves_all_as_before<C, F>(
     factory: &F,
-) -> Result<(), Flaw>
+) -> Result<(), CheckError>
 where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let (story, other) = (Story::tell(factory, 1).await?, Story::tell(factory, 2).await?);
-    let image = Subject::at(factory, &story, 60).await?.build().await?;
+    let (scenario, other) = (Scenario::record(factory, 1).await?, Scenario::record(factory, 2).await?);
+    let image = Subject::at(factory, &scenario, 60).await?.build().await?;
     for part in [1, 5, 9] {
         let mut subject = Subject::at(factory, &other, 30).await?;
         let own = subject.build().await?;
@@ -121,11 +124,11 @@ where
             let data = snapshot_stream(start.chain(data));
             let (machine, disk) = subject.machine_and_disk();
             let mut installing = Box::pin(machine.install_snapshot(Snapshot { meta, data }));
-            // It takes what has arrived, and waits for the rest.
+            // Let it consume the data that has arrived, and block on the remainder.
             for _ in 0..2000 {
                 let ended = (&mut installing).now_or_never();
                 let seen = format!("a snapshot that had not arrived yet: {ended:?}");
-                holds(ended.is_none(), seen, "it waits for the end of the stream")?;
+                ensure(ended.is_none(), seen, "it waits for the end of the stream")?;
                 yield_now().await;
             }
             let crashed = factory.crashed(disk);
@@ -136,26 +139,26 @@ where
             return skip("`crashed`: a crash image");
         };
         let what = format!("a crash when {part} of 10 parts of a snapshot had arrived");
-        let mut found = Subject::found_on(factory, &other, disk, 30, &what).await?;
+        let mut found = Subject::recover_from(factory, &other, disk, 30, &what).await?;
         let current = found.current(&what).await?;
-        same(format!("{what}, the current snapshot"), current.meta, own.meta)?;
-        found.story = &story;
+        ensure_eq(format!("{what}, the current snapshot"), current.meta, own.meta)?;
+        found.scenario = &scenario;
         found.install(&image, 4096).await?;
-        found.check(&format!("{what}, and then all of it")).await?;
+        found.check(&format!("{what}, then a complete install")).await?;
     }
     Ok(())
 }
 
-pub(super) async fn a_call_that_fails_leaves_nothing_half_done<C, F>(factory: &F) -> Result<(), Flaw>
+pub(super) async fn a_call_that_fails_leaves_nothing_half_done<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let story = Story::tell(factory, 1).await?;
-    let image = Subject::at(factory, &story, 60).await?.build().await?;
+    let scenario = Scenario::record(factory, 1).await?;
+    let image = Subject::at(factory, &scenario, 60).await?.build().await?;
     let mut failures = 0;
     for operations in 0..OPERATIONS_MAX {
-        let mut subject = Subject::at(factory, &story, 10).await?;
+        let mut subject = Subject::at(factory, &scenario, 10).await?;
         subject.build().await?;
         if !factory.fail_after(&subject.disk, operations) {
             return skip("`fail_after`: writes that fail");
@@ -165,7 +168,7 @@ where
             let result = if upto < 30 {
                 let before = upto;
                 upto += 4;
-                subject.machine().apply(story.batch(before, upto).0).await.map(drop)
+                subject.machine().apply(scenario.batch(before, upto).0).await.map(drop)
             } else if upto < 60 && snapshots[1] == 10 {
                 snapshots[1] = upto;
                 subject.machine().build_snapshot().await.map(drop)
@@ -188,9 +191,9 @@ where
         let Some(disk) = factory.crashed(&subject.disk) else {
             return skip("`crashed`: a crash image after failed calls");
         };
-        check_crash(factory, &story, disk, upto, snapshots, &what).await?;
+        check_crash(factory, &scenario, disk, upto, snapshots, &what).await?;
     }
-    holds(
+    ensure(
         0 < failures,
         format!("none of {OPERATIONS_MAX} failing disks made a call fail"),
         "an error from a call whose writes fail",

@@ -1,4 +1,4 @@
-//! `Image`: a snapshot as it travels, with all of its bytes in hand.
+//! `Image`: a snapshot that is fully read into memory.
 
 use std::io;
 
@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use openconsensus::{Snapshot, SnapshotMeta, TypeConfig, snapshot_stream};
 
-use crate::conformance::verdict::{Flaw, same, works};
+use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok};
 
-/// What a snapshot covers, and all of its bytes.
+/// The metadata and data of a snapshot.
 #[derive(Clone)]
 pub(super) struct Image<C: TypeConfig> {
     pub(super) meta: SnapshotMeta<C>,
@@ -17,17 +17,17 @@ pub(super) struct Image<C: TypeConfig> {
 
 impl<C: TypeConfig> Image<C> {
     /// Reads a snapshot to its end.
-    pub(super) async fn of(what: &str, snapshot: Snapshot<C>) -> Result<Self, Flaw> {
+    pub(super) async fn of(what: &str, snapshot: Snapshot<C>) -> Result<Self, CheckError> {
         let Snapshot { meta, data } = snapshot;
-        let chunks: Vec<Bytes> = works(format!("{what}, reading it"), data.try_collect().await)?;
+        let chunks: Vec<Bytes> = ensure_ok(format!("{what}, reading it"), data.try_collect().await)?;
         let bytes = Bytes::from(chunks.concat());
         if let Some(announced) = meta.size_bytes {
-            same(format!("{what}, the bytes of its stream"), bytes.len() as u64, announced)?;
+            ensure_eq(format!("{what}, the bytes of its stream"), bytes.len() as u64, announced)?;
         }
         Ok(Self { meta, bytes })
     }
 
-    /// The snapshot in chunks of `chunk` bytes, with an empty one between them now and then.
+    /// The snapshot in chunks of `chunk` bytes, with occasional empty chunks.
     pub(super) fn snapshot(&self, chunk: usize) -> Snapshot<C> {
         let pieces = (0..self.bytes.len().div_ceil(chunk)).flat_map({
             let bytes = self.bytes.clone();
@@ -40,7 +40,7 @@ impl<C: TypeConfig> Image<C> {
         Snapshot { meta: self.meta.clone(), data: snapshot_stream(stream::iter(pieces).map(Ok)) }
     }
 
-    /// The first `bytes` of the snapshot, and then an error.
+    /// A stream of the first `bytes` of the snapshot, followed by an error.
     pub(super) fn broken(&self, bytes: usize) -> Snapshot<C> {
         let start = Self { bytes: self.bytes.slice(..bytes), meta: self.meta.clone() };
         let error = io::Error::new(io::ErrorKind::ConnectionReset, "the sender has died");
@@ -48,7 +48,7 @@ impl<C: TypeConfig> Image<C> {
         Snapshot { meta: self.meta.clone(), data: snapshot_stream(data) }
     }
 
-    /// Other bytes under the same name.
+    /// The same metadata with other data.
     pub(super) fn with_bytes(&self, bytes: Vec<u8>) -> Self {
         Self { meta: self.meta.clone(), bytes: bytes.into() }
     }

@@ -1,4 +1,4 @@
-//! `Story`: a log to apply, and the expected result at every entry.
+//! `Scenario`: a log to apply, and the expected result at every entry.
 
 use std::time::Duration;
 
@@ -9,57 +9,66 @@ use openconsensus::{
 
 use super::StateMachineFactory;
 use crate::conformance::samples::{membership, time};
-use crate::conformance::verdict::{Flaw, same, works};
+use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok};
 
-/// So many entries a story has.
+/// The number of entries in a scenario.
 pub(super) const LENGTH: Index = 90;
 const HALF: Index = LENGTH / 2;
 
-/// A log with entries of every kind; what a state machine that applies them one by one has told and become.
-pub(super) struct Story<C: TypeConfig> {
+/// A log with entries of every kind, and the responses and states of a reference instance that applied them one by one.
+pub(super) struct Scenario<C: TypeConfig> {
     pub(super) entries: Entries<C>,
-    /// By index; the first is that of a new state machine.
+    /// By index. Element 0 is the state of a new state machine.
     pub(super) applied: Vec<AppliedState<C>>,
-    /// `None` where the state machine keeps none.
+    /// By index. `None` if the state machine stores no sessions.
     pub(super) sessions: Vec<Option<Sessions<C>>>,
     pub(super) contents: Vec<Vec<u8>>,
-    /// By index; `None` where there is no command.
+    /// By index. `None` for an entry without a command.
     pub(super) responses: Vec<Option<C::Response>>,
 }
 
-impl<C: TypeConfig> Story<C> {
-    /// Tells a story. One of another `number` has other commands at the same entries.
-    pub(super) async fn tell<F: StateMachineFactory<C>>(factory: &F, number: u64) -> Result<Self, Flaw> {
+impl<C: TypeConfig> Scenario<C> {
+    /// Records a scenario on a new state machine. Each `number` gives different commands.
+    pub(super) async fn record<F: StateMachineFactory<C>>(
+        factory: &F,
+        number: u64,
+    ) -> Result<Self, CheckError> {
         let disk = factory.disk();
-        let mut machine = works("opening a new state machine", factory.open(&disk).await)?;
-        let applied = works("the applied state of a new one", machine.applied_state().await)?;
-        same("the applied state of a new state machine", applied, AppliedState::default())?;
-        let sessions = works("the sessions of a new one", machine.sessions().await)?;
+        let mut machine = ensure_ok("opening a new state machine", factory.open(&disk).await)?;
+        let applied = ensure_ok("the applied state of a new state machine", machine.applied_state().await)?;
+        ensure_eq("the applied state of a new state machine", applied, AppliedState::default())?;
+        let sessions = ensure_ok("the sessions of a new state machine", machine.sessions().await)?;
         let entry = |index| entry(factory, number, index, sessions.is_some());
-        let mut story = Self {
+        let mut scenario = Self {
             entries: (1..=LENGTH).map(entry).collect::<Vec<_>>().into(),
             applied: vec![AppliedState::default()],
             sessions: vec![sessions],
             contents: Vec::new(),
             responses: vec![None],
         };
-        story.contents.push(works("reading the contents", factory.contents(&mut machine).await)?);
+        scenario.contents.push(ensure_ok("reading the contents", factory.contents(&mut machine).await)?);
         for index in 1..=LENGTH {
-            let (batch, mut sessions) = story.batch(index - 1, index);
-            let mut responses = works(format!("applying entry {index}"), machine.apply(batch.clone()).await)?;
-            same(format!("the number of responses to entry {index}"), responses.len(), batch.commands_len())?;
+            let (batch, mut sessions) = scenario.batch(index - 1, index);
+            let mut responses =
+                ensure_ok(format!("applying entry {index}"), machine.apply(batch.clone()).await)?;
+            ensure_eq(
+                format!("the number of responses to entry {index}"),
+                responses.len(),
+                batch.commands_len(),
+            )?;
             if let Some(sessions) = &mut sessions {
                 sessions.outcomes(&batch, responses.clone());
             }
-            story.responses.push(responses.pop());
-            story.applied.push(batch.applied_state().clone());
-            story.sessions.push(sessions);
-            story.contents.push(works("reading the contents", factory.contents(&mut machine).await)?);
+            scenario.responses.push(responses.pop());
+            scenario.applied.push(batch.applied_state().clone());
+            scenario.sessions.push(sessions);
+            scenario.contents.push(ensure_ok("reading the contents", factory.contents(&mut machine).await)?);
         }
-        Ok(story)
+        Ok(scenario)
     }
 
-    /// The entries behind `before`, up to and including `upto`, and the sessions that will get their responses.
+    /// The batch of the entries after `before`, up to and including `upto`, and the sessions that will receive their
+    /// responses.
     pub(super) fn batch(&self, before: Index, upto: Index) -> (ApplyBatch<C>, Option<Sessions<C>>) {
         let (applied, entries) = (&self.applied[before as usize], self.entries.slice(before + 1..upto + 1));
         let mut sessions = self.sessions[before as usize].clone();
@@ -70,7 +79,7 @@ impl<C: TypeConfig> Story<C> {
         (batch, sessions)
     }
 
-    /// The name of the entry at `index`.
+    /// The log id of the entry at `index`.
     pub(super) fn log_id(&self, index: Index) -> LogId {
         self.applied[index as usize].last_applied
     }
@@ -78,17 +87,18 @@ impl<C: TypeConfig> Story<C> {
 
 fn entry<C: TypeConfig, F: StateMachineFactory<C>>(
     factory: &F,
-    story: u64,
+    scenario: u64,
     index: Index,
     has_sessions: bool,
 ) -> Entry<C> {
-    // Large enough now and then that a snapshot does not fit into one piece of anything.
+    // Some commands are large, so that a snapshot spans several chunks and buffers.
     let bytes = if index.is_multiple_of(10) { 12_000 } else { 0 };
-    let command = |index| factory.command(1000 * story + index, bytes);
+    let command = |index| factory.command(1000 * scenario + index, bytes);
     let payload = match index % 9 {
         1 => Payload::Blank,
-        4 => Payload::Membership(membership(factory, index + story)),
-        // Every third write comes twice, and the answer to it is wanted no more from the next one on.
+        4 => Payload::Membership(membership(factory, index + scenario)),
+        // The last of every three session writes retries the one before. Each write releases the responses of older
+        // ones.
         6..=8 if has_sessions => {
             let number = if index % 9 == 8 { index - 1 } else { index };
             let session = SessionId { after: index / HALF * HALF, random: number % 2 };
@@ -97,7 +107,7 @@ fn entry<C: TypeConfig, F: StateMachineFactory<C>>(
         }
         _ => Payload::Command(command(index)),
     };
-    // In the middle so much time passes that all sessions are over.
+    // Halfway through, the time jumps far enough to expire all sessions.
     let pause = if index < HALF { Duration::ZERO } else { 2 * Sessions::<C>::IDLE };
     Entry { log_id: LogId::new(1 + index / 20, index), time: time(index) + pause, payload }
 }
