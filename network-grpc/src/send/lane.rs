@@ -4,17 +4,18 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::{Stream, StreamExt, stream};
 use openconsensus::{EntryCodec, TypeConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
 
+use crate::config::GrpcConfig;
 use crate::connection::endpoint::ErrorChain;
 use crate::connection::keepalive;
 use crate::proto::{Hello, MessagesRequest, MessagesResponse, MessagesStart, Welcome, messages_request};
 use crate::receive::undecodable;
-use crate::send::backoff::Backoff;
 use crate::send::frames::{self, Frame, Frames};
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::send::reporter::Reporter;
@@ -74,7 +75,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     /// Never returns. Dropping it closes the connection.
     async fn reconnect(&self) {
         let config = &self.local.config;
-        let mut backoff = Backoff::new(config.backoff_ms_min, config.backoff_ms_max);
+        let mut delays = reconnect_delays(config);
         let mut limit = config.connect_timeout();
         // Reused after a failure, so that the peer ends the broken call before it reads the next.
         let mut hello = self.local.hello(self.peer.id);
@@ -100,7 +101,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     self.reporter.report_unreachable(self.peer.id);
                     // A short-lived call counts as a failure, so the delay keeps growing.
                     if Duration::from_millis(config.backoff_ms_max) <= opened.elapsed() {
-                        backoff.reset();
+                        delays = reconnect_delays(config);
                     }
                 }
                 Err((kind, text)) => {
@@ -117,7 +118,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     self.link().queue.clear();
                 }
             }
-            self.link().back_off(backoff.next_delay(), backoff.min()).await;
+            let delay = delays.next().unwrap_or(Duration::from_millis(config.backoff_ms_max));
+            self.link().back_off(delay, Duration::from_millis(config.backoff_ms_min)).await;
         }
     }
 
@@ -255,6 +257,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     }
 }
 
+/// Endless exponential backoff. Each delay is drawn from the upper half of its range, so that nodes that lost the same
+/// peer do not all reconnect at once. backon's jitter adds up to the base delay, so the base is half the range.
+fn reconnect_delays(config: &GrpcConfig) -> ExponentialBackoff {
+    ExponentialBuilder::new()
+        .with_min_delay(Duration::from_millis(config.backoff_ms_min) / 2)
+        .with_max_delay(Duration::from_millis(config.backoff_ms_max) / 2)
+        .with_jitter()
+        .without_max_times()
+        .build()
+}
+
 /// A `Messages` request that sends the handshake and then `batches`.
 pub(crate) fn request<C: TypeConfig, S: Stream<Item = Frame> + Send + 'static>(
     local: &LocalNode<C>,
@@ -299,5 +312,20 @@ pub(crate) fn describe(status: &Status) -> String {
         Some(cause) if text == cause.to_string() => ErrorChain(cause).to_string(),
         Some(cause) if !text.contains(&cause.to_string()) => format!("{text}: {}", ErrorChain(cause)),
         _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reconnect_delay_doubles_up_to_max() {
+        let config = GrpcConfig { backoff_ms_min: 20, backoff_ms_max: 100, ..GrpcConfig::new("c") };
+        let mut delays = reconnect_delays(&config);
+        for bound in [20, 40, 80, 100, 100].map(Duration::from_millis) {
+            let delay = delays.next().unwrap();
+            assert!(bound / 2 <= delay && delay <= bound, "{delay:?} is outside the upper half of {bound:?}");
+        }
     }
 }
