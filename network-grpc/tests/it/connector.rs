@@ -51,7 +51,7 @@ impl Pipes {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn custom_connector_carries_messages_and_snapshots() {
     let pipes = Pipes::default();
     let (first, _) = pipes.start(1, "one:1");
@@ -76,7 +76,7 @@ async fn custom_connector_carries_messages_and_snapshots() {
 struct CertificateOf(u64);
 
 /// Without the check, any certificate of the cluster could impersonate any of its nodes.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn custom_check_rejects_impersonation() {
     let pipes = Pipes::default();
     let ((one, _), (three, _)) = (pipes.start(1, "one:1"), pipes.start(3, "three:1"));

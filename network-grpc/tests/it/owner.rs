@@ -9,7 +9,7 @@ use openconsensus_network_grpc::GrpcNetwork;
 
 use crate::common::config;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn mismatched_network_id_is_rejected_if_node_has_peers() {
     let network = |id| GrpcNetwork::<Kv>::new(config(), id).unwrap();
     let log = MemLog::new();

@@ -224,7 +224,7 @@ async fn assert_caught(fault: Fault, check: &str) {
     assert!(text.contains(&format!("FAILED  {check}")) && text.contains(caught.contract[0]), "{text}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs a long run"]
 async fn catches_reordered_duplicated_and_lost_messages() {
     assert_caught(Fault::Reverses, "messages_to_one_peer_keep_their_order").await;
@@ -232,7 +232,7 @@ async fn catches_reordered_duplicated_and_lost_messages() {
     assert_caught(Fault::Loses, "messages_to_one_peer_keep_their_order").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs a long run"]
 async fn catches_altered_messages() {
     assert_caught(Fault::LosesLarge, "large_messages_arrive").await;
@@ -240,18 +240,19 @@ async fn catches_altered_messages() {
     assert_caught(Fault::WrongSender, "nodes_that_speak_at_once_are_told_apart").await;
 }
 
+/// Needs real time, because a blocked thread does not advance a paused clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn catches_blocking_send() {
     assert_caught(Fault::Blocks, "sending_does_not_wait").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn catches_mishandled_peer_failures() {
     assert_caught(Fault::NoUnreachableReport, "a_peer_that_is_down_is_reported").await;
     assert_caught(Fault::NeverReconnects, "a_peer_that_comes_back_is_reached_again").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs a long run"]
 async fn catches_mishandled_snapshots() {
     assert_caught(Fault::CleanEnd, "a_transfer_that_is_dropped_breaks_the_stream_of_the_receiver").await;

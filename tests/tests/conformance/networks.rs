@@ -114,7 +114,7 @@ const NEED_LANES_OR_ADDRESSES: &[&str] = &[
     "an_answer_to_a_stranger_does_not_move_the_member_with_its_id",
 ];
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn mem_network_conforms() {
     check_network(&InMemory::new()).await.assert_passed_except(NEED_LANES_OR_ADDRESSES);
 }

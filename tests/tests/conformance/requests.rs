@@ -159,7 +159,7 @@ impl NetworkFactory<Kv> for Requests {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn request_network_conforms() {
     check_network(&Requests { table: Table::default() }).await.assert_passed_except(&[]);
 }
