@@ -1,4 +1,4 @@
-//! `AnyRuntime`: some runtime whose type does not matter.
+//! `AnyRuntime`: a type-erased runtime.
 
 use std::fmt;
 use std::future::Future;
@@ -7,24 +7,24 @@ use std::time::{Duration, Instant, SystemTime};
 
 use openconsensus::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, TokioRuntime};
 
-/// Some [`AsyncRuntime`] whose type does not matter, so that one network and one set of faults serves tokio, a
-/// simulation and any other executor. All clones are the same runtime.
+/// A type-erased [`AsyncRuntime`], so that the same network and fault injectors work on tokio, in a simulation and on
+/// any other executor. Clones share the runtime.
 ///
-/// It may have an observer of events ([`with_notes`](Self::with_notes)): a simulation, which makes it a
-/// part of its trace.
+/// It can have an event observer ([`with_notes`](Self::with_notes)). A simulation uses one to record its trace.
 #[derive(Clone)]
 pub struct AnyRuntime {
     runtime: Arc<dyn Erased>,
     notes: Option<Arc<dyn Notes>>,
 }
 
-/// Who is told what happens, in the words of a reader.
+/// An observer of human-readable events.
+#[doc(alias = "Observer")]
 pub trait Notes: MaybeSend + MaybeSync + 'static {
-    /// Records that `what` happened now. It is formatted only if it is read.
+    /// Records that `what` happened now. Formatting is deferred until the observer needs the text.
     fn note(&self, what: fmt::Arguments<'_>);
 }
 
-/// [`AsyncRuntime`] as a trait object.
+/// An object-safe [`AsyncRuntime`].
 trait Erased: MaybeSend + MaybeSync {
     fn spawn(&self, task: BoxFuture<'static, ()>);
     fn now(&self) -> Instant;
@@ -66,7 +66,7 @@ impl AnyRuntime {
         Self { runtime: Arc::new(runtime), notes: Some(Arc::new(notes)) }
     }
 
-    /// The tokio runtime or `LocalSet` that the caller is in.
+    /// The caller's tokio runtime or `LocalSet`.
     pub fn tokio() -> Self {
         Self::new(TokioRuntime)
     }
@@ -78,10 +78,11 @@ impl AnyRuntime {
         }
     }
 
-    /// Resolves when `duration` has passed.
+    /// Sleeps for at least `duration`.
+    #[doc(alias = "sleep")]
     pub async fn let_pass(&self, duration: Duration) {
         let deadline = AsyncRuntime::now(self) + duration;
-        // A timer may resolve too early.
+        // A timer may fire early.
         while AsyncRuntime::now(self) < deadline {
             AsyncRuntime::sleep_until(self, deadline).await;
         }

@@ -1,4 +1,4 @@
-//! `Client`: writes and reads that find the leader by themselves.
+//! `Client`: writes and reads that find the leader automatically.
 
 use std::time::Duration;
 
@@ -8,24 +8,24 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::Cluster;
 
-/// How long a client looks for a leader before it gives up, and the longest that it waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Bounds both the search for a leader and the wait for one response.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a client waits before it asks the next node.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The delay before the next attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<R = Response> {
-    /// It was acknowledged: it must be there for ever.
+    /// Acknowledged: the write must never be lost.
     Applied(R),
-    /// It certainly was not carried out: it must never be there.
+    /// Definitely not applied: the write must never become visible.
     Absent,
-    /// It may be there or not.
+    /// The write may or may not have been applied.
     Unknown,
 }
 
-/// A client of a [`Cluster`]. It remembers who led last.
+/// A client of a [`Cluster`]. It caches the last known leader.
 #[derive(Clone, Debug)]
 pub struct Client {
     cluster: Cluster,
@@ -42,17 +42,17 @@ impl Client {
         Self { cluster, leader: None }
     }
 
-    /// Writes through whoever leads. Tried again only where it is certain that nothing was appended, for a minute at
-    /// most.
+    /// Writes through the current leader. Retries for up to a minute, but only after errors which guarantee that
+    /// nothing was appended.
     ///
     /// # Panics
     ///
-    /// When a node does not answer.
+    /// If a node does not respond within a minute.
     pub async fn write(&mut self, command: Command) -> Outcome {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             let Some(id) = self.next_node() else {
-                sleep(PAUSE).await; // paces the attempts
+                sleep(RETRY_DELAY).await; // paces the attempts
                 continue;
             };
             match self.write_at(id, command.clone()).await {
@@ -60,36 +60,36 @@ impl Client {
                 Err(WriteError::NotLeader { leader }) => {
                     self.leader = leader.map(|leader| leader.id).filter(|leader| *leader != id);
                     if self.leader.is_none() {
-                        sleep(PAUSE).await; // paces the attempts
+                        sleep(RETRY_DELAY).await; // paces the attempts
                     }
                 }
                 Err(WriteError::Busy { .. } | WriteError::Transferring) => {
-                    sleep(PAUSE).await; // paces the attempts
+                    sleep(RETRY_DELAY).await; // paces the attempts
                 }
                 Err(WriteError::Dropped | WriteError::TooLarge { .. }) => return Outcome::Absent,
                 Err(WriteError::Unknown { .. }) => {
                     self.leader = None;
-                    // A node that has stopped answers at once, and its writer would never let another task run.
-                    sleep(PAUSE).await; // paces the attempts
+                    // A stopped node fails at once. Without a delay, a caller's loop would starve other tasks.
+                    sleep(RETRY_DELAY).await; // paces the attempts
                     return Outcome::Unknown;
                 }
                 Err(WriteError::Fatal(_)) => {
                     self.leader = None;
-                    // A node that has stopped answers at once, and would be asked again and again.
-                    sleep(PAUSE).await; // paces the attempts
+                    // As above: a stopped node fails at once.
+                    sleep(RETRY_DELAY).await; // paces the attempts
                     return Outcome::Absent;
                 }
-                Err(error) => panic!("a client must know what to make of {error}"),
+                Err(error) => panic!("unexpected write error: {error}"),
             }
         }
         Outcome::Absent
     }
 
-    /// Writes, and insists that it is acknowledged: for tests in which nothing goes wrong meanwhile.
+    /// Writes, and expects an acknowledgement. For phases of a test without faults.
     ///
     /// # Panics
     ///
-    /// When the outcome is not [`Outcome::Applied`].
+    /// If the outcome is not [`Outcome::Applied`].
     pub async fn must_write(&mut self, command: Command) -> Response {
         match self.write(command).await {
             Outcome::Applied(response) => response,
@@ -97,13 +97,13 @@ impl Client {
         }
     }
 
-    /// One attempt to write at node `id`. [`WriteError::Unknown`] when the node is killed meanwhile.
+    /// Makes one attempt at node `id`. Returns [`WriteError::Unknown`] if the node crashes meanwhile.
     async fn write_at(&self, id: u64, command: Command) -> Result<Response, WriteError<Kv>> {
         let Some(node) = self.cluster.running_node(id) else {
             return Err(WriteError::NotLeader { leader: None });
         };
-        match self.answered(node.raft.write(command)).await {
-            // Nobody can tell what a killed process has done before.
+        match self.expect_response(node.raft.write(command)).await {
+            // The node may have replicated the write before it crashed.
             Err(_) if node.runtime.is_crashed() => {
                 Err(WriteError::Unknown { log_id: openconsensus::LogId::ZERO })
             }
@@ -111,13 +111,13 @@ impl Client {
         }
     }
 
-    /// Reads `key` linearizably through any node, for a minute at most.
+    /// Reads `key` linearizably through any node, retrying for up to a minute.
     ///
     /// # Panics
     ///
-    /// When no node confirms the read in time, or one does not answer.
+    /// If no node confirms the read in time, or a node does not respond.
     pub async fn read(&mut self, key: &str) -> Option<Vec<u8>> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(id) = self.next_node()
                 && let Ok(value) = self.read_at(id, key).await
@@ -126,8 +126,8 @@ impl Client {
                 return value;
             }
             self.leader = None;
-            assert!(Instant::now() < deadline, "no node confirms a read: {:?}", self.cluster);
-            sleep(PAUSE).await; // paces the attempts
+            assert!(Instant::now() < deadline, "no node confirmed the read: {:?}", self.cluster);
+            sleep(RETRY_DELAY).await; // paces the attempts
         }
     }
 
@@ -135,24 +135,24 @@ impl Client {
     ///
     /// # Panics
     ///
-    /// When it does not answer.
+    /// If the node does not respond within a minute.
     pub async fn read_at(&self, id: u64, key: &str) -> Result<Option<Vec<u8>>, ReadError<Kv>> {
         let Some(node) = self.cluster.running_node(id) else {
             return Err(ReadError::NotConfirmed { leader: None });
         };
-        self.answered(node.raft.read()).await?;
+        self.expect_response(node.raft.read()).await?;
         Ok(node.reader.get(key))
     }
 
-    /// What `request` returns, which it must do in good time whatever happens: nobody is left without an answer.
-    async fn answered<T>(&self, request: impl Future<Output = T>) -> T {
-        let Ok(answer) = timeout(PATIENCE, request).await else {
-            panic!("no answer within {PATIENCE:?}: {:?}", self.cluster);
+    /// Awaits `request`. A node must respond to every request in bounded time, under any fault.
+    async fn expect_response<T>(&self, request: impl Future<Output = T>) -> T {
+        let Ok(response) = timeout(TIMEOUT, request).await else {
+            panic!("no response within {TIMEOUT:?}: {:?}", self.cluster);
         };
-        answer
+        response
     }
 
-    /// Whoever led last, or any node.
+    /// The last known leader, or else a random running node.
     fn next_node(&self) -> Option<u64> {
         self.leader.or_else(|| fastrand::choice(self.cluster.running()))
     }

@@ -1,4 +1,4 @@
-//! `Cluster`: nodes of one process that can be started, stopped, killed and cut off.
+//! `Cluster`: in-process nodes that a test can start, stop, crash and partition.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,51 +18,50 @@ use crate::network::MemNetwork;
 use crate::runtime::CrashRuntime;
 use crate::store_faults::StoreFaults;
 
-/// How long a leader is waited for after the first campaign. After each further one it is longer by as much, so that it is
-/// long enough at some time, however busy the machine is.
-const CAMPAIGN: Duration = Duration::from_millis(500);
+/// The wait for a leader after the first campaign. The nth campaign waits n times as long, so that a slow machine
+/// eventually gets enough time.
+const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// All of them together take a minute.
+/// The waits of all campaigns add up to a minute.
 const CAMPAIGNS_MAX: u32 = 15;
 
-/// A key-value cluster over a [`MemNetwork`], with stores in memory. Cheap to clone; all clones are one cluster.
+/// A key-value cluster over a [`MemNetwork`], with in-memory stores. Clones share the cluster.
 ///
-/// Nodes are numbers. What a node has stored is kept when it is stopped or killed, and found again when it is started.
-/// Most methods panic when they are asked for something that cannot be, with the reason: a test is wrong then.
+/// A node's stores survive a stop or crash. Most methods panic on misuse, such as stopping a node that is not running.
 #[derive(Clone)]
 pub struct Cluster {
     shared: Arc<Shared>,
 }
 
-/// How the nodes of a [`Cluster`] are made.
+/// The settings of a [`Cluster`].
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     /// Timeouts and limits of every node.
     pub config: Config,
-    /// What its state machine keeps.
+    /// The durability of every node's state machine.
     pub state: StateKind,
     /// Seeds the network and the election timeouts.
     pub seed: u64,
 }
 
-/// What a state machine keeps when its node is stopped or killed.
+/// What a state machine retains when its node stops or crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateKind {
-    /// Nothing but its snapshot.
+    /// Only its snapshot.
     Volatile,
     /// Everything.
     Persistent,
-    /// Its snapshot, and a state that may be behind by so many entries.
+    /// Its snapshot, and a state that may lag by this many entries.
     Lagging(u64),
 }
 
 impl ClusterOptions {
-    /// A configuration for a busy machine with debug builds: nobody is elected, no transfer is given up and no leader gives way
-    /// because a thread had to wait. Where a test takes the leader away, [`Cluster::elect_instead_of`] need not wait for a
+    /// A configuration with long timeouts, so that a starved thread causes no election, aborted transfer or step-down.
+    /// A test that removes the leader can call [`Cluster::elect_instead_of`] instead of waiting for the election
     /// timeout.
     pub fn config() -> Config {
         Config {
-            // Most tests are about what a node does itself, and what it says when another one leads.
+            // Most tests check a node's own response, including `NotLeader`.
             forward_writes: false,
             election_timeout_ms: 5000,
             tuning: Tuning {
@@ -89,7 +88,7 @@ struct Shared {
     nodes: Mutex<BTreeMap<u64, NodeSlot>>,
 }
 
-/// What there is of a node, whether it runs or not.
+/// A node's stores and faults, which outlive its restarts.
 struct NodeSlot {
     log: MemLog<Kv>,
     disk: KvDisk,
@@ -99,7 +98,7 @@ struct NodeSlot {
     running: Option<RunningNode>,
 }
 
-/// A node that runs, or ran when this was taken.
+/// The handles of a running node. A clone may outlive the node.
 #[derive(Clone)]
 pub(crate) struct RunningNode {
     pub(crate) raft: Raft<Kv>,
@@ -114,19 +113,19 @@ impl Cluster {
         Self { shared: Arc::new(Shared { options, network, nodes: Mutex::default() }) }
     }
 
-    /// A cluster whose voters are the nodes `1..=voters`, running, with a leader.
+    /// Starts voters `1..=voters` and waits for a leader.
     pub async fn of_voters(voters: u64, options: ClusterOptions) -> Self {
         let cluster = Self::new(options);
         for id in 1..=voters {
             cluster.start(id).await;
         }
         let nodes = (1..=voters).map(|id| (id, Self::address(id))).collect();
-        cluster.raft(1).initialize(nodes).await.expect("a fresh node can be initialized");
+        cluster.raft(1).initialize(nodes).await.expect("failed to initialize a fresh node");
         cluster.leader().await;
         cluster
     }
 
-    /// Where node `id` says that it can be reached. The network in memory does not look at it.
+    /// The address of node `id` in the membership. [`MemNetwork`] ignores it.
     pub fn address(id: u64) -> String {
         format!("node-{id}")
     }
@@ -136,22 +135,22 @@ impl Cluster {
         &self.shared.network
     }
 
-    /// Starts node `id`: with empty stores the first time, with what it has kept later.
+    /// Starts node `id`, with empty stores the first time and with its existing stores afterwards.
     ///
     /// # Panics
     ///
-    /// When it runs already, or does not start.
+    /// If the node is already running or fails to start.
     pub async fn start(&self, id: u64) -> Raft<Kv> {
-        self.try_start(id).await.unwrap_or_else(|error| panic!("node {id} does not start: {error}"))
+        self.try_start(id).await.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"))
     }
 
-    /// As [`start`](Self::start), but an error of the start is returned.
+    /// Like [`start`](Self::start), but returns a start error instead of panicking.
     pub async fn try_start(&self, id: u64) -> Result<Raft<Kv>, StartError> {
         let options = &self.shared.options;
         let (log, machine, runtime) = {
             let mut nodes = self.nodes();
             let slot = nodes.entry(id).or_insert_with(NodeSlot::new);
-            assert!(slot.running.is_none(), "node {id} runs already");
+            assert!(slot.running.is_none(), "node {id} is already running");
             slot.starts += 1;
             let seed = options.seed.wrapping_mul(1_000_003).wrapping_add(id * 1009 + slot.starts);
             let machine = match options.state {
@@ -173,57 +172,57 @@ impl Cluster {
         Ok(raft)
     }
 
-    /// Shuts node `id` down in good order.
+    /// Shuts node `id` down gracefully.
     pub async fn stop(&self, id: u64) {
         let node = self.take_running(id);
         node.raft.shutdown().await;
         self.network().disconnect(id);
     }
 
-    /// Kills node `id`: whatever it was doing ends where it stands.
+    /// Crashes node `id`: its tasks are aborted at their current await points.
     pub async fn crash(&self, id: u64) {
         let node = self.take_running(id);
         self.network().disconnect(id);
         node.runtime.crash().await;
     }
 
-    /// Gives up every handle of node `id` that this cluster and its network have.
+    /// Drops every handle to node `id` that this cluster and its network hold.
     pub fn forget(&self, id: u64) {
         drop(self.take_running(id));
         self.network().disconnect(id);
     }
 
-    /// Replaces everything that node `id` has stored by empty stores, as after the loss of its disk.
+    /// Empties all stores of node `id`, as if its disk had been replaced.
     ///
     /// # Panics
     ///
-    /// When it runs.
+    /// If the node is running.
     pub fn wipe(&self, id: u64) {
         self.slot(id, |slot| {
-            assert!(slot.running.is_none(), "node {id} runs: stop it before its disk is wiped");
+            assert!(slot.running.is_none(), "node {id} is running; stop it before wiping its disk");
             slot.log = MemLog::new();
             slot.disk = KvDisk::new();
         });
     }
 
-    /// Destroys the log of node `id`, and leaves its state.
+    /// Empties the log of node `id`, but keeps its state machine.
     ///
     /// # Panics
     ///
-    /// When it runs.
+    /// If the node is running.
     pub fn wipe_log(&self, id: u64) {
         self.slot(id, |slot| {
-            assert!(slot.running.is_none(), "node {id} runs: stop it before its log is wiped");
+            assert!(slot.running.is_none(), "node {id} is running; stop it before wiping its log");
             slot.log = MemLog::new();
         });
     }
 
-    /// Changes timeouts and limits of node `id` alone, until it is started again. A node that is cut off and has little
-    /// patience misses the others soon, and they do not miss each other.
+    /// Changes the configuration of node `id` only, until its next start. For example, a short election timeout lets an
+    /// isolated node notice the partition quickly while the others stay stable.
     ///
     /// # Panics
     ///
-    /// When it does not run, and when a value is wrong.
+    /// If the node is not running, or the configuration is invalid.
     pub fn reconfigure(&self, id: u64, change: impl FnOnce(&mut Config)) {
         let raft = self.raft(id);
         let mut config = raft.config();
@@ -235,50 +234,50 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the node is not running.
     pub fn raft(&self, id: u64) -> Raft<Kv> {
-        self.running_node(id).unwrap_or_else(|| panic!("node {id} does not run")).raft
+        self.running_node(id).unwrap_or_else(|| panic!("node {id} is not running")).raft
     }
 
     /// Reads the state of node `id`.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the node is not running.
     pub fn reader(&self, id: u64) -> KvReader {
-        self.running_node(id).unwrap_or_else(|| panic!("node {id} does not run")).reader
+        self.running_node(id).unwrap_or_else(|| panic!("node {id} is not running")).reader
     }
 
     /// The latest metrics of node `id`.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If the node is not running.
     pub fn metrics(&self, id: u64) -> Arc<RaftMetrics<Kv>> {
         self.raft(id).metrics().latest()
     }
 
-    /// The stored log of node `id`, whether it runs or not.
+    /// The stored log of node `id`, which need not be running.
     pub fn log(&self, id: u64) -> MemLog<Kv> {
         self.slot(id, |slot| slot.log.clone())
     }
 
-    /// Decides what goes wrong with the log storage of node `id`, also after a restart.
+    /// The fault injector for the log of node `id`. Faults persist across restarts.
     pub fn log_faults(&self, id: u64) -> StoreFaults {
         self.slot(id, |slot| slot.log_faults.clone())
     }
 
-    /// Decides what goes wrong with the state machine of node `id`, also after a restart.
+    /// The fault injector for the state machine of node `id`. Faults persist across restarts.
     pub fn machine_faults(&self, id: u64) -> StoreFaults {
         self.slot(id, |slot| slot.machine_faults.clone())
     }
 
-    /// The disk of the state machine of node `id`, with its snapshot.
+    /// The simulated disk that holds the state and snapshot of node `id`.
     pub fn machine_disk(&self, id: u64) -> KvDisk {
         self.slot(id, |slot| slot.disk.clone())
     }
 
-    /// The nodes that run, in order.
+    /// The ids of the running nodes, ascending.
     pub fn running(&self) -> Vec<u64> {
         self.nodes().iter().filter(|(_, slot)| slot.running.is_some()).map(|(id, _)| *id).collect()
     }
@@ -288,13 +287,13 @@ impl Cluster {
         Client::new(self.clone())
     }
 
-    /// Waits until one of the running nodes leads, a quorum of its voters follows it, and an entry of its term is
-    /// applied: then it is ready for anything.
+    /// Waits for a ready leader among the running nodes: one that a quorum follows and that has applied an entry of its
+    /// term.
     pub async fn leader(&self) -> u64 {
         self.leader_among(&self.running()).await
     }
 
-    /// As [`leader`](Self::leader), looking only at `ids`.
+    /// Like [`leader`](Self::leader), but considers only `ids`.
     pub async fn leader_among(&self, ids: &[u64]) -> u64 {
         eventually("a leader", || self.find_leader(ids).ok_or_else(|| self.clone())).await
     }
@@ -306,26 +305,27 @@ impl Cluster {
         self.leader_among(&ids).await
     }
 
-    /// Has a running node elected in the place of `old`, which has crashed or is cut off, before anybody misses it.
+    /// Elects a successor to the crashed or partitioned leader `old`, without waiting for an election timeout.
     pub async fn elect_instead_of(&self, old: u64) -> u64 {
         let ids: Vec<u64> = self.running().into_iter().filter(|id| *id != old).collect();
         self.elect_among(&ids).await
     }
 
-    /// Has one of `ids` elected if none of them leads, and waits until it is ready for anything.
+    /// Forces an election among `ids` unless one of them leads, and waits for a ready leader.
     pub async fn elect_among(&self, ids: &[u64]) -> u64 {
         for campaign in 1..=CAMPAIGNS_MAX {
             if self.find_leader(ids).is_none() {
                 self.campaign_among(ids).await;
             }
-            if let Ok(leader) = timeout(CAMPAIGN * campaign, self.leader_among(ids)).await {
+            if let Ok(leader) = timeout(CAMPAIGN_TIMEOUT * campaign, self.leader_among(ids)).await {
                 return leader;
             }
         }
-        panic!("nobody is elected among {ids:?}: {self:?}");
+        panic!("no leader elected among {ids:?}: {self:?}");
     }
 
-    /// Lets all of `ids` forget who led, and the voter with the longest log campaign. Nothing if one of them leads already.
+    /// Makes the voters among `ids` forget their leader, then makes the most up-to-date one campaign. Does nothing if
+    /// one of them is the leader.
     async fn campaign_among(&self, ids: &[u64]) {
         let rafts = ids.iter().filter_map(|id| Some(self.running_node(*id)?.raft));
         let mut nodes: Vec<_> = rafts.map(|raft| (raft.metrics().latest(), raft)).collect();
@@ -333,7 +333,7 @@ impl Cluster {
         if nodes.iter().any(|(node, _)| node.role == RoleName::Leader) {
             return;
         }
-        // Where one of them has begun to lead or has stopped meanwhile, the next attempt sees it.
+        // These calls fail if a node has just become leader or stopped. The next attempt handles that.
         for (_, raft) in &nodes {
             let _ = raft.forget_leader().await;
         }
@@ -350,13 +350,14 @@ impl Cluster {
         followed_leader(&metrics)
     }
 
-    /// Waits until all of `ids` have the same log, all of it committed and applied, and the same state. Returns the
-    /// index that they have reached.
+    /// Waits until all of `ids` have committed and applied the same log, asserts that their states are equal, and
+    /// returns the last index.
+    #[doc(alias = "converge")]
     pub async fn wait_equal(&self, ids: &[u64]) -> u64 {
-        let what = format!("nodes {ids:?} to be equal");
+        let what = format!("nodes {ids:?} to converge");
         eventually(&what, || {
             let position = |id: &u64| {
-                // Metrics may be a little late; the state itself has what was acknowledged.
+                // Metrics can lag. The state machine already has every acknowledged write.
                 let (metrics, state) = (self.metrics(*id), self.reader(*id).last_applied());
                 (metrics.last, metrics.committed, metrics.applied, state)
             };
@@ -381,11 +382,11 @@ impl Cluster {
     }
 
     fn take_running(&self, id: u64) -> RunningNode {
-        self.slot(id, |slot| slot.running.take()).unwrap_or_else(|| panic!("node {id} does not run"))
+        self.slot(id, |slot| slot.running.take()).unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
-    fn slot<R>(&self, id: u64, look: impl FnOnce(&mut NodeSlot) -> R) -> R {
-        look(self.nodes().get_mut(&id).unwrap_or_else(|| panic!("there is no node {id}")))
+    fn slot<R>(&self, id: u64, access: impl FnOnce(&mut NodeSlot) -> R) -> R {
+        access(self.nodes().get_mut(&id).unwrap_or_else(|| panic!("unknown node {id}")))
     }
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<u64, NodeSlot>> {
@@ -407,7 +408,7 @@ impl NodeSlot {
 }
 
 impl fmt::Debug for Cluster {
-    /// What each node is at.
+    /// Prints the network and the metrics of each running node.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:?}", self.network())?;
         for id in self.running() {
@@ -418,7 +419,7 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// Who leads with a quorum that follows, and has applied an entry of its term.
+/// Finds a leader that a quorum follows and that has applied an entry of its term.
 pub(crate) fn followed_leader<C: TypeConfig<NodeId = u64>>(
     nodes: &BTreeMap<u64, Arc<RaftMetrics<C>>>,
 ) -> Option<u64> {

@@ -1,9 +1,7 @@
-//! One and the same test of a whole cluster for every runtime: tokio with many threads and with one, other executors,
-//! the simulation, and, with the feature `single-threaded`, one thread with stores that cannot leave it.
+//! A cluster test that runs on any runtime: multi-threaded or current-thread tokio, other executors, and the simulator.
 //!
-//! It knows nothing of its runtime but what [`AsyncRuntime`] says: tasks, a clock, a timer. Whatever it waits for has a
-//! deadline by that clock. Its stores hold an `Rc` with the feature `single-threaded` and an `Arc` without it; nothing
-//! else differs.
+//! It uses only what [`AsyncRuntime`] offers: tasks, a clock and timers. Its deadlines follow that clock. Its stores
+//! hold an `Rc` with the feature `single-threaded` and an `Arc` without it; nothing else differs.
 
 mod nodes;
 mod outcomes;
@@ -14,12 +12,12 @@ mod story;
 
 use openconsensus::AsyncRuntime;
 
-/// A cluster that elects, writes, loses its leader, is read from everywhere, changes its members, catches up by
-/// snapshot, hands leadership over, is restarted and is shut down. `factory` makes the runtime of one start of one node.
+/// Takes a cluster through elections, writes, reads on every node, a leader crash, a leadership transfer, membership
+/// changes, catch-up by snapshot, a restart and shutdown. `factory` returns the runtime for one start of one node.
 ///
 /// # Panics
 ///
-/// When anything happens that must not, or something that must happen takes too long.
+/// If a check fails or a step times out.
 pub async fn check_cluster<R: AsyncRuntime>(factory: impl Fn() -> R) {
     story::run(nodes::Nodes::new(factory)).await;
 }

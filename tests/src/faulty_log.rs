@@ -10,7 +10,8 @@ use openconsensus::{
 
 use crate::store_faults::StoreFaults;
 
-/// Another log storage whose writes fail, stall or crawl as its [`StoreFaults`] say. Loading and reading always work.
+/// Wraps a log store, and fails, stalls or delays its writes as its [`StoreFaults`] direct. Loads and reads always
+/// succeed.
 #[derive(Clone, Debug)]
 pub struct FaultyLog<L> {
     inner: L,
@@ -18,7 +19,7 @@ pub struct FaultyLog<L> {
 }
 
 impl<L> FaultyLog<L> {
-    /// `inner`, with `faults` before every write.
+    /// Wraps `inner`, applying `faults` to every write.
     pub fn new(inner: L, faults: StoreFaults) -> Self {
         Self { inner, faults }
     }
@@ -49,8 +50,8 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Faul
         let number = self.faults.before_write(&what).await?;
         match self.faults.tear(entries.len()) {
             None => self.inner.append(entries, commit).await?,
-            Some(place) => {
-                let middle = range.start + place as Index;
+            Some(prefix_len) => {
+                let middle = range.start + prefix_len as Index;
                 self.inner.append(entries.slice(range.start..middle), commit.min(middle - 1)).await?;
                 self.faults.take_time().await;
                 self.inner.append(entries.slice(middle..range.end), commit).await?;

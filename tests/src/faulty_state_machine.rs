@@ -9,8 +9,8 @@ use openconsensus::{
 
 use crate::store_faults::StoreFaults;
 
-/// Another state machine whose changes (batches applied, snapshots built and installed) fail, stall or crawl as its
-/// [`StoreFaults`] say.
+/// Wraps a state machine, and fails, stalls or delays it as its [`StoreFaults`] direct. Applying a batch, building a
+/// snapshot and installing one each count as a write.
 #[derive(Clone, Debug)]
 pub struct FaultyStateMachine<S> {
     inner: S,
@@ -18,7 +18,7 @@ pub struct FaultyStateMachine<S> {
 }
 
 impl<S> FaultyStateMachine<S> {
-    /// `inner`, with `faults` before every change.
+    /// Wraps `inner`, applying `faults` to every write.
     pub fn new(inner: S, faults: StoreFaults) -> Self {
         Self { inner, faults }
     }
@@ -51,7 +51,7 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
-        // The view is taken now, whenever the writing begins.
+        // Capture the state now, even if the write is delayed.
         let building = self.inner.build_snapshot();
         let faults = self.faults.clone();
         Box::pin(async move {

@@ -1,5 +1,5 @@
-//! Compiles and runs the code of the guide, `openconsensus::guide`, as doc tests of this crate: the core depends on none of the
-//! stores and networks that the chapters use.
+//! Runs the examples of `openconsensus::guide` as doc tests. They are here because they use stores and networks that
+//! the core does not depend on.
 
 macro_rules! chapters {
     ($($chapter:ident)*) => {$(

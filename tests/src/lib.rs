@@ -1,16 +1,16 @@
-//! Cluster harness for openconsensus: whole clusters in one process, over a network and stores that fail on demand.
+//! Test harness for openconsensus: in-process clusters with fault injection, simulators and history checkers.
 //!
-//! - [`MemNetwork`] carries messages and snapshots between nodes in memory; it can cut, delay, drop, repeat and
-//!   reorder them.
-//! - [`FaultyLog`] and [`FaultyStateMachine`] make stores fail, stall or crawl, through a [`StoreFaults`] handle.
-//! - [`CrashRuntime`] runs a node on tokio and can kill it half-way through whatever it is doing.
-//! - [`Cluster`] puts them together over `openconsensus-memstore`; [`Client`] and [`Load`] write to it, and [`Writes`]
-//!   and [`Register`] check what came of it.
+//! - [`MemNetwork`] carries messages and snapshots in memory. It can partition nodes, and delay, drop, duplicate and
+//!   reorder messages.
+//! - [`FaultyLog`] and [`FaultyStateMachine`] fail, stall or delay writes, controlled by a [`StoreFaults`] handle.
+//! - [`CrashRuntime`] runs a node on tokio and can crash it at any await point.
+//! - [`Cluster`] combines these with `openconsensus-memstore`. [`Client`] and [`Load`] write to it; [`Writes`] and
+//!   [`Register`] check the outcomes.
 //! - [`engines`] runs sans-I/O engines in virtual time; [`scenario`] drives them from scripts.
 //! - [`simulation`] injects seeded faults into engines, and shrinks a violation to the events that cause it.
-//! - [`sim_runtime`] runs whole nodes on one thread in virtual time, so that every run can be repeated: for the driver, and
-//!   for an application's own state machine and store.
-//! - [`everywhere`] is one cluster test for every runtime.
+//! - [`sim_runtime`] runs whole nodes reproducibly, on one thread in virtual time. It tests the driver, and an
+//!   application's own state machine and store.
+//! - [`everywhere`] is a cluster test that runs on any runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
 //! - [`snapshot_isolation`] checks transaction histories.
 //! - [`directory`] reads and copies the files of a store.

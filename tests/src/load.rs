@@ -1,4 +1,4 @@
-//! `Load`: clients that write in the background until they are told to stop.
+//! `Load`: background writers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::eventually::eventually;
 use crate::writes::Writes;
 
-/// Clients that write, each one write after the other, each write a key of its own.
+/// Closed-loop clients that write a new key with every request.
 #[derive(Debug)]
 pub struct Load {
     writes: Arc<Writes>,
@@ -19,7 +19,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `writers` clients of `cluster`, whose keys begin with `prefix`.
+    /// Starts `writers` clients of `cluster`. Their keys start with `prefix`.
     pub fn start(cluster: &Cluster, prefix: &str, writers: usize) -> Self {
         let mut load = Self { writes: Arc::default(), is_stopping: Arc::default(), writers: JoinSet::new() };
         for writer in 0..writers {
@@ -44,7 +44,7 @@ impl Load {
         load
     }
 
-    /// What the clients were told so far.
+    /// The outcomes so far.
     pub fn writes(&self) -> &Writes {
         &self.writes
     }
@@ -60,15 +60,15 @@ impl Load {
         .await;
     }
 
-    /// Lets every client finish the write that it is at, and returns what all of them were told.
+    /// Lets every client finish its write in flight, and returns all outcomes.
     ///
     /// # Panics
     ///
-    /// When a client has panicked.
+    /// If a client panicked.
     pub async fn stop(mut self) -> Arc<Writes> {
         self.is_stopping.store(true, Ordering::Relaxed);
         while let Some(ended) = self.writers.join_next().await {
-            ended.expect("a writer must not panic");
+            ended.expect("a writer panicked");
         }
         self.writes
     }

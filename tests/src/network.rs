@@ -1,4 +1,4 @@
-//! `MemNetwork`: messages and snapshots between nodes of one process, with faults on demand.
+//! `MemNetwork`: an in-process network with fault injection.
 
 mod link;
 mod summary;
@@ -22,7 +22,7 @@ use summary::Summaries;
 
 use crate::any_runtime::AnyRuntime;
 
-/// A network in memory. Cheap to clone; all clones are one network.
+/// An in-memory network. Clones share the network.
 ///
 /// Without faults, each link is ordered and lossless. A partition drops the messages in flight. A disconnected node is
 /// reported to its peers as unreachable.
@@ -30,23 +30,23 @@ pub struct MemNetwork<C: TypeConfig> {
     hub: Arc<Hub<C>>,
 }
 
-/// What can go wrong with messages on a link. Everything at random, but the same for the same seed and messages.
+/// The faults of a link. They are random, but reproducible from the seed and the messages sent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinkFaults {
-    /// How long a message is under way. Messages do not overtake each other because of it.
+    /// The latency of a message. Latency alone never reorders messages.
     pub delay: Range<Duration>,
-    /// The share of messages that are lost, 0 to 1.
+    /// The probability that a message is dropped, from 0 to 1.
     pub drop: f64,
-    /// The share of messages that arrive once more, some time later, 0 to 1.
+    /// The probability that a message is delivered again later, from 0 to 1.
     pub duplicate: f64,
-    /// The share of messages that are held back, so that later ones overtake them, 0 to 1.
+    /// The probability that a message is held back so that later ones overtake it, from 0 to 1.
     pub reorder: f64,
-    /// The longest that repeated and reordered messages are held back.
+    /// The maximum extra delay of a duplicated or reordered message.
     pub hold: Duration,
 }
 
 impl LinkFaults {
-    /// Delays of up to 5 ms, and every other fault in one of ten messages.
+    /// Up to 5 ms of latency, and a 10% probability each of a drop, a duplicate and a reordering.
     pub fn rough() -> Self {
         Self {
             delay: Duration::ZERO..Duration::from_millis(5),
@@ -58,39 +58,39 @@ impl LinkFaults {
     }
 }
 
-/// What can go wrong with a snapshot on its way.
+/// The faults of snapshot transfers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotFaults {
-    /// The connection breaks when so many bytes have passed.
+    /// Breaks the connection after this many bytes.
     pub break_after_bytes: Option<u64>,
-    /// Nothing passes any more when so many bytes have, and nobody is told.
+    /// Silently stalls the transfer after this many bytes.
     pub stall_after_bytes: Option<u64>,
-    /// A bit of the byte at this place is flipped on its way, and nobody is told.
+    /// Silently flips a bit of the byte at this offset.
     pub flip_bit_at: Option<u64>,
-    /// The bytes are cut into chunks of this size at most.
+    /// Splits the data into chunks of at most this size.
     pub chunk_bytes: Option<usize>,
-    /// How long each chunk takes.
+    /// The latency of each chunk.
     pub chunk_delay: Duration,
 }
 
-/// What has passed so far.
+/// Traffic counters since the network was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Messages handed over by nodes.
+    /// Messages sent by nodes.
     pub sent: u64,
-    /// Messages given to nodes, repeated ones included.
+    /// Messages delivered, including duplicates.
     pub delivered: u64,
-    /// Messages lost to cuts, faults and nodes that are not connected.
+    /// Messages lost to partitions, faults and disconnected receivers.
     pub dropped: u64,
-    /// Snapshots whose transfer has begun.
+    /// Snapshot transfers started.
     pub snapshots_started: u64,
-    /// The most snapshots that were under way at a time.
+    /// The peak number of concurrent snapshot transfers.
     pub snapshots_at_once: u64,
-    /// Snapshots whose transfer broke off.
+    /// Snapshot transfers that were interrupted.
     pub snapshots_broken: u64,
-    /// Snapshots that were answered by their receiver.
+    /// Snapshot transfers to which the receiver responded.
     pub snapshots_answered: u64,
-    /// Bytes of snapshots that have passed.
+    /// Snapshot bytes transferred.
     pub snapshot_bytes: u64,
 }
 
@@ -98,7 +98,7 @@ struct Hub<C: TypeConfig> {
     runtime: AnyRuntime,
     seed: u64,
     state: Mutex<HubState<C>>,
-    /// Changes with every cut, connection and disconnection: transfers look whether they are concerned.
+    /// Bumped by every change of the topology or the faults, so that transfers recheck their connection.
     changes: watch::Sender<u64>,
 }
 
@@ -119,17 +119,17 @@ struct HubState<C: TypeConfig> {
 
 struct Connected<C: TypeConfig> {
     receiver: Arc<dyn Receiver<C>>,
-    /// Differs each time that a node connects.
+    /// Unique to each `connect`, so that a transfer notices a restart.
     connection: u64,
 }
 
 impl<C: TypeConfig> MemNetwork<C> {
-    /// A network without nodes and without faults. `seed` decides which messages later faults strike.
+    /// Creates a network on tokio, without nodes or faults. `seed` determines which messages later faults hit.
     pub fn new(seed: u64) -> Self {
         Self::on(AnyRuntime::tokio(), seed)
     }
 
-    /// As [`new`](Self::new), on another runtime than tokio: its tasks deliver, and its clock delays.
+    /// Like [`new`](Self::new), but uses the tasks and the clock of `runtime`.
     pub fn on(runtime: AnyRuntime, seed: u64) -> Self {
         let state = HubState {
             nodes: BTreeMap::new(),
@@ -146,17 +146,17 @@ impl<C: TypeConfig> MemNetwork<C> {
         Self { hub: Arc::new(Hub { runtime, seed, state: Mutex::new(state), changes }) }
     }
 
-    /// The network as node `id` sees it, to be handed to [`Raft::start`].
+    /// The endpoint of node `id`, to pass to [`Raft::start`].
     pub fn node(&self, id: C::NodeId) -> MemNetworkNode<C> {
         MemNetworkNode { id, hub: self.hub.clone() }
     }
 
-    /// From now on messages to `raft.id()` are given to `raft`.
+    /// Delivers messages for `raft.id()` to `raft` from now on.
     pub fn connect(&self, raft: Raft<C>) {
         self.connect_receiver(raft.id(), Arc::new(raft));
     }
 
-    /// From now on messages to node `id` are given to `receiver`, which stands in the place of a [`Raft`].
+    /// Like [`connect`](Self::connect), for any [`Receiver`], such as a host or a test double.
     pub fn connect_receiver(&self, id: C::NodeId, receiver: Arc<dyn Receiver<C>>) {
         let _before = self.change(|state| {
             state.connections += 1;
@@ -165,36 +165,36 @@ impl<C: TypeConfig> MemNetwork<C> {
         });
     }
 
-    /// From now on node `id` cannot be reached. The network gives up its handle of the node.
+    /// Makes node `id` unreachable, and drops the network's handle to it.
     pub fn disconnect(&self, id: C::NodeId) {
         let _gone = self.change(|state| state.nodes.remove(&id));
     }
 
-    /// Loses everything between `a` and `b`.
+    /// Drops all traffic between `a` and `b`.
     pub fn cut(&self, a: C::NodeId, b: C::NodeId) {
         self.change(|state| state.cuts.extend([(a, b), (b, a)]));
     }
 
-    /// Loses everything from `from` to `to`, and nothing the other way. Snapshots need both ways.
+    /// Drops traffic from `from` to `to` only. A snapshot transfer needs both directions.
     pub fn cut_one_way(&self, from: C::NodeId, to: C::NodeId) {
         self.change(|state| state.cuts.insert((from, to)));
     }
 
-    /// Loses everything from and to `id`.
+    /// Drops all traffic from and to `id`.
     pub fn isolate(&self, id: C::NodeId) {
         self.change(|state| state.isolated.insert(id));
     }
 
-    /// Loses everything between nodes of different groups. What was cut before stays cut.
+    /// Drops all traffic between nodes in different `groups`. Existing cuts remain.
     pub fn partition(&self, groups: &[&[C::NodeId]]) {
-        for (place, group) in groups.iter().enumerate() {
-            for other in &groups[place + 1..] {
+        for (position, group) in groups.iter().enumerate() {
+            for other in &groups[position + 1..] {
                 group.iter().for_each(|a| other.iter().for_each(|b| self.cut(*a, *b)));
             }
         }
     }
 
-    /// Takes back every cut, isolation and partition.
+    /// Removes every cut, isolation and partition.
     pub fn heal(&self) {
         self.change(|state| {
             state.cuts.clear();
@@ -202,22 +202,23 @@ impl<C: TypeConfig> MemNetwork<C> {
         });
     }
 
-    /// What goes wrong on links that have no faults of their own.
+    /// Sets the default faults, for links without their own.
     pub fn set_faults(&self, faults: LinkFaults) {
         self.change(|state| state.faults = faults);
     }
 
-    /// What goes wrong on the link from `from` to `to`.
+    /// Sets the faults of the link from `from` to `to`.
     pub fn set_link_faults(&self, from: C::NodeId, to: C::NodeId, faults: LinkFaults) {
         self.change(|state| state.link_faults.insert((from, to), faults));
     }
 
-    /// What goes wrong with snapshots, also with those that are under way.
+    /// Sets the faults of snapshot transfers, including those in flight.
     pub fn set_snapshot_faults(&self, faults: SnapshotFaults) {
         self.change(|state| state.snapshot_faults = faults);
     }
 
-    /// Takes back every fault. Cuts stay.
+    /// Clears all link and snapshot faults. Partitions remain.
+    #[doc(alias = "clear_faults")]
     pub fn calm(&self) {
         self.change(|state| {
             state.faults = LinkFaults::default();
@@ -226,7 +227,7 @@ impl<C: TypeConfig> MemNetwork<C> {
         });
     }
 
-    /// What has passed so far.
+    /// The traffic counters.
     pub fn traffic(&self) -> Traffic {
         self.hub.lock().traffic
     }
@@ -257,7 +258,7 @@ impl<C: TypeConfig> fmt::Debug for MemNetwork<C> {
     }
 }
 
-/// A [`MemNetwork`] as one node sees it.
+/// One node's endpoint of a [`MemNetwork`].
 pub struct MemNetworkNode<C: TypeConfig> {
     id: C::NodeId,
     hub: Arc<Hub<C>>,
@@ -280,7 +281,7 @@ impl<C: TypeConfig> RaftNetwork<C> for MemNetworkNode<C> {
             return;
         }
         let queue = state.links.entry(link).or_insert_with(|| link::spawn(self.hub.clone(), link));
-        // A link ends only with the runtime: then nobody is left to care.
+        // This fails only while the runtime shuts down.
         let _ = queue.send(messages);
     }
 
@@ -305,12 +306,12 @@ impl<C: TypeConfig> RaftNetwork<C> for MemNetworkNode<C> {
 }
 
 impl<C: TypeConfig> Hub<C> {
-    /// A panic elsewhere does not make the state worse: every change of it is complete before the lock is given back.
+    /// Ignores poisoning: every update leaves the state consistent before it unlocks.
     fn lock(&self) -> MutexGuard<'_, HubState<C>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A seed for what happens on `link` and nowhere else.
+    /// Derives an independent seed for `link`.
     fn link_seed(&self, link: LinkId<C>) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.seed, link).hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! Panics that are what a run is for: caught, and not printed.
+//! Catches expected panics without printing them.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -6,31 +6,31 @@ use std::panic::{AssertUnwindSafe, Location, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
 thread_local! {
-    /// Set while something may panic on this thread.
+    /// Set while this thread is inside `catch`.
     static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
-    /// Where it was.
-    static PLACE: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// The location of the last caught panic.
+    static LOCATION: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// A panic.
+/// A caught panic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caught {
-    /// What it says.
+    /// The panic message.
     pub message: String,
     /// File, line and column.
     pub place: String,
 }
 
-/// Runs `run`. A panic in it is returned and prints nothing; panics of other threads are printed as ever.
+/// Calls `run`, and returns its panic, if any, without printing it. Panics on other threads are printed as usual.
 ///
-/// What `run` changes may be half changed after a panic: look at it only to describe it.
+/// After a panic, state that `run` mutated may be inconsistent. Use it only for diagnostics.
 pub fn catch<R>(run: impl FnOnce() -> R) -> Result<R, Caught> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = take_hook();
         set_hook(Box::new(move |info| {
             if IS_CATCHING.get() {
-                PLACE.set(info.location().map(Location::to_string));
+                LOCATION.set(info.location().map(Location::to_string));
             } else {
                 before(info);
             }
@@ -39,11 +39,11 @@ pub fn catch<R>(run: impl FnOnce() -> R) -> Result<R, Caught> {
     let outer = IS_CATCHING.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));
     IS_CATCHING.set(outer);
-    result.map_err(|panic| Caught { message: text_of(&*panic), place: PLACE.take().unwrap_or_default() })
+    result.map_err(|panic| Caught { message: text_of(&*panic), place: LOCATION.take().unwrap_or_default() })
 }
 
-/// What a panic says.
+/// Extracts the message from a panic payload.
 pub fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a text").to_owned()
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
 }

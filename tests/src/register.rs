@@ -1,4 +1,4 @@
-//! `Register`: a key that is written and read, and whether that was linearizable.
+//! `Register`: a single key whose history is checked for linearizability.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,24 +7,24 @@ use openconsensus_memstore::kv::Response;
 use crate::client::{Client, Outcome, put};
 use crate::linearizability::{self, KvModel, KvRequest, KvResponse, Limits, Recorder, check};
 
-/// A key that writers set to 1, 2, 3 and so on, and that any number of readers read. All of it is recorded.
+/// A key that writers set to 1, 2, 3 and so on, concurrently with any number of readers. Every operation is recorded.
 #[derive(Debug)]
 pub struct Register {
     key: String,
-    /// The largest value whose write has begun.
-    begun: AtomicU64,
+    /// The last value handed to a writer.
+    last_value: AtomicU64,
     recorder: Recorder<KvRequest<u64>, KvResponse<u64>>,
 }
 
 impl Register {
-    /// A register that stands in `key`, which is absent.
+    /// Creates a register at `key`, which must not exist yet.
     pub fn new(key: &str) -> Self {
-        Self { key: key.to_string(), begun: AtomicU64::new(0), recorder: Recorder::new() }
+        Self { key: key.to_string(), last_value: AtomicU64::new(0), recorder: Recorder::new() }
     }
 
     /// Writes the next value.
     pub async fn write(&self, client: &mut Client) -> Outcome {
-        let next = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let next = self.last_value.fetch_add(1, Ordering::SeqCst) + 1;
         let call = self.recorder.call(0, KvRequest::put(&self.key, next));
         let outcome = client.write(put(&self.key, next.to_string())).await;
         call.ended(match &outcome {
@@ -34,7 +34,7 @@ impl Register {
             Outcome::Applied(
                 other @ (Response::Compared { .. } | Response::Batch(_) | Response::Long { .. }),
             ) => {
-                panic!("a put was answered by {other:?}")
+                panic!("unexpected response to a put: {other:?}")
             }
             Outcome::Absent => linearizability::Outcome::Absent,
             Outcome::Unknown => linearizability::Outcome::Unknown,
@@ -49,7 +49,7 @@ impl Register {
         call.returned(KvResponse::Value(read.as_deref().map(value)));
     }
 
-    /// Tries to read at node `id`. Whether it has answered.
+    /// Attempts a read at node `id`, and returns whether it succeeded.
     pub async fn read_at(&self, client: &Client, id: u64) -> bool {
         let call = self.recorder.call(id, KvRequest::get(&self.key));
         match client.read_at(id, &self.key).await {
@@ -64,17 +64,17 @@ impl Register {
         }
     }
 
-    /// Checks everything that was written and read.
+    /// Checks the recorded history.
     ///
     /// # Panics
     ///
-    /// When it was not linearizable, with the operations that show it.
+    /// If it is not linearizable. The message shows the offending operations.
     pub fn check(&self) {
         check(&KvModel::new(), &self.recorder.history(), &Limits::default()).assert_linearizable();
     }
 }
 
 fn value(bytes: &[u8]) -> u64 {
-    let text = str::from_utf8(bytes).expect("a register holds digits");
-    text.parse().expect("a register holds a number")
+    let text = str::from_utf8(bytes).expect("the register's value is not UTF-8");
+    text.parse().expect("the register's value is not a number")
 }

@@ -1,4 +1,4 @@
-//! `CrashRuntime`: tokio for one node, which can be killed.
+//! `CrashRuntime`: a tokio runtime handle that can crash its node.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,8 +7,8 @@ use std::time::Instant;
 use openconsensus::{AsyncRuntime, MaybeSend, TokioRuntime};
 use tokio::task::JoinHandle;
 
-/// Runs one node on tokio, and can kill it: every task of the node ends where it stands, as when its process is
-/// killed. A clone is another handle to the same node's tasks.
+/// Runs one node on tokio. [`crash`](Self::crash) aborts all its tasks, like killing its process. Clones share the
+/// tasks.
 #[derive(Clone, Debug)]
 pub struct CrashRuntime {
     seed: u64,
@@ -22,12 +22,12 @@ struct Tasks {
 }
 
 impl CrashRuntime {
-    /// A runtime for one start of one node. `seed` seeds its election timeouts.
+    /// Creates a runtime for one start of one node. `seed` seeds its election timeouts.
     pub fn new(seed: u64) -> Self {
         Self { seed, tasks: Arc::default() }
     }
 
-    /// Kills every task, and returns when they are gone: nothing of the node runs after it.
+    /// Aborts every task and waits until all are dropped. No code of the node runs afterwards.
     pub async fn crash(&self) {
         let running = {
             let mut tasks = self.lock();
@@ -36,12 +36,12 @@ impl CrashRuntime {
         };
         running.iter().for_each(JoinHandle::abort);
         for task in running {
-            // It was aborted, or had ended before.
+            // The task was aborted or had already finished.
             let _ = task.await;
         }
     }
 
-    /// Whether it was killed.
+    /// Whether [`crash`](Self::crash) was called.
     pub fn is_crashed(&self) -> bool {
         self.lock().is_crashed
     }

@@ -1,4 +1,4 @@
-//! `StoreFaults`: what goes wrong with a store, decided from outside while it is in use.
+//! `StoreFaults`: fault injection for a store that is in use.
 
 use std::io;
 use std::ops::Range;
@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 
 use crate::any_runtime::AnyRuntime;
 
-/// Decides what goes wrong with the store that it was given to. Cheap to clone; all clones decide together. Nothing
-/// goes wrong at first.
+/// Controls the faults of a [`FaultyLog`](crate::FaultyLog) or [`FaultyStateMachine`](crate::FaultyStateMachine).
+/// Initially there are none. Clones share the settings.
 #[derive(Clone, Debug)]
 pub struct StoreFaults {
     runtime: AnyRuntime,
@@ -21,33 +21,33 @@ pub struct StoreFaults {
 
 #[derive(Debug)]
 struct Plan {
-    /// Says in the trace whose store it is.
+    /// Identifies the store in the trace.
     name: String,
-    /// Writes seen so far.
+    /// The number of writes started.
     writes: u64,
-    /// This write fails, counted from the first.
+    /// The 1-based number of the write that will fail.
     failing: Option<u64>,
-    /// Whether a write that fails has reached the disk all the same.
+    /// Whether the failing write reaches the disk before it fails.
     fails_late: bool,
     is_full: bool,
     is_stalled: bool,
-    /// How long each of the two halves of a write takes.
+    /// The delay before a write reaches the disk. Unless the range is empty, a second delay follows the write.
     latency: Range<Duration>,
-    /// Whether a crash in the middle of an append may leave a start of its entries.
+    /// Whether appends are split in two, so that a crash can leave a prefix.
     is_torn: bool,
-    /// Faults that were asked for and have happened.
+    /// The number of injected failures so far.
     failed: u64,
     random: fastrand::Rng,
 }
 
 impl StoreFaults {
-    /// No faults, for a store that is used on tokio.
+    /// Creates a fault injector for a store on tokio.
     pub fn new() -> Self {
         Self::on(AnyRuntime::tokio(), "store", 0)
     }
 
-    /// No faults, for a store whose delays are those of `runtime`. `name` says in its notes which store it is, and
-    /// `seed` decides how long writes take and where they are torn.
+    /// Creates a fault injector that sleeps on `runtime`. `name` identifies the store in trace events. `seed`
+    /// determines latencies and where appends are torn.
     pub fn on(runtime: AnyRuntime, name: impl Into<String>, seed: u64) -> Self {
         let plan = Plan {
             name: name.into(),
@@ -64,49 +64,49 @@ impl StoreFaults {
         Self { runtime, plan: Arc::new(Mutex::new(plan)), released: Arc::default() }
     }
 
-    /// The `nth` write from now on fails; the next one is the first. Nothing of it reaches the disk.
+    /// Fails the `nth` write from now, counting from 1, before any of it reaches the disk.
     pub fn fail_write(&self, nth: u64) {
         let mut plan = self.lock();
         plan.failing = Some(plan.writes + nth);
         plan.fails_late = false;
     }
 
-    /// As [`fail_write`](Self::fail_write), but all of the write has reached the disk when it fails.
+    /// Like [`fail_write`](Self::fail_write), but the whole write reaches the disk before it fails.
     pub fn fail_after_write(&self, nth: u64) {
         self.fail_write(nth);
         self.lock().fails_late = true;
     }
 
-    /// The disk is full: every write fails until [`free`](Self::free).
+    /// Simulates a full disk: every write fails until [`free`](Self::free).
     pub fn fill(&self) {
         self.lock().is_full = true;
     }
 
-    /// The disk has room again, and no write is left that is to fail.
+    /// Undoes [`fill`](Self::fill), and cancels a scheduled write failure.
     pub fn free(&self) {
         let mut plan = self.lock();
         plan.is_full = false;
         plan.failing = None;
     }
 
-    /// Every write takes this long from now on, before it reaches the disk.
+    /// Delays every later write by `delay` before it reaches the disk.
     pub fn slow_down(&self, delay: Duration) {
         self.lock().latency = delay..delay;
     }
 
-    /// From now on every write takes a random time of this range before it reaches the disk, and another one after it,
-    /// before its caller learns of it.
+    /// Delays every later write twice, each time by a random duration in `latency`: before it reaches the disk, and
+    /// before it returns.
     pub fn set_latency(&self, latency: Range<Duration>) {
         self.lock().latency = latency;
     }
 
-    /// From now on an append reaches the disk in two parts with some time between them, so that a crash may leave only a
-    /// start of its entries.
+    /// Splits every later append into two writes with a delay between them, so that a crash can leave a prefix of the
+    /// entries.
     pub fn tear_appends(&self) {
         self.lock().is_torn = true;
     }
 
-    /// No write is begun until [`release`](Self::release).
+    /// Blocks new writes until [`release`](Self::release).
     pub fn stall(&self) {
         self.lock().is_stalled = true;
     }
@@ -117,18 +117,18 @@ impl StoreFaults {
         self.released.notify_waiters();
     }
 
-    /// How many writes were begun so far.
+    /// The number of writes started so far.
     pub fn writes(&self) -> u64 {
         self.lock().writes
     }
 
-    /// How many writes have failed because they were to.
+    /// The number of injected failures so far.
     pub fn failed(&self) -> u64 {
         self.lock().failed
     }
 
-    /// What stands before every write of the store: waits, and fails if the write is to fail. `what` says in the notes
-    /// what is written. Returns the number of the write, for [`after_write`](Self::after_write).
+    /// Runs before every write, and injects stalls, delays and failures. `what` describes the write in the trace.
+    /// Returns the write's number, for [`after_write`](Self::after_write).
     pub(crate) async fn before_write(&self, what: &str) -> io::Result<u64> {
         let (number, failure) = {
             let mut plan = self.lock();
@@ -158,7 +158,7 @@ impl StoreFaults {
         Ok(number)
     }
 
-    /// What stands after every write of the store that has reached the disk.
+    /// Runs after every write that reached the disk, and injects the second delay or a late failure.
     pub(crate) async fn after_write(&self, number: u64, what: &str) -> io::Result<()> {
         let is_split = {
             let plan = self.lock();
@@ -172,7 +172,7 @@ impl StoreFaults {
         if plan.fails_late && plan.failing == Some(number) { Err(plan.fail()) } else { Ok(()) }
     }
 
-    /// Where an append of so many entries is torn, if it is: between 1 and `entries - 1`.
+    /// The length of the first part of a torn append, in `1..entries`. `None` if the append is not torn.
     pub(crate) fn tear(&self, entries: usize) -> Option<usize> {
         let mut plan = self.lock();
         (plan.is_torn && 1 < entries).then(|| plan.random.usize(1..entries))
@@ -189,8 +189,8 @@ impl StoreFaults {
         }
     }
 
-    fn note(&self, what: &str, fate: &str) {
-        self.runtime.note(format_args!("{}: {what} {fate}", self.lock().name));
+    fn note(&self, what: &str, event: &str) {
+        self.runtime.note(format_args!("{}: {what} {event}", self.lock().name));
     }
 
     fn lock(&self) -> MutexGuard<'_, Plan> {

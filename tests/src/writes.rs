@@ -1,4 +1,4 @@
-//! `Writes`: what clients were told of their writes, and whether a state agrees.
+//! `Writes`: records write outcomes and checks a state against them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,24 +9,24 @@ use openconsensus_memstore::kv::Response;
 use crate::client::Outcome;
 use crate::linearizability::{self, KvModel, KvRequest, KvResponse, Limits, Recorder, check};
 
-/// The outcomes of writes that each set a key of their own, once.
+/// The outcomes of writes that each set a distinct key once.
 #[derive(Debug, Default)]
 pub struct Writes {
     recorder: Recorder<KvRequest, KvResponse>,
 }
 
 impl Writes {
-    /// No writes.
+    /// Creates an empty record.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The value that the write of `key` must set, so that a wrong value is noticed as well.
+    /// The value to write to `key`. It is derived from the key, so that a wrong value is detected too.
     pub fn value_of(key: &str) -> Vec<u8> {
         format!("value of {key}").into_bytes()
     }
 
-    /// What the client that wrote `key` was told.
+    /// Records the outcome of the write to `key`.
     pub fn record(&self, key: &str, outcome: &Outcome) {
         let call = self.recorder.call(0, KvRequest::put(key, text(Self::value_of(key))));
         call.ended(match outcome {
@@ -46,26 +46,26 @@ impl Writes {
         self.recorder.counts().returned
     }
 
-    /// How many writes were certainly not carried out.
+    /// How many writes were definitely not applied.
     pub fn absent(&self) -> usize {
         self.recorder.counts().absent
     }
 
-    /// How many writes have an open outcome.
+    /// How many writes have an unknown outcome.
     pub fn unknown(&self) -> usize {
         self.recorder.counts().unknown
     }
 
-    /// Checks that every acknowledged write is in `state`, and none that certainly was not carried out.
+    /// Checks that `state` contains every acknowledged write, and no write that definitely failed.
     ///
     /// # Panics
     ///
-    /// When that is not so, with the keys that are wrong.
+    /// If it does not. The message names the offending keys.
     pub fn check(&self, state: &KvView) {
         self.check_values(|key| state.get(key));
     }
 
-    /// As [`check`](Self::check), for a state of any kind: `get` returns the value of a key.
+    /// Like [`check`](Self::check), for any kind of state. `get` returns the value of a key.
     ///
     /// # Panics
     ///
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::client::put;
 
-    /// A state with the given keys, each with its right value.
+    /// A state in which each of `keys` has its expected value.
     fn state(keys: &[&str]) -> KvView {
         let mut machine = MemStateMachine::default();
         let membership = Membership::of_voters(BTreeMap::from([(1, "one".to_string())]));
@@ -113,20 +113,20 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_and_one_that_must_not_be_are_noticed() {
+    fn detects_lost_write_and_applied_failed_write() {
         let writes = Writes::new();
         writes.record("acknowledged", &Outcome::Applied(Response::Previous(None)));
         writes.record("absent", &Outcome::Absent);
         writes.record("unknown", &Outcome::Unknown);
-        let is_right = |keys: &[&str]| catch_unwind(AssertUnwindSafe(|| writes.check(&state(keys)))).is_ok();
-        assert!(is_right(&["acknowledged"]));
-        assert!(is_right(&["acknowledged", "unknown"]));
-        assert!(!is_right(&["unknown"]));
-        assert!(!is_right(&["acknowledged", "absent"]));
+        let passes = |keys: &[&str]| catch_unwind(AssertUnwindSafe(|| writes.check(&state(keys)))).is_ok();
+        assert!(passes(&["acknowledged"]));
+        assert!(passes(&["acknowledged", "unknown"]));
+        assert!(!passes(&["unknown"]));
+        assert!(!passes(&["acknowledged", "absent"]));
     }
 
     #[test]
-    fn a_write_that_was_applied_twice_is_noticed() {
+    fn detects_write_applied_twice() {
         let writes = Writes::new();
         let before = Writes::value_of("k");
         writes.record("k", &Outcome::Applied(Response::Previous(Some(before))));

@@ -1,4 +1,4 @@
-//! The part of an application that is to be tested: a bank, whose state machine keeps its accounts in a store of its own.
+//! The application under test: a bank whose state machine has its own store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use openconsensus::{
     snapshot_stream,
 };
 
-/// A bank: accounts with an amount each.
+/// The type configuration of the bank.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Bank;
 
@@ -24,7 +24,7 @@ pub(crate) struct Payment {
 
 impl TypeConfig for Bank {
     type Command = Payment;
-    /// Whether there was enough on the account.
+    /// Whether the payer's balance was sufficient.
     type Response = bool;
     type NodeId = u64;
     type Node = ();
@@ -34,7 +34,7 @@ impl TypeConfig for Bank {
     }
 }
 
-/// What a node has stored: its accounts, how far it has applied, and its latest snapshot. Clones are the same store.
+/// A node's durable state: balances, applied state and latest snapshot. Clones share the store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BankStore(Arc<Mutex<Stored>>);
 
@@ -46,18 +46,18 @@ struct Stored {
 }
 
 impl BankStore {
-    /// The accounts as they are now.
+    /// The current balances.
     pub(crate) fn accounts(&self) -> BTreeMap<u64, u64> {
         self.lock().accounts.clone()
     }
 
-    /// Another store with what is in this one now.
+    /// An independent copy of this store.
     pub(crate) fn copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.lock().clone())))
     }
 
     fn lock(&self) -> MutexGuard<'_, Stored> {
-        self.0.lock().expect("nobody panics with the lock")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -70,7 +70,7 @@ impl RaftStateMachine<Bank> for BankStore {
         let mut stored = self.lock();
         stored.applied = batch.applied_state().clone();
         let pay = |(_, payment): (_, &Payment)| {
-            // The bank gives every account 100 to begin with.
+            // Every account starts with a balance of 100.
             let left = stored.accounts.get(&payment.from).unwrap_or(&100).checked_sub(payment.amount);
             if let Some(left) = left {
                 stored.accounts.insert(payment.from, left);
@@ -86,7 +86,7 @@ impl RaftStateMachine<Bank> for BankStore {
         let meta = SnapshotMeta::of(&self.lock().applied, Some(accounts.len() as u64 * 16));
         Box::pin(async move {
             let mut stored = store.lock();
-            // A later one may have been installed meanwhile.
+            // A newer snapshot may have been installed meanwhile.
             if stored.snapshot.as_ref().is_none_or(|(current, _)| current.last <= meta.last) {
                 stored.snapshot = Some((meta.clone(), accounts));
             }

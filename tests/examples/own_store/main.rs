@@ -1,5 +1,5 @@
-//! How an application tests its own state machine and store: three nodes on one thread, in virtual time, while everything
-//! goes wrong that can. `cargo test -p openconsensus-tests --example own_store`; a failure says how it is repeated.
+//! Shows how an application tests its own state machine and store: three nodes in virtual time, under every kind of
+//! fault. Run `cargo test -p openconsensus-tests --example own_store`. A failure prints the command that reproduces it.
 
 mod bank;
 
@@ -16,7 +16,7 @@ use bank::{Bank, BankStore, Payment};
 
 const COMMAND: &str = "cargo test -p openconsensus-tests --example own_store";
 
-/// What the nodes have on their disks: here a log of the library and the store that is tested.
+/// Each node's disk: the library's in-memory log, and the store under test.
 #[derive(Default)]
 struct Disks(Mutex<BTreeMap<u64, (MemLog<Bank>, BankStore)>>);
 
@@ -45,9 +45,9 @@ impl SimApplication for Disks {
     fn address(&self, _id: u64) {}
 }
 
-/// Payments go on while nodes are killed, links are cut and disks fail. Afterwards all nodes must agree, and no money may
-/// have been made or lost.
-async fn no_money_is_made_or_lost(sim: &Sim) {
+/// Makes payments during crashes, partitions and disk failures. Afterwards all nodes must agree, and the total balance
+/// must be unchanged.
+async fn check_total_balance(sim: &Sim) {
     let cluster = SimCluster::of_voters(sim, 3, SimOptions::default(), Disks::default()).await;
     let payments = async {
         for number in 0..100 {
@@ -67,10 +67,10 @@ async fn no_money_is_made_or_lost(sim: &Sim) {
 }
 
 #[test]
-fn no_money_is_made_or_lost_whatever_goes_wrong() {
-    for_seeds(COMMAND, 5, |sim| sim.run(no_money_is_made_or_lost(sim)));
+fn total_balance_is_conserved_under_faults() {
+    for_seeds(COMMAND, 5, |sim| sim.run(check_total_balance(sim)));
 }
 
 fn main() {
-    for_seeds(COMMAND, 100, |sim| sim.run(no_money_is_made_or_lost(sim)));
+    for_seeds(COMMAND, 100, |sim| sim.run(check_total_balance(sim)));
 }

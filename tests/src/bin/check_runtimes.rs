@@ -1,6 +1,5 @@
-//! Runs the conformance suite and the cluster test where everything lives on one thread, which no test can do together with
-//! the network over gRPC: on a `LocalSet`, on smol, and in a simulation. Nothing is `Send`, and the stores of the cluster could
-//! not be.
+//! Runs the runtime conformance suite and the cluster test with the feature `single-threaded`: on a `LocalSet`, on smol
+//! and in the simulator. It is a program because the test targets depend on the gRPC transport, which needs `Send`.
 
 use std::time::Duration;
 
@@ -16,10 +15,9 @@ fn main() {
     }
 }
 
-/// Both, on one runtime.
 async fn check<R: AsyncRuntime>(name: &str, factory: impl Fn() -> R) -> Report {
     check_cluster(&factory).await;
-    println!("a cluster lives {name}");
+    println!("the cluster test passed {name}");
     // A busy machine can stall a process for longer than the default limit.
     let limits = RuntimeLimits { lateness_max: Duration::from_secs(20), ..RuntimeLimits::default() };
     check_runtime_within(factory, limits).await
@@ -27,13 +25,13 @@ async fn check<R: AsyncRuntime>(name: &str, factory: impl Fn() -> R) -> Report {
 
 fn on_one_thread() -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.expect("a tokio runtime starts");
-    let check = check("on one thread, which its stores cannot leave", || TokioRuntime);
+    let runtime = runtime.expect("failed to start tokio");
+    let check = check("on a LocalSet", || TokioRuntime);
     tokio::task::LocalSet::new().block_on(&runtime, check)
 }
 
 fn on_smol() -> Report {
-    SmolRuntime::block_on(check("on one thread of smol", || SmolRuntime))
+    SmolRuntime::block_on(check("on smol", || SmolRuntime))
 }
 
 fn simulated() -> Report {

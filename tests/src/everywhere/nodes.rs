@@ -1,4 +1,4 @@
-//! Nodes that are started, stopped and killed, on any runtime.
+//! Starts, stops and kills nodes on any runtime.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,20 +12,20 @@ use super::stores::{Disk, Machine, Reader};
 use crate::any_runtime::AnyRuntime;
 use crate::network::MemNetwork;
 
-/// Longer than anything takes that works, by the clock of the runtime.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The deadline of each wait, by the runtime's clock.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a condition is looked at that no single node can tell.
-const PAUSE: Duration = Duration::from_millis(2);
+/// The interval between polls and between retries.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The nodes of one cluster. What a node has stored is kept when it is stopped or killed.
+/// The nodes of one cluster. Their stores survive a stop or kill.
 pub(super) struct Nodes<R, F> {
     factory: F,
     runtime: AnyRuntime,
     network: MemNetwork<Kv>,
     disks: BTreeMap<u64, Disk>,
     running: BTreeMap<u64, Running<R>>,
-    /// Who was seen to lead in each term.
+    /// The leader observed in each term.
     leaders: BTreeMap<Term, u64>,
     pub(super) outcomes: Outcomes,
 }
@@ -37,7 +37,7 @@ struct Running<R> {
 }
 
 impl<R, F> Drop for Nodes<R, F> {
-    /// The network holds the nodes, and the nodes hold the network: a test that fails must not leave them running.
+    /// Breaks the reference cycle between network and nodes, so that a failed test leaves no node running.
     fn drop(&mut self) {
         self.running.keys().for_each(|id| self.network.disconnect(*id));
     }
@@ -57,7 +57,7 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
         }
     }
 
-    /// Patient enough for a busy machine, and with snapshots that come soon and keep no entries behind them.
+    /// Snapshots are frequent and purge the whole log prefix that they cover.
     fn config() -> Config {
         Config {
             election_timeout_ms: 200,
@@ -72,39 +72,38 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
         format!("node-{id}")
     }
 
-    /// Starts a node with what it has stored, if it has.
+    /// Starts a node on its existing disk, if it has one.
     pub(super) async fn start(&mut self, id: u64) {
         let disk = self.disks.entry(id).or_default();
-        assert_eq!(disk.handles(), 1, "node {id} runs, or something of it is left");
+        assert_eq!(disk.handles(), 1, "node {id} still holds its disk");
         let machine = Machine::new(disk);
         let (reader, process) = (machine.reader(), Process::new((self.factory)()));
         let network = self.network.node(id);
         let started = Raft::start(id, Self::config(), process.clone(), network, disk.log(), machine).await;
-        let raft = started.unwrap_or_else(|error| panic!("node {id} does not start: {error}"));
+        let raft = started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
         self.network.connect(raft.clone());
         self.running.insert(id, Running { raft, reader, process });
     }
 
-    /// Shuts a node down in good order and returns what is left of it: a handle. Its stores are free then.
+    /// Shuts a node down gracefully, checks that it released its stores, and returns its handle.
     pub(super) async fn stop(&mut self, id: u64) -> Raft<Kv> {
-        let node = self.running.remove(&id).expect("it runs");
+        let node = self.running.remove(&id).expect("the node is running");
         self.network.disconnect(id);
         node.raft.shutdown().await;
-        self.is_free(id);
+        self.assert_disk_released(id);
         node.raft
     }
 
-    /// Kills a node: whatever it was doing ends where it stands.
+    /// Kills a node: its tasks are dropped at their current await points.
     pub(super) async fn kill(&mut self, id: u64) {
-        let node = self.running.remove(&id).expect("it runs");
+        let node = self.running.remove(&id).expect("the node is running");
         self.network.disconnect(id);
         node.process.kill().await;
-        self.is_free(id);
+        self.assert_disk_released(id);
     }
 
-    /// Insists that nothing of a node that has ended holds its disk.
-    fn is_free(&self, id: u64) {
-        assert_eq!(self.disks[&id].handles(), 1, "something of node {id} is left");
+    fn assert_disk_released(&self, id: u64) {
+        assert_eq!(self.disks[&id].handles(), 1, "stopped node {id} still holds its disk");
     }
 
     pub(super) fn running(&self) -> Vec<u64> {
@@ -123,40 +122,40 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
         self.running[&id].reader.pairs()
     }
 
-    /// Waits until `look` finds something, looking at the latest metrics of the nodes that run.
+    /// Polls the metrics of the running nodes until `condition` returns `Some`.
     pub(super) async fn until<T>(
         &mut self,
         what: &str,
-        look: impl Fn(&BTreeMap<u64, std::sync::Arc<RaftMetrics<Kv>>>) -> Option<T>,
+        condition: impl Fn(&BTreeMap<u64, std::sync::Arc<RaftMetrics<Kv>>>) -> Option<T>,
     ) -> T {
-        let deadline = AsyncRuntime::now(&self.runtime) + PATIENCE;
+        let deadline = AsyncRuntime::now(&self.runtime) + TIMEOUT;
         loop {
             let seen: BTreeMap<_, _> =
                 self.running.iter().map(|(id, node)| (*id, node.raft.metrics().latest())).collect();
-            seen.values().for_each(|metrics| self.see(metrics));
-            if let Some(found) = look(&seen) {
+            seen.values().for_each(|metrics| self.check_election_safety(metrics));
+            if let Some(found) = condition(&seen) {
                 return found;
             }
             let is_late = deadline < AsyncRuntime::now(&self.runtime);
-            assert!(!is_late, "still waiting for {what} after {PATIENCE:?}; last seen: {seen:#?}");
+            assert!(!is_late, "still waiting for {what} after {TIMEOUT:?}; last seen: {seen:#?}");
             self.pause().await;
         }
     }
 
-    /// Between two attempts at something.
+    /// Sleeps between two attempts.
     pub(super) async fn pause(&self) {
-        self.runtime.let_pass(PAUSE).await; // paces the attempts
+        self.runtime.let_pass(POLL_INTERVAL).await; // paces the attempts
     }
 
-    /// Election Safety: one leader in a term at most (Raft paper, figure 3).
-    fn see(&mut self, metrics: &RaftMetrics<Kv>) {
+    /// Election Safety: at most one leader per term (Raft paper, figure 3).
+    fn check_election_safety(&mut self, metrics: &RaftMetrics<Kv>) {
         if metrics.role == RoleName::Leader {
             let first = *self.leaders.entry(metrics.term).or_insert(metrics.id);
-            assert_eq!(first, metrics.id, "two nodes lead in term {}", metrics.term);
+            assert_eq!(first, metrics.id, "two leaders in term {}", metrics.term);
         }
     }
 
-    /// Waits until a node leads that can do everything a leader can, and every node that runs follows it.
+    /// Waits for a leader that has applied an entry of its term and that every running member follows.
     pub(super) async fn leader(&mut self) -> Raft<Kv> {
         let leader = self.until("a leader that all follow", |seen| {
             let leader = seen
@@ -171,17 +170,16 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
         self.raft(leader)
     }
 
-    /// Some node that runs and does not lead.
+    /// Any running node other than `leader`.
     pub(super) fn follower_of(&self, leader: u64) -> u64 {
-        self.running().into_iter().find(|id| *id != leader).expect("more than one node runs")
+        self.running().into_iter().find(|id| *id != leader).expect("another node is running")
     }
 
-    /// The membership that the leader has in force.
+    /// The leader's effective membership.
     pub(super) async fn membership(&mut self) -> Membership<Kv> {
         self.leader().await.metrics().latest().membership.membership.clone()
     }
 
-    /// The term of the leader.
     pub(super) async fn term(&mut self) -> Term {
         self.leader().await.metrics().latest().term
     }

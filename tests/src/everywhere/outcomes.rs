@@ -1,21 +1,21 @@
-//! What became of every write, as its client was told.
+//! The outcome that each write reported to its client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::WriteError;
 use openconsensus_memstore::kv::{Command, Kv, Response};
 
-/// Keys by the outcome of the write that put them there. Every attempt has a key of its own.
+/// Keys, grouped by the outcome of their write. Every attempt uses a new key.
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     attempts: u64,
     acknowledged: BTreeSet<String>,
-    refused: BTreeSet<String>,
+    rejected: BTreeSet<String>,
     unknown: BTreeSet<String>,
 }
 
 impl Outcomes {
-    /// A key that nobody has written, and the command that does.
+    /// Returns a new key and the command that writes it.
     pub(super) fn attempt(&mut self) -> (String, Command) {
         self.attempts += 1;
         let key = format!("key-{:05}", self.attempts);
@@ -23,39 +23,38 @@ impl Outcomes {
         (key, command)
     }
 
-    /// Keeps what a client was told. Whether the write is acknowledged.
-    pub(super) fn told(&mut self, key: String, outcome: Result<Response, WriteError<Kv>>) -> bool {
+    /// Records an outcome, and returns whether the write was acknowledged.
+    pub(super) fn record(&mut self, key: String, outcome: Result<Response, WriteError<Kv>>) -> bool {
         match outcome {
             Ok(response) => {
-                assert_eq!(response, Response::Previous(None), "{key} is written once");
+                assert_eq!(response, Response::Previous(None), "{key} was applied twice");
                 self.acknowledged.insert(key)
             }
             Err(WriteError::Unknown { .. }) => {
                 self.unknown.insert(key);
                 false
             }
-            // Each of them says that nothing was done.
+            // Every other error guarantees that the write was not applied.
             Err(_) => {
-                self.refused.insert(key);
+                self.rejected.insert(key);
                 false
             }
         }
     }
 
-    /// How many writes are acknowledged.
     pub(super) fn acknowledged(&self) -> usize {
         self.acknowledged.len()
     }
 
-    /// Insists that `pairs`, read behind all of it, shows what clients were told.
+    /// Checks that `pairs`, read after all recorded writes, agrees with their outcomes.
     pub(super) fn check(&self, node: u64, pairs: &BTreeMap<String, Vec<u8>>) {
         for key in &self.acknowledged {
-            assert_eq!(pairs.get(key), Some(&value(key)), "{key} was acknowledged; node {node} has lost it");
+            assert_eq!(pairs.get(key), Some(&value(key)), "{key} was acknowledged, but node {node} lost it");
         }
         for key in pairs.keys() {
-            assert!(!self.refused.contains(key), "{key} was refused; node {node} has it all the same");
+            assert!(!self.rejected.contains(key), "{key} was rejected, but node {node} applied it");
             let is_known = self.acknowledged.contains(key) || self.unknown.contains(key);
-            assert!(is_known, "nobody has written {key}; node {node} has it");
+            assert!(is_known, "node {node} has {key}, which was never written");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `Process`: any runtime for one node, which can be killed.
+//! `Process`: wraps any runtime so that its node can be killed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -8,7 +8,7 @@ use futures::channel::mpsc;
 use futures::future::{AbortHandle, Abortable};
 use openconsensus::{AsyncRuntime, MaybeSend};
 
-/// A runtime whose tasks can all be dropped where they stand, as when a process is killed.
+/// A runtime that can drop all its tasks at their current await points, like a killed process.
 #[derive(Clone)]
 pub(super) struct Process<R> {
     inner: R,
@@ -17,9 +17,9 @@ pub(super) struct Process<R> {
 
 struct Tasks {
     handles: Vec<AbortHandle>,
-    /// Every task holds a clone while it is there. `None` when the process was killed.
+    /// Every live task holds a clone. `None` after the kill.
     alive: Option<mpsc::Sender<()>>,
-    /// Ends when no task is left.
+    /// Closes when the last task is dropped.
     gone: Option<mpsc::Receiver<()>>,
 }
 
@@ -30,7 +30,7 @@ impl<R: AsyncRuntime> Process<R> {
         Self { inner, tasks: Arc::new(Mutex::new(tasks)) }
     }
 
-    /// Drops every task, and returns when they are gone.
+    /// Aborts every task and waits until all are dropped.
     pub(super) async fn kill(&self) {
         let gone = {
             let mut tasks = self.lock();
@@ -39,7 +39,7 @@ impl<R: AsyncRuntime> Process<R> {
             tasks.gone.take()
         };
         if let Some(mut gone) = gone {
-            assert!(gone.next().await.is_none(), "nobody sends anything");
+            assert!(gone.next().await.is_none(), "the channel carries no messages");
         }
     }
 
@@ -54,14 +54,14 @@ impl<R: AsyncRuntime> AsyncRuntime for Process<R> {
         let task = Abortable::new(task, registration);
         let alive = {
             let mut tasks = self.lock();
-            // A process that was killed runs nothing any more.
+            // A killed process starts no tasks.
             let Some(alive) = tasks.alive.clone() else { return };
             tasks.handles.retain(|handle| !handle.is_aborted());
             tasks.handles.push(handle);
             alive
         };
         self.inner.spawn(async move {
-            // Whether it came to its end is seen by the node.
+            // The node itself notices an aborted task.
             let _ = task.await;
             drop(alive);
         });

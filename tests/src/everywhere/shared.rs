@@ -1,4 +1,4 @@
-//! `Shared`: something that its clones share, on one thread or between several.
+//! `Shared`: shared mutable state, for one thread or several.
 
 #[cfg(feature = "single-threaded")]
 mod mode {
@@ -20,7 +20,7 @@ mod mode {
     }
 }
 
-/// Something that its clones share. With the feature `single-threaded` it is neither `Send` nor `Sync`.
+/// A shared cell. With the feature `single-threaded` it is neither `Send` nor `Sync`.
 #[derive(Default)]
 pub(super) struct Shared<T>(mode::Pointer<T>);
 
@@ -29,7 +29,7 @@ impl<T> Shared<T> {
         mode::change(&self.0, change)
     }
 
-    /// How many clones there are.
+    /// The reference count.
     pub(super) fn handles(&self) -> usize {
         <mode::Pointer<T>>::strong_count(&self.0)
     }
@@ -41,10 +41,10 @@ impl<T> Clone for Shared<T> {
     }
 }
 
-/// What is stored cannot leave its thread: with an `Arc` in it the test would prove nothing.
+/// Asserts at compile time that the stores are not `Send`. Otherwise the single-threaded run would prove nothing.
 #[cfg(feature = "single-threaded")]
 const _: () = {
-    /// Has a value only for types that are not `Send`: for others it would be ambiguous which of the two is meant.
+    /// `Marker` can be inferred only for a type that is not `Send`. Both impls apply to any other type.
     trait NotSend<Marker> {
         const HOLDS: bool = true;
     }

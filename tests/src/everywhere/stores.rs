@@ -1,4 +1,4 @@
-//! A log and a key-value state machine on a disk in memory, which outlives the node that uses it.
+//! A log and a key-value state machine on an in-memory disk that outlives its node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,10 +15,10 @@ use openconsensus_memstore::kv::{Kv, KvMap, Response, apply_command};
 
 use super::shared::Shared;
 
-/// A snapshot is streamed in pieces of this size.
+/// The chunk size of a snapshot stream.
 const CHUNK_BYTES: usize = 512;
 
-/// What one node has stored. All clones are one disk.
+/// One node's durable state. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Disk(Shared<Stored>);
 
@@ -35,18 +35,18 @@ impl Disk {
         Log(self.0.clone())
     }
 
-    /// How many handles of the disk there are.
+    /// The reference count of the disk.
     pub(super) fn handles(&self) -> usize {
         self.0.handles()
     }
 
-    /// The names of the entries in the log.
+    /// The log ids of the stored entries.
     pub(super) fn entries(&self) -> Vec<LogId> {
         self.0.with(|stored| stored.entries.values().map(|entry| entry.log_id).collect())
     }
 }
 
-/// The log on a disk, and a reader of it.
+/// The log store, which is also its own reader.
 #[derive(Clone)]
 pub(super) struct Log(Shared<Stored>);
 
@@ -66,13 +66,13 @@ impl RaftLogStorage<Kv> for Log {
     }
 
     async fn save_hard_state(&mut self, state: HardState<Kv>) -> io::Result<()> {
-        let_others_run().await;
+        yield_now().await;
         self.0.with(|stored| stored.hard_state = state);
         Ok(())
     }
 
     async fn append(&mut self, entries: Entries<Kv>, commit: Index) -> io::Result<()> {
-        let_others_run().await;
+        yield_now().await;
         self.0.with(|stored| {
             stored.hard_state.commit = stored.hard_state.commit.max(commit);
             stored.entries.extend(entries.iter().map(|entry| (entry.log_id.index, entry.clone())));
@@ -106,8 +106,8 @@ impl RaftLogReader<Kv> for Log {
     }
 }
 
-/// As when a disk is waited for.
-async fn let_others_run() {
+/// Yields once, as real disk I/O would.
+async fn yield_now() {
     let mut is_first = true;
     std::future::poll_fn(|context| {
         if !std::mem::take(&mut is_first) {
@@ -119,7 +119,7 @@ async fn let_others_run() {
     .await;
 }
 
-/// Keys and values. Only its snapshot outlives its node.
+/// A volatile key-value state machine: only its snapshot survives a restart.
 pub(super) struct Machine {
     state: Shared<State>,
     disk: Disk,
@@ -134,19 +134,18 @@ struct State {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Pairs(BTreeMap<String, Vec<u8>>);
 
-/// Reads the state beside the state machine.
+/// Reads the state concurrently with the state machine.
 #[derive(Clone)]
 pub(super) struct Reader(Shared<State>);
 
 impl Reader {
-    /// What is there now.
     pub(super) fn pairs(&self) -> BTreeMap<String, Vec<u8>> {
         self.0.with(|state| state.pairs.0.clone())
     }
 }
 
 impl Machine {
-    /// Empty, as after a start: the snapshot and the log bring it back to what it was.
+    /// Starts empty. The node restores the state from the snapshot and the log.
     pub(super) fn new(disk: &Disk) -> Self {
         Self { state: Shared::default(), disk: disk.clone() }
     }
@@ -171,7 +170,7 @@ impl RaftStateMachine<Kv> for Machine {
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {
         let (state, disk) = (self.state.with(|state| state.clone()), self.disk.clone());
         Box::pin(async move {
-            let_others_run().await;
+            yield_now().await;
             let image = Bytes::from(serde_json::to_vec(&state.pairs.0)?);
             let meta = SnapshotMeta::of(&state.applied, Some(image.len() as u64));
             disk.0.with(|stored| stored.snapshot = Some((meta.clone(), image)));

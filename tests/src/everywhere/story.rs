@@ -1,4 +1,4 @@
-//! What happens to the cluster, part by part.
+//! The steps of the cluster test.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,90 +11,90 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 
-use super::nodes::{Nodes, PATIENCE};
+use super::nodes::{Nodes, TIMEOUT};
 
-/// Plays every part, and looks at all nodes behind each.
+/// Runs the steps in order, on one cluster.
 pub(super) async fn run<R: AsyncRuntime, F: Fn() -> R>(mut nodes: Nodes<R, F>) {
-    begins(&mut nodes).await;
+    bootstrap(&mut nodes).await;
     writes(&mut nodes).await;
     reads(&mut nodes).await;
-    leader_is_killed(&mut nodes).await;
-    leadership_is_transferred(&mut nodes).await;
-    members_change(&mut nodes).await;
-    follower_catches_up_by_snapshot(&mut nodes).await;
-    all_are_restarted(&mut nodes).await;
-    all_are_shut_down(&mut nodes).await;
+    kill_leader(&mut nodes).await;
+    transfer_leadership(&mut nodes).await;
+    change_members(&mut nodes).await;
+    catch_up_by_snapshot(&mut nodes).await;
+    restart_all(&mut nodes).await;
+    shut_down_all(&mut nodes).await;
 }
 
 impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
-    /// Writes until so many more are acknowledged. A write whose outcome is not known is left alone.
+    /// Writes until `count` more writes are acknowledged. A write with an unknown outcome is not retried.
     async fn write(&mut self, count: usize) {
-        let enough = self.outcomes.acknowledged() + count;
-        while self.outcomes.acknowledged() < enough {
+        let target = self.outcomes.acknowledged() + count;
+        while self.outcomes.acknowledged() < target {
             let leader = self.leader().await;
-            let missing = enough - self.outcomes.acknowledged();
+            let missing = target - self.outcomes.acknowledged();
             let attempts: Vec<_> = (0..missing).map(|_| self.outcomes.attempt()).collect();
-            let told = attempts.into_iter().map(|(key, command)| {
+            let writes = attempts.into_iter().map(|(key, command)| {
                 let leader = &leader;
                 async move { (key, leader.write(command).await) }
             });
-            for (key, outcome) in join_all(told).await {
-                self.outcomes.told(key, outcome);
+            for (key, outcome) in join_all(writes).await {
+                self.outcomes.record(key, outcome);
             }
         }
     }
 
-    /// Reads at every node that runs: each shows what clients were told, and all show the same.
+    /// Reads on every running node. Each state must agree with the recorded outcomes, and all states must be equal.
     async fn check_states(&mut self) {
         let leader = self.leader().await;
         let mut states = BTreeMap::new();
         for id in self.running() {
             let raft = self.raft(id);
             let index = raft.read().await.unwrap_or_else(|error| panic!("read at node {id}: {error}"));
-            assert!(0 < index, "there is something to read");
+            assert!(0 < index, "the read index is zero");
             self.outcomes.check(id, &self.pairs(id));
         }
-        // What is not acknowledged may come later here than there; what is committed comes everywhere.
+        // Reads order only acknowledged writes. Wait until the other committed writes are applied everywhere too.
         let last = leader.metrics().latest().last;
-        self.until("all nodes to have applied the same", |seen| {
+        self.until("all nodes to apply the leader's log", |seen| {
             seen.values().all(|metrics| last <= metrics.applied).then_some(())
         })
         .await;
         for id in self.running() {
             states.insert(id, self.pairs(id));
         }
-        let first = states.values().next().expect("a node runs");
+        let first = states.values().next().expect("a node is running");
         for (id, state) in &states {
             assert!(state == first, "the state of node {id} differs");
         }
         self.check_logs();
     }
 
-    /// Log Matching: what stands at one index is the same on all disks (Raft paper, figure 3).
+    /// Log Matching: all disks have the same entry at an index (Raft paper, figure 3).
     fn check_logs(&self) {
         let mut known: BTreeMap<u64, LogId> = BTreeMap::new();
         for id in self.running() {
             for entry in self.disk(id).entries() {
                 let first = *known.entry(entry.index).or_insert(entry);
-                assert_eq!(first, entry, "node {id} has another entry at {}", entry.index);
+                assert_eq!(first, entry, "node {id} has a different entry at {}", entry.index);
             }
         }
     }
 
-    /// Asks the leader, whoever it is, for a change of the membership until it is done.
+    /// Submits a membership change to the current leader, and retries until it succeeds.
     async fn change(&mut self, change: MembershipChange<Kv>) {
         for _ in 0..1000 {
             let leader = self.leader().await;
             match leader.change_membership(change.clone(), None).await {
-                // Another attempt had been carried out after all.
+                // The two errors mean that an earlier attempt succeeded.
                 Ok(_) | Err(ChangeMembershipError::Empty | ChangeMembershipError::AlreadyMember { .. }) => {
                     return;
                 }
-                Err(error) => assert!(passes(&error), "{change:?}: {error}"),
+                Err(error) => assert!(is_retryable(&error), "{change:?}: {error}"),
             }
             self.pause().await;
         }
-        panic!("{change:?} is refused again and again");
+        panic!("{change:?} was rejected on every attempt");
     }
 
     /// Waits until a learner has caught up, across leader changes.
@@ -103,19 +103,18 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
             let leader = self.leader().await;
             let term = leader.metrics().latest().term;
             // The learner is a member already, so this only waits.
-            let Err(error) = leader.add_learner(id, Self::address(id), Some(PATIENCE)).await else { return };
+            let Err(error) = leader.add_learner(id, Self::address(id), Some(TIMEOUT)).await else { return };
             let metrics = leader.metrics().latest();
             let is_deposed = (metrics.role, metrics.term) != (RoleName::Leader, term);
             let is_lagging = matches!(error, ChangeMembershipError::StillCatchingUp { .. });
-            assert!(passes(&error) || is_lagging && is_deposed, "learner {id} catches up: {error}");
+            assert!(is_retryable(&error) || is_lagging && is_deposed, "waiting for learner {id}: {error}");
             self.pause().await;
         }
-        panic!("learner {id} does not catch up");
+        panic!("learner {id} did not catch up");
     }
 }
 
-/// Whether a change that was refused may be asked for again soon.
-fn passes(error: &ChangeMembershipError<Kv>) -> bool {
+fn is_retryable(error: &ChangeMembershipError<Kv>) -> bool {
     matches!(
         error,
         ChangeMembershipError::NotLeader { .. }
@@ -129,12 +128,12 @@ fn passes(error: &ChangeMembershipError<Kv>) -> bool {
     )
 }
 
-async fn begins<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+async fn bootstrap<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     for id in 1..=3 {
         nodes.start(id).await;
     }
     let voters = (1..=3).map(|id| (id, Nodes::<R, F>::address(id))).collect();
-    nodes.raft(1).initialize(voters).await.expect("a fresh node can be initialized");
+    nodes.raft(1).initialize(voters).await.expect("failed to initialize a fresh node");
     nodes.leader().await;
 }
 
@@ -142,47 +141,47 @@ async fn writes<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     nodes.write(1).await;
     nodes.write(50).await;
 
-    // A follower refuses, and says who leads.
+    // A follower rejects the write and names the leader.
     let leader = nodes.leader().await.id();
     let follower = nodes.raft(nodes.follower_of(leader));
     let (key, command) = nodes.outcomes.attempt();
-    let refused = follower.write(command).await;
-    match &refused {
+    let rejected = follower.write(command).await;
+    match &rejected {
         Err(WriteError::NotLeader { leader: hint }) => {
             let known = hint.as_ref().map(|hint| (hint.id, hint.node.clone()));
             assert!(known.is_none_or(|(id, node)| node == Some(Nodes::<R, F>::address(id))));
         }
-        // It has become the leader meanwhile.
+        // The follower has become the leader meanwhile.
         Ok(_) => {}
-        Err(error) => panic!("a follower says to a write: {error}"),
+        Err(error) => panic!("unexpected error from a follower: {error}"),
     }
-    nodes.outcomes.told(key, refused);
+    nodes.outcomes.record(key, rejected);
 
-    // A command above the limit is refused whole.
+    // A command above the size limit is rejected.
     let (key, _) = nodes.outcomes.attempt();
     let large = Command::Put { key: key.clone(), value: vec![0; 5 << 20] };
-    let refused = follower.write(large).await;
-    assert!(matches!(refused, Err(WriteError::TooLarge { .. })), "{refused:?}");
-    nodes.outcomes.told(key, refused);
+    let rejected = follower.write(large).await;
+    assert!(matches!(rejected, Err(WriteError::TooLarge { .. })), "{rejected:?}");
+    nodes.outcomes.record(key, rejected);
 
-    // Many in one call.
+    // A batch in one call.
     let (keys, commands): (Vec<_>, Vec<_>) = (0..20).map(|_| nodes.outcomes.attempt()).unzip();
     let leader = nodes.leader().await;
     match leader.write_many(commands).await {
         Ok(responses) => {
             assert_eq!(responses.len(), keys.len());
             for (key, response) in keys.into_iter().zip(responses) {
-                nodes.outcomes.told(key, Ok(response));
+                nodes.outcomes.record(key, Ok(response));
             }
         }
         Err(error) => keys.into_iter().for_each(|key| {
-            nodes.outcomes.told(key, Err(error.clone()));
+            nodes.outcomes.record(key, Err(error.clone()));
         }),
     }
     nodes.check_states().await;
 }
 
-/// A read at a follower that begins behind a write sees it.
+/// A follower read that starts after a write observes it.
 async fn reads<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     for _ in 0..5 {
         nodes.write(1).await;
@@ -193,8 +192,8 @@ async fn reads<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     }
 }
 
-/// The leader is killed in the middle of writes.
-async fn leader_is_killed<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+/// Kills the leader with writes in flight.
+async fn kill_leader<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     let (leader, term) = (nodes.leader().await, nodes.term().await);
     let mut writes: FuturesUnordered<_> = (0..200)
         .map(|_| {
@@ -202,48 +201,49 @@ async fn leader_is_killed<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>
             async move { (key, leader.write(command).await) }
         })
         .collect();
-    let (key, outcome) = writes.next().await.expect("there are writes");
-    nodes.outcomes.told(key, outcome);
+    let (key, outcome) = writes.next().await.expect("writes are in flight");
+    nodes.outcomes.record(key, outcome);
     nodes.kill(leader.id()).await;
     while let Some((key, outcome)) = writes.next().await {
-        nodes.outcomes.told(key, outcome);
+        nodes.outcomes.record(key, outcome);
     }
     let (key, command) = nodes.outcomes.attempt();
-    let refused = leader.write(command).await;
-    assert_eq!(refused, Err(WriteError::Fatal(Fatal::Stopped)), "the handle of a node that was killed");
-    nodes.outcomes.told(key, refused);
+    let rejected = leader.write(command).await;
+    assert_eq!(rejected, Err(WriteError::Fatal(Fatal::Stopped)), "write to a killed node");
+    nodes.outcomes.record(key, rejected);
 
     let next = nodes.leader().await;
     assert_ne!(next.id(), leader.id());
-    assert!(term < nodes.term().await, "another leader needs a later term");
+    assert!(term < nodes.term().await, "the new leader must have a higher term");
     nodes.write(20).await;
     nodes.check_states().await;
     nodes.start(leader.id()).await;
     nodes.check_states().await;
 }
 
-async fn leadership_is_transferred<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
-    let stranger = nodes.leader().await.transfer_leadership(Some(99)).await;
-    let is_named = matches!(stranger, Err(TransferError::NotAVoter { .. } | TransferError::NotLeader { .. }));
-    assert!(is_named, "{stranger:?}");
+async fn transfer_leadership<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+    let to_non_member = nodes.leader().await.transfer_leadership(Some(99)).await;
+    let is_rejected =
+        matches!(to_non_member, Err(TransferError::NotAVoter { .. } | TransferError::NotLeader { .. }));
+    assert!(is_rejected, "{to_non_member:?}");
     for _ in 0..1000 {
         let leader = nodes.leader().await;
         let target = nodes.follower_of(leader.id());
         let (key, command) = nodes.outcomes.attempt();
         let (transferred, written) =
             futures::join!(leader.transfer_leadership(Some(target)), leader.write(command));
-        nodes.outcomes.told(key, written);
+        nodes.outcomes.record(key, written);
         if transferred == Ok(target) {
             assert_eq!(nodes.leader().await.id(), target);
             nodes.write(5).await;
             return nodes.check_states().await;
         }
     }
-    panic!("leadership is not transferred, however often it is asked for");
+    panic!("every leadership transfer failed");
 }
 
-/// Two learners are added; one becomes a voter by itself, the other together with the removal of two voters.
-async fn members_change<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+/// Adds two learners. One is promoted alone, the other in a joint change that also removes two voters.
+async fn change_members<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     for id in [4, 5] {
         let learner = BTreeMap::from([(id, Nodes::<R, F>::address(id))]);
         nodes.start(id).await;
@@ -253,15 +253,15 @@ async fn members_change<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) 
     nodes.check_states().await;
     let leader = nodes.leader().await;
     let stale = leader.change_membership(MembershipChange::Promote([4].into()), Some(LogId::new(1, 1))).await;
-    let is_compared = matches!(
+    let is_rejected = matches!(
         stale,
         Err(ChangeMembershipError::Mismatch { .. } | ChangeMembershipError::NotLeader { .. })
     );
-    assert!(is_compared, "{stale:?}");
+    assert!(is_rejected, "{stale:?}");
 
     nodes.change(MembershipChange::Promote([4].into())).await;
-    let keeps = nodes.leader().await.id();
-    let voters: BTreeSet<u64> = [keeps.min(3), 4, 5].into();
+    let retained = nodes.leader().await.id();
+    let voters: BTreeSet<u64> = [retained.min(3), 4, 5].into();
     nodes.change(MembershipChange::SetVoters(voters.clone())).await;
     for id in nodes.running() {
         if !voters.contains(&id) {
@@ -270,25 +270,26 @@ async fn members_change<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) 
     }
     let membership = nodes.membership().await;
     assert_eq!((membership.voters(), membership.is_joint()), (&voters, false));
-    assert!(membership.nodes().keys().eq(&voters), "{membership} has other members");
+    assert!(membership.nodes().keys().eq(&voters), "{membership} has unexpected members");
     nodes.write(20).await;
     nodes.check_states().await;
 }
 
-/// A follower misses so much that only a snapshot can bring it back.
-async fn follower_catches_up_by_snapshot<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+/// A follower lags so far that it needs a snapshot.
+async fn catch_up_by_snapshot<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     let leader = nodes.leader().await.id();
     let follower = nodes.follower_of(leader);
     let last = nodes.raft(follower).metrics().latest().last.index;
     nodes.kill(follower).await;
-    // The leader keeps a batch in memory as long as it needs some of it, and could send all of the second one.
+    // Two batches, because the leader caches a whole batch while it needs any part of it, and could replicate all of
+    // the second from memory.
     nodes.write(150).await;
     nodes.write(150).await;
     let leader = nodes.leader().await;
-    let built = leader.snapshot().await.unwrap_or_else(|error| panic!("a snapshot is built: {error}"));
-    assert!(last < built.last.index, "it covers what was written");
+    let built = leader.snapshot().await.unwrap_or_else(|error| panic!("failed to build a snapshot: {error}"));
+    assert!(last < built.last.index, "the snapshot must cover the new writes");
     nodes
-        .until("the log to be purged behind what the follower has", |seen| {
+        .until("the log to be purged past the follower's last entry", |seen| {
             seen.values().all(|metrics| last < metrics.purged.index).then_some(())
         })
         .await;
@@ -302,7 +303,7 @@ async fn follower_catches_up_by_snapshot<R: AsyncRuntime, F: Fn() -> R>(nodes: &
     nodes.check_states().await;
 }
 
-async fn all_are_restarted<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+async fn restart_all<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     let (term, ids) = (nodes.term().await, nodes.running());
     for id in &ids {
         nodes.stop(*id).await;
@@ -310,17 +311,17 @@ async fn all_are_restarted<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F
     for id in ids {
         nodes.start(id).await;
     }
-    assert!(term < nodes.term().await, "an election after the restart");
+    assert!(term < nodes.term().await, "a restart must cause an election");
     nodes.check_states().await;
     nodes.write(10).await;
     nodes.check_states().await;
 }
 
-/// A node that was shut down has let go of everything, and says so to everybody.
-async fn all_are_shut_down<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
+/// A node that was shut down releases its stores and fails every request.
+async fn shut_down_all<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
     let leader: Raft<Kv> = nodes.leader().await;
-    let waits = leader.wait(PATIENCE);
-    let waiting = waits.until("something that never happens", |_| false);
+    let waits = leader.wait(TIMEOUT);
+    let waiting = waits.until("a condition that never holds", |_| false);
     let stopped = async {
         for id in nodes.running() {
             let raft = nodes.stop(id).await;
@@ -328,10 +329,10 @@ async fn all_are_shut_down<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F
             assert_eq!(raft.write(command).await, Err(WriteError::Fatal(Fatal::Stopped)));
             assert_eq!(raft.read().await, Err(ReadError::Fatal(Fatal::Stopped)));
             assert_eq!(raft.metrics().latest().fatal, Some(Fatal::Stopped));
-            // Once more does no harm.
+            // A second shutdown returns at once.
             assert_eq!(raft.shutdown().now_or_never(), Some(()));
         }
     };
     let (waited, ()) = futures::join!(waiting, stopped);
-    assert!(waited.is_err(), "nobody waits for a node that was shut down");
+    assert!(waited.is_err(), "shutdown must end the wait");
 }

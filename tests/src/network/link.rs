@@ -10,10 +10,10 @@ use tokio::sync::mpsc;
 use super::summary::Summaries;
 use super::{Hub, LinkFaults, LinkId};
 
-/// More than this many messages are never under way on one link; what comes on top is lost.
+/// The capacity of a link's queue. Further messages are dropped.
 const MESSAGES_MAX: usize = 100_000;
 
-/// Starts the task that delivers what is sent on `link`.
+/// Spawns the delivery task of `link`.
 pub(super) fn spawn<C: TypeConfig>(
     hub: Arc<Hub<C>>,
     link: LinkId<C>,
@@ -45,7 +45,7 @@ async fn deliver_loop<C: TypeConfig>(
             }
             () = runtime.sleep_until(next.unwrap_or_else(|| runtime.now())), if next.is_some() => {}
         }
-        // One after the other, so that nothing overtakes; waits where the receiver makes its senders wait.
+        // Deliver sequentially, to preserve order and to respect the receiver's backpressure.
         while let Some(messages) = queue.take_due(runtime.now()) {
             deliver(&hub, link, messages).await;
         }
@@ -67,12 +67,12 @@ async fn deliver<C: TypeConfig>(hub: &Hub<C>, link: LinkId<C>, messages: Vec<Mes
             Some(Some(_)) => traffic.delivered += count,
             Some(None) | None => traffic.dropped += count,
         }
-        let fate = if let Some(Some(_)) = &receiver { "arrives" } else { "is lost" };
-        hub.runtime.note(format_args!("{from} -> {to}: {} {fate}", Summaries(&messages)));
+        let event = if let Some(Some(_)) = &receiver { "arrives" } else { "is lost" };
+        hub.runtime.note(format_args!("{from} -> {to}: {} {event}", Summaries(&messages)));
         (receiver, state.nodes.get(&from).map(|node| node.receiver.clone()))
     };
     match receiver {
-        // A node that has stopped is as good as one that is not connected.
+        // A stopped receiver returns an error. The messages are lost, as if it were disconnected.
         Some(Some(receiver)) => drop(receiver.receive(from, messages).await),
         Some(None) => {
             if let Some(sender) = sender {
@@ -83,13 +83,13 @@ async fn deliver<C: TypeConfig>(hub: &Hub<C>, link: LinkId<C>, messages: Vec<Mes
     }
 }
 
-/// Messages under way, by the time of their arrival.
+/// The messages in flight, ordered by arrival time.
 struct Queue<C: TypeConfig> {
     random: fastrand::Rng,
     waiting: BTreeMap<(Instant, u64), Vec<Message<C>>>,
-    /// How many were added: keeps those apart that arrive at the same time.
+    /// A sequence number that breaks ties between equal arrival times.
     added: u64,
-    /// No message that keeps the order arrives before this.
+    /// The arrival time of the last in-order message. Later in-order messages arrive no earlier.
     latest: Instant,
 }
 
@@ -107,7 +107,7 @@ impl<C: TypeConfig> Queue<C> {
         (first.key().0 <= now).then(|| first.remove())
     }
 
-    /// Takes messages that were sent at `now`. Returns how many of them are lost.
+    /// Enqueues messages sent at `now`, and returns how many were dropped.
     fn add(&mut self, now: Instant, faults: &LinkFaults, messages: Vec<Message<C>>) -> u64 {
         if MESSAGES_MAX < self.waiting.len() {
             return messages.len() as u64;
@@ -144,8 +144,8 @@ impl<C: TypeConfig> Queue<C> {
         self.waiting.insert((at, self.added), messages);
     }
 
-    fn between(&mut self, least: Duration, most: Duration) -> Duration {
-        least + most.saturating_sub(least).mul_f64(self.random.f64())
+    fn between(&mut self, min: Duration, max: Duration) -> Duration {
+        min + max.saturating_sub(min).mul_f64(self.random.f64())
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
             .collect()
     }
 
-    /// The rounds that arrive, in the order in which they do, when `total` messages are sent a millisecond apart.
+    /// Sends `total` messages a millisecond apart. Returns their rounds in arrival order, and the number dropped.
     fn arrivals(seed: u64, faults: &LinkFaults, total: u64) -> (Vec<u64>, u64) {
         let start = Instant::now();
         let mut queue = Queue { random: fastrand::Rng::with_seed(seed), ..Queue::new(start) };
@@ -186,20 +186,20 @@ mod tests {
     }
 
     #[test]
-    fn without_faults_everything_arrives_once_and_in_order() {
+    fn faultless_link_delivers_once_in_order() {
         let (arrived, lost) = arrivals(1, &LinkFaults::default(), 500);
         assert_eq!((arrived, lost), ((0..500).collect(), 0));
     }
 
     #[test]
-    fn a_delay_alone_keeps_the_order() {
+    fn latency_preserves_order() {
         let delay = Duration::from_millis(2)..Duration::from_millis(50);
         let (arrived, lost) = arrivals(2, &LinkFaults { delay, ..LinkFaults::default() }, 500);
         assert_eq!((arrived, lost), ((0..500).collect(), 0));
     }
 
     #[test]
-    fn every_fault_strikes_about_as_often_as_asked_and_the_same_for_the_same_seed() {
+    fn faults_match_their_probability_and_seed() {
         let (arrived, lost) = arrivals(3, &LinkFaults::rough(), 2000);
         assert!((100..300).contains(&lost), "{lost} lost");
         let mut once = arrived.clone();

@@ -1,16 +1,16 @@
-//! Messages in the words of a reader, for traces.
+//! Compact formatting of messages for traces.
 
 use std::fmt;
 
 use openconsensus::{AppendResult, Body, Message, TypeConfig};
 
-/// Several messages in one line.
+/// Formats a batch of messages on one line.
 pub(super) struct Summaries<'a, C: TypeConfig>(pub(super) &'a [Message<C>]);
 
 impl<C: TypeConfig> fmt::Display for Summaries<'_, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, message) in self.0.iter().enumerate() {
-            if 0 < place {
+        for (position, message) in self.0.iter().enumerate() {
+            if 0 < position {
                 f.write_str("; ")?;
             }
             write!(f, "t{} ", message.term)?;
@@ -59,7 +59,7 @@ fn write_body<C: TypeConfig>(f: &mut fmt::Formatter<'_>, body: &Body<C>) -> fmt:
         Body::TransferRequest { transfer, target: None } => write!(f, "transfer request #{transfer}"),
         Body::TransferResponse { transfer, answer } => write!(f, "transfer response #{transfer} {answer:?}"),
         Body::Removed { campaign, membership } => write!(f, "removed by {membership} (#{campaign})"),
-        // The enum may grow; what is unknown here is shown as it shows itself.
+        // `Body` is non-exhaustive; fall back to `Debug`.
         other => write!(f, "{other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! A snapshot on its way from node to node.
+//! Snapshot transfer between two nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use super::{Hub, LinkId};
 /// The item of a snapshot stream, without the error.
 type Chunk = bytes::Bytes;
 
-/// What travels: a chunk, or the proof that the last one has been sent. A connection that ends without it is broken.
-enum Piece {
+/// A chunk, or the end-of-stream marker. A stream that closes without the marker was interrupted.
+enum Frame {
     Chunk(Chunk),
     End,
 }
 
-/// Sends a snapshot and waits for the answer. Breaks off when either way is cut or one of the nodes disconnects.
+/// Sends a snapshot and awaits the response. Aborts if either direction is cut or either node disconnects.
 pub(super) async fn run<C: TypeConfig>(
     hub: Arc<Hub<C>>,
     link: LinkId<C>,
     request: InstallSnapshot<C>,
     data: SnapshotStream,
 ) -> Result<InstallSnapshotResponse, NetworkError> {
-    let ended = Connection::open(hub.clone(), link)?;
+    let connection = Connection::open(hub.clone(), link)?;
     {
         let traffic = &mut hub.lock().traffic;
         traffic.snapshots_started += 1;
-        let under_way = traffic.snapshots_started - traffic.snapshots_answered - traffic.snapshots_broken;
-        traffic.snapshots_at_once = traffic.snapshots_at_once.max(under_way);
+        let in_flight = traffic.snapshots_started - traffic.snapshots_answered - traffic.snapshots_broken;
+        traffic.snapshots_at_once = traffic.snapshots_at_once.max(in_flight);
     }
     hub.runtime.note(format_args!("{} -> {}: snapshot {} begins", link.0, link.1, request.meta.last));
     let result = tokio::select! {
         biased;
-        () = ended.broken() => Err(aborted("the connection broke")),
+        () = connection.broken() => Err(aborted("the connection broke")),
         result = transfer(&hub, link, request, data) => result,
     };
     hub.runtime.note(format_args!("{} -> {}: snapshot ends: {result:?}", link.0, link.1));
@@ -56,32 +56,32 @@ async fn transfer<C: TypeConfig>(
     request: InstallSnapshot<C>,
     data: SnapshotStream,
 ) -> Result<InstallSnapshotResponse, NetworkError> {
-    let (pieces, arriving) = mpsc::channel(1);
-    let (answer, answered) = oneshot::channel();
+    let (frames, arriving) = mpsc::channel(1);
+    let (response_tx, response_rx) = oneshot::channel();
     let Some(receiver) = hub.lock().nodes.get(&link.1).map(|node| node.receiver.clone()) else {
-        return Err(aborted("the receiver has gone"));
+        return Err(aborted("the receiver disconnected"));
     };
-    // The receiving side is a task of its own, as on another machine: it outlives the sender, and sees its stream
-    // break when the sender is gone.
+    // The receiver runs in its own task, as it would on another machine. It outlives the sender, and then sees a broken
+    // stream.
     hub.runtime.spawn(async move {
         let response = receiver.receive_snapshot(request, stream_of(arriving)).await;
-        // Nobody waits any more if the sender has given up.
-        let _ = answer.send(response);
+        // The sender may have given up.
+        let _ = response_tx.send(response);
     });
-    send_pieces(hub, data, pieces).await?;
-    match answered.await {
+    send_frames(hub, data, frames).await?;
+    match response_rx.await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(fatal)) => Err(aborted(&format!("the receiver has stopped: {fatal}"))),
-        Err(_) => Err(aborted("the receiver did not answer")),
+        Err(_) => Err(aborted("the receiver did not respond")),
     }
 }
 
-async fn send_pieces<C: TypeConfig>(
+async fn send_frames<C: TypeConfig>(
     hub: &Hub<C>,
     mut data: SnapshotStream,
-    pieces: mpsc::Sender<Piece>,
+    frames: mpsc::Sender<Frame>,
 ) -> Result<(), NetworkError> {
-    let mut passed = 0;
+    let mut offset = 0;
     while let Some(chunk) = data.next().await {
         let mut chunk = chunk.map_err(|error| NetworkError::Aborted(AnyError::new(&error)))?;
         while !chunk.is_empty() {
@@ -90,42 +90,42 @@ async fn send_pieces<C: TypeConfig>(
             if !faults.chunk_delay.is_zero() {
                 hub.runtime.let_pass(faults.chunk_delay).await;
             }
-            if faults.break_after_bytes.is_some_and(|limit| limit <= passed) {
+            if faults.break_after_bytes.is_some_and(|limit| limit <= offset) {
                 return Err(aborted("the connection broke"));
             }
-            if faults.stall_after_bytes.is_some_and(|limit| limit <= passed) {
+            if faults.stall_after_bytes.is_some_and(|limit| limit <= offset) {
                 std::future::pending::<()>().await;
             }
-            let part = match faults.flip_bit_at.and_then(|place| place.checked_sub(passed)) {
-                Some(place) if place < part.len() as u64 => flip_bit(&part, place as usize),
+            let part = match faults.flip_bit_at.and_then(|position| position.checked_sub(offset)) {
+                Some(position) if position < part.len() as u64 => flip_bit(&part, position as usize),
                 _ => part,
             };
-            passed += part.len() as u64;
+            offset += part.len() as u64;
             hub.lock().traffic.snapshot_bytes += part.len() as u64;
-            if pieces.send(Piece::Chunk(part)).await.is_err() {
-                // The receiver wants no more: its answer says why.
+            if frames.send(Frame::Chunk(part)).await.is_err() {
+                // The receiver stopped reading. Its response gives the reason.
                 return Ok(());
             }
         }
     }
-    // As above: a receiver that does not want the end has its reasons.
-    let _ = pieces.send(Piece::End).await;
+    // As above, the receiver may have stopped reading.
+    let _ = frames.send(Frame::End).await;
     Ok(())
 }
 
-fn flip_bit(bytes: &Chunk, place: usize) -> Chunk {
+fn flip_bit(bytes: &Chunk, position: usize) -> Chunk {
     let mut bytes = bytes.to_vec();
-    bytes[place] ^= 1;
+    bytes[position] ^= 1;
     bytes.into()
 }
 
-/// What the receiver reads: an error at its end unless the sender has said that it is the end.
-fn stream_of(arriving: mpsc::Receiver<Piece>) -> SnapshotStream {
-    let step = |arriving: Option<mpsc::Receiver<Piece>>| async {
+/// The receiver's stream. It ends with an error unless the end marker arrives.
+fn stream_of(arriving: mpsc::Receiver<Frame>) -> SnapshotStream {
+    let step = |arriving: Option<mpsc::Receiver<Frame>>| async {
         let mut arriving = arriving?;
         match arriving.recv().await {
-            Some(Piece::Chunk(chunk)) => Some((Ok(chunk), Some(arriving))),
-            Some(Piece::End) => None,
+            Some(Frame::Chunk(chunk)) => Some((Ok(chunk), Some(arriving))),
+            Some(Frame::End) => None,
             None => Some((Err(io::ErrorKind::ConnectionReset.into()), None)),
         }
     };
@@ -136,11 +136,11 @@ fn aborted(why: &str) -> NetworkError {
     NetworkError::Aborted(AnyError::error(why))
 }
 
-/// Two nodes that can reach each other, as long as they can.
+/// A connection between two nodes, valid while they can reach each other.
 struct Connection<C: TypeConfig> {
     hub: Arc<Hub<C>>,
     link: LinkId<C>,
-    /// Which connections of the two nodes it stands on.
+    /// The connection numbers of both nodes when this was opened.
     ends: (u64, u64),
 }
 
@@ -153,7 +153,7 @@ impl<C: TypeConfig> Connection<C> {
         Ok(Self { hub, link, ends })
     }
 
-    /// Resolves when it has broken.
+    /// Resolves when the connection breaks.
     async fn broken(&self) {
         let mut changes = self.hub.changes.subscribe();
         while ends(&self.hub, self.link) == Some(self.ends) {
@@ -164,7 +164,7 @@ impl<C: TypeConfig> Connection<C> {
     }
 }
 
-/// The connections of both nodes, if they can reach each other both ways.
+/// The connection numbers of both nodes, if each can reach the other.
 fn ends<C: TypeConfig>(hub: &Hub<C>, (from, to): LinkId<C>) -> Option<(u64, u64)> {
     let state = hub.lock();
     if state.is_cut((from, to)) || state.is_cut((to, from)) {

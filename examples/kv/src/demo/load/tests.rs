@@ -1,4 +1,4 @@
-//! The load and the import against a server that keeps its promises, and against ones that break them.
+//! Runs the demo's load and import against a correct mock server, and against faulty ones.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,30 +17,30 @@ use crate::proto::failure::Kind;
 use crate::proto::kv_server::{Kv, KvServer};
 use crate::proto::*;
 
-/// What a server does wrong, every now and then.
+/// A fault that the server injects into every 20th request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Nothing,
-    /// Says that it does not know what became of a write. That is allowed.
+    /// Reports an unknown outcome. This is legal.
     Unknown,
-    /// Says that nothing has happened. That is allowed.
-    Refuses,
-    /// Acknowledges a write and does not carry it out.
-    Forgets,
-    /// Says that nothing has happened, but it has.
-    Lies,
-    /// Carries out a write twice.
-    Repeats,
-    /// Answers a read with the value before the last write.
-    ReadsLate,
+    /// Rejects a write without applying it. This is legal.
+    Rejects,
+    /// Acknowledges a write without applying it.
+    LosesWrite,
+    /// Rejects a write, but applies it.
+    AppliesRejected,
+    /// Applies a write twice.
+    AppliesTwice,
+    /// Serves a read with the previous value.
+    StaleRead,
 }
 
 #[derive(Debug, Default)]
 struct State {
     values: BTreeMap<String, Vec<u8>>,
     before: BTreeMap<String, Option<Vec<u8>>>,
-    /// By the numbers that the session of the client has given them.
-    answered: BTreeMap<u64, CommandResponse>,
+    /// Cached responses, by session sequence number.
+    cached: BTreeMap<u64, CommandResponse>,
     requests: u64,
 }
 
@@ -63,7 +63,7 @@ impl State {
                 }
                 Response::Compared { set, actual }
             }
-            Command::Batch(_) => panic!("the demonstration sends none"),
+            Command::Batch(_) => panic!("the demo sends no batches"),
         }
     }
 
@@ -78,10 +78,10 @@ impl State {
 }
 
 fn failure(kind: Kind) -> Option<Failure> {
-    Some(Failure { kind: kind.into(), text: "as the test wants it".into(), ..Failure::default() })
+    Some(Failure { kind: kind.into(), text: "injected failure".into(), ..Failure::default() })
 }
 
-type Answered<T> = Result<tonic::Response<T>, Status>;
+type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 #[async_trait::async_trait]
 impl Kv for Server {
@@ -90,40 +90,40 @@ impl Kv for Server {
     type ScanStream = tokio_stream::Empty<Result<ScanPage, Status>>;
     type WatchStream = tokio_stream::Empty<Result<WatchAnswer, Status>>;
 
-    async fn apply(&self, request: Request<ApplyRequest>) -> Answered<ApplyResponse> {
+    async fn apply(&self, request: Request<ApplyRequest>) -> RpcResult<ApplyResponse> {
         let ApplyRequest { commands, numbers, .. } = request.into_inner();
         let commands = commands.into_iter();
         let commands: Vec<Command> = commands.map(|command| command.try_into().unwrap()).collect();
         let mut state = self.state.lock().unwrap();
-        let answered = numbers.iter().map(|number| state.answered.get(number).cloned());
-        if let Some(responses) = answered.collect() {
+        let cached = numbers.iter().map(|number| state.cached.get(number).cloned());
+        if let Some(responses) = cached.collect() {
             return Ok(tonic::Response::new(ApplyResponse { failure: None, responses }));
         }
         state.requests += 1;
-        // Unknown outcomes are of both kinds.
+        // A write with an unknown outcome is applied in half of the cases.
         let (now, next) = (state.requests.is_multiple_of(20), state.requests % 20 == 10);
-        let (carried_out, repeated, failure) = match self.fault {
+        let (is_applied, repeated, failure) = match self.fault {
             Fault::Unknown if now => (true, false, failure(Kind::Unknown)),
             Fault::Unknown if next => (false, false, failure(Kind::Unknown)),
-            Fault::Refuses if now => (false, false, failure(Kind::Dropped)),
-            Fault::Forgets if now => (false, false, None),
-            Fault::Lies if now => (true, false, failure(Kind::Dropped)),
-            Fault::Repeats if now => (true, true, None),
+            Fault::Rejects if now => (false, false, failure(Kind::Dropped)),
+            Fault::LosesWrite if now => (false, false, None),
+            Fault::AppliesRejected if now => (true, false, failure(Kind::Dropped)),
+            Fault::AppliesTwice if now => (true, true, None),
             _ => (true, false, None),
         };
-        let mut forgetful = State::default();
-        if !carried_out {
-            forgetful.values.clone_from(&state.values);
+        let mut scratch = State::default();
+        if !is_applied {
+            scratch.values.clone_from(&state.values);
         }
-        let target = if carried_out { &mut *state } else { &mut forgetful };
+        let target = if is_applied { &mut *state } else { &mut scratch };
         let mut responses: Vec<_> = commands.iter().cloned().map(|command| target.apply(command)).collect();
         if repeated {
             responses = commands.into_iter().map(|command| target.apply(command)).collect();
         }
         let mut responses: Vec<_> = responses.into_iter().map(CommandResponse::from).collect();
         let is_unknown = failure.as_ref().is_some_and(|failure: &Failure| failure.kind() == Kind::Unknown);
-        if carried_out && (failure.is_none() || is_unknown) {
-            state.answered.extend(numbers.into_iter().zip(responses.iter().cloned()));
+        if is_applied && (failure.is_none() || is_unknown) {
+            state.cached.extend(numbers.into_iter().zip(responses.iter().cloned()));
         }
         if failure.is_some() {
             responses.clear();
@@ -131,23 +131,23 @@ impl Kv for Server {
         Ok(tonic::Response::new(ApplyResponse { failure, responses }))
     }
 
-    async fn begin_session(&self, _: Request<BeginSessionRequest>) -> Answered<Session> {
+    async fn begin_session(&self, _: Request<BeginSessionRequest>) -> RpcResult<Session> {
         Ok(tonic::Response::new(Session::default()))
     }
 
     async fn apply_stream(
         &self,
         _: Request<tonic::Streaming<ApplyRequest>>,
-    ) -> Answered<Self::ApplyStreamStream> {
+    ) -> RpcResult<Self::ApplyStreamStream> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn get(&self, request: Request<GetRequest>) -> Answered<GetResponse> {
+    async fn get(&self, request: Request<GetRequest>) -> RpcResult<GetResponse> {
         let key = request.into_inner().key;
         let mut state = self.state.lock().unwrap();
         state.requests += 1;
         let value = match state.before.get(&key) {
-            Some(before) if self.fault == Fault::ReadsLate && state.requests.is_multiple_of(20) => {
+            Some(before) if self.fault == Fault::StaleRead && state.requests.is_multiple_of(20) => {
                 before.clone()
             }
             Some(_) | None => state.values.get(&key).cloned(),
@@ -155,93 +155,93 @@ impl Kv for Server {
         Ok(tonic::Response::new(GetResponse { failure: None, value }))
     }
 
-    async fn scan(&self, _: Request<ScanRequest>) -> Answered<Self::ScanStream> {
+    async fn scan(&self, _: Request<ScanRequest>) -> RpcResult<Self::ScanStream> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn watch(&self, _: Request<WatchRequest>) -> Answered<Self::WatchStream> {
+    async fn watch(&self, _: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn backup(&self, _: Request<BackupRequest>) -> Answered<Self::BackupStream> {
+    async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Answered<StatusResponse> {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn checksum(&self, _: Request<ChecksumRequest>) -> Answered<ChecksumResponse> {
+    async fn checksum(&self, _: Request<ChecksumRequest>) -> RpcResult<ChecksumResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn add_member(&self, _: Request<AddMemberRequest>) -> Answered<MemberResponse> {
+    async fn add_member(&self, _: Request<AddMemberRequest>) -> RpcResult<MemberResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn promote_members(&self, _: Request<PromoteMembersRequest>) -> Answered<MemberResponse> {
+    async fn promote_members(&self, _: Request<PromoteMembersRequest>) -> RpcResult<MemberResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn remove_members(&self, _: Request<RemoveMembersRequest>) -> Answered<MemberResponse> {
+    async fn remove_members(&self, _: Request<RemoveMembersRequest>) -> RpcResult<MemberResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn replace_member(&self, _: Request<ReplaceMemberRequest>) -> Answered<MemberResponse> {
+    async fn replace_member(&self, _: Request<ReplaceMemberRequest>) -> RpcResult<MemberResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn transfer(&self, _: Request<TransferRequest>) -> Answered<TransferResponse> {
+    async fn transfer(&self, _: Request<TransferRequest>) -> RpcResult<TransferResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Answered<SnapshotResponse> {
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<SnapshotResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn purge(&self, _: Request<PurgeRequest>) -> Answered<PurgeResponse> {
+    async fn purge(&self, _: Request<PurgeRequest>) -> RpcResult<PurgeResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn demote_members(&self, _: Request<DemoteMembersRequest>) -> Answered<MemberResponse> {
+    async fn demote_members(&self, _: Request<DemoteMembersRequest>) -> RpcResult<MemberResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn move_member(&self, _: Request<MoveMemberRequest>) -> Answered<MemberResponse> {
+    async fn move_member(&self, _: Request<MoveMemberRequest>) -> RpcResult<MemberResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn campaign(&self, _: Request<CampaignRequest>) -> Answered<CampaignResponse> {
+    async fn campaign(&self, _: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn pause_elections(&self, _: Request<PauseRequest>) -> Answered<DoneResponse> {
+    async fn pause_elections(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn pause_heartbeats(&self, _: Request<PauseRequest>) -> Answered<DoneResponse> {
+    async fn pause_heartbeats(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn forget_leader(&self, _: Request<ForgetLeaderRequest>) -> Answered<DoneResponse> {
+    async fn forget_leader(&self, _: Request<ForgetLeaderRequest>) -> RpcResult<DoneResponse> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn config(&self, _: Request<ConfigRequest>) -> Answered<ConfigResponse> {
+    async fn config(&self, _: Request<ConfigRequest>) -> RpcResult<ConfigResponse> {
         Err(Status::unimplemented("not needed"))
     }
 }
 
-/// What a run against a server has shown.
+/// The result of one run.
 #[derive(Debug)]
-struct Seen {
+struct RunResult {
     tally: Tally,
     faults: Vec<FaultKind>,
     contents: Findings,
 }
 
-/// Lets clients and an import work until there were 1500 requests, and checks what the server contains then.
-async fn run(fault: Fault) -> Seen {
+/// Runs the clients and an import for at least 1500 requests, then checks the server's contents.
+async fn run(fault: Fault) -> RunResult {
     let server = Server { fault, state: Arc::default() };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -267,7 +267,7 @@ async fn run(fault: Fault) -> Seen {
 
     let (model, imported) = (model.lock(), imported.lock());
     let contents = server.state.lock().unwrap().values.clone();
-    Seen {
+    RunResult {
         tally: figures.tally,
         faults: model.faults().iter().map(|fault| fault.kind).collect(),
         contents: Promises { imported: &imported, model: &model }.check_contents(&contents),
@@ -275,47 +275,47 @@ async fn run(fault: Fault) -> Seen {
 }
 
 #[tokio::test]
-async fn nothing_is_found_wrong_with_a_server_that_keeps_its_promises() {
-    let seen = run(Fault::Nothing).await;
-    assert!(seen.faults.is_empty() && seen.contents.are_none(), "{seen:?}");
-    assert_eq!(seen.tally.unknown, 0);
+async fn correct_server_passes() {
+    let result = run(Fault::Nothing).await;
+    assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
+    assert_eq!(result.tally.unknown, 0);
     // On a busy machine, a few reads exceed their short timeout.
-    assert!(seen.tally.reads_failed < seen.tally.reads / 10, "{seen:?}");
-    assert!(200 < seen.tally.acknowledged && 200 < seen.tally.reads, "{seen:?}");
+    assert!(result.tally.reads_failed < result.tally.reads / 10, "{result:?}");
+    assert!(200 < result.tally.acknowledged && 200 < result.tally.reads, "{result:?}");
 }
 
 #[tokio::test]
-async fn unknown_outcomes_and_refusals_are_allowed_and_the_client_asks_again() {
-    let seen = run(Fault::Unknown).await;
-    assert!(seen.faults.is_empty() && seen.contents.are_none(), "{seen:?}");
-    assert_eq!(seen.tally.unknown, 0, "{seen:?}");
-    let seen = run(Fault::Refuses).await;
-    assert!(seen.faults.is_empty() && seen.contents.are_none(), "{seen:?}");
+async fn client_retries_unknown_outcomes_and_rejections() {
+    let result = run(Fault::Unknown).await;
+    assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
+    assert_eq!(result.tally.unknown, 0, "{result:?}");
+    let result = run(Fault::Rejects).await;
+    assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_server_that_forgets_acknowledged_writes_is_found_out() {
-    let seen = run(Fault::Forgets).await;
-    assert!(seen.faults.contains(&FaultKind::Outdated), "{seen:?}");
-    assert!(0 < seen.contents.lost, "{seen:?}");
+async fn detects_lost_writes() {
+    let result = run(Fault::LosesWrite).await;
+    assert!(result.faults.contains(&FaultKind::Outdated), "{result:?}");
+    assert!(0 < result.contents.lost, "{result:?}");
 }
 
 #[tokio::test]
-async fn a_server_that_carries_out_what_it_refused_is_found_out() {
-    // The client sends it again, and so it happens twice.
-    let seen = run(Fault::Lies).await;
-    assert!(seen.faults.contains(&FaultKind::Twice), "{seen:?}");
+async fn detects_applied_rejected_writes() {
+    // The client retries, so the write is applied twice.
+    let result = run(Fault::AppliesRejected).await;
+    assert!(result.faults.contains(&FaultKind::Twice), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_server_that_carries_out_writes_twice_is_found_out() {
-    let seen = run(Fault::Repeats).await;
-    assert!(seen.faults.contains(&FaultKind::Twice), "{seen:?}");
+async fn detects_duplicate_writes() {
+    let result = run(Fault::AppliesTwice).await;
+    assert!(result.faults.contains(&FaultKind::Twice), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_server_that_reads_late_is_found_out() {
-    let seen = run(Fault::ReadsLate).await;
-    assert!(seen.faults.contains(&FaultKind::Outdated), "{seen:?}");
-    assert!(seen.contents.are_none(), "{seen:?}");
+async fn detects_stale_reads() {
+    let result = run(Fault::StaleRead).await;
+    assert!(result.faults.contains(&FaultKind::Outdated), "{result:?}");
+    assert!(result.contents.are_none(), "{result:?}");
 }
