@@ -1,4 +1,4 @@
-//! Followers that were away for long, and the memory of the leader meanwhile.
+//! Catch-up of lagging followers and learners, and the leader's memory use meanwhile.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,27 +9,27 @@ use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually_within};
 
 use crate::{options, other_than, write_bulk};
 
-/// How many entries a follower misses.
+/// The number of entries that the follower misses.
 const MISSED: u64 = 100_000;
 
-/// What is kept of recent entries: a small part of what is missed.
+/// The limit of the leader's in-memory log tail, a small fraction of the missed entries.
 const TAIL_BYTES: u64 = 1 << 20;
 
-/// Follows the metrics of a leader and returns the most bytes that its tail has had, until it is aborted.
+/// Returns the peak size of a node's log tail, once the node stops.
 fn watch_tail(mut metrics: MetricsWatch<Kv>) -> tokio::task::JoinHandle<u64> {
     tokio::spawn(async move {
-        let mut most = 0;
+        let mut peak = 0;
         loop {
             let latest = metrics.changed().await;
-            most = most.max(latest.tail_bytes);
+            peak = peak.max(latest.tail_bytes);
             if latest.fatal.is_some() {
-                return most;
+                return peak;
             }
         }
     })
 }
 
-/// Waits until `id` has applied what `leader` had committed when this was called.
+/// Waits until `id` has applied the current commit index of `leader`.
 async fn caught_up(cluster: &Cluster, id: u64, leader: u64) {
     let goal = cluster.metrics(leader).committed;
     eventually_within(Duration::from_secs(60), "a follower to catch up", || {
@@ -39,37 +39,36 @@ async fn caught_up(cluster: &Cluster, id: u64, leader: u64) {
     .await;
 }
 
-/// A follower misses 100,000 entries and comes back while writes go on. Returns the cluster, its leader and the
-/// follower.
+/// Restarts a follower under load after it missed `MISSED` entries. Returns the cluster, the leader and the follower.
 async fn miss_and_return(cluster: Cluster) -> (Cluster, u64, u64) {
     let leader = cluster.leader().await;
     let tail = watch_tail(cluster.raft(leader).metrics());
-    let away = other_than(&cluster, leader);
-    cluster.crash(away).await;
+    let lagging = other_than(&cluster, leader);
+    cluster.crash(lagging).await;
     write_bulk(&cluster, leader, "missed", MISSED).await;
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(10).await;
-    cluster.start(away).await;
-    caught_up(&cluster, away, leader).await;
+    cluster.start(lagging).await;
+    caught_up(&cluster, lagging, leader).await;
     load.acknowledged(10).await;
     let history = load.stop().await;
     cluster.wait_equal(&[1, 2, 3]).await;
-    history.check(&cluster.reader(away).view());
-    assert_eq!(cluster.metrics(leader).leader, Some(leader), "the leader has led all the time");
+    history.check(&cluster.reader(lagging).view());
+    assert_eq!(cluster.metrics(leader).leader, Some(leader), "the leader must not change");
 
     let sent = cluster.metrics(leader).counters;
-    let installed = cluster.metrics(away).counters;
+    let installed = cluster.metrics(lagging).counters;
     tracing::debug!(?sent, ?installed, "caught up");
     cluster.raft(leader).shutdown().await;
-    // One batch of a writer may be on its way to the log on top of what is kept.
+    // One batch that is still being written may exceed the limit.
     let limit = TAIL_BYTES + 1000 * 300;
-    let most = tail.await.expect("the watch ends with the node");
-    assert!(TAIL_BYTES / 4 < most && most <= limit, "the tail had {most} bytes, the limit is {limit}");
-    (cluster, leader, away)
+    let peak = tail.await.expect("the watcher panicked");
+    assert!(TAIL_BYTES / 4 < peak && peak <= limit, "the tail had {peak} bytes, the limit is {limit}");
+    (cluster, leader, lagging)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_misses_100_000_entries_catches_up_by_log_while_writes_go_on() {
+async fn follower_catches_up_from_log_under_load() {
     let cluster = Cluster::of_voters(
         3,
         options(|config| {
@@ -78,14 +77,14 @@ async fn a_follower_that_misses_100_000_entries_catches_up_by_log_while_writes_g
         }),
     )
     .await;
-    let (cluster, leader, away) = miss_and_return(cluster).await;
-    assert!(10 < cluster.metrics(leader).counters.catch_up_reads, "old entries were read from the log");
-    assert_eq!(cluster.metrics(away).counters.snapshots_installed, 0);
+    let (cluster, leader, lagging) = miss_and_return(cluster).await;
+    assert!(10 < cluster.metrics(leader).counters.catch_up_reads, "old entries must come from the log store");
+    assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a long run"]
-async fn a_follower_that_misses_100_000_entries_catches_up_by_snapshot_when_the_log_is_purged() {
+async fn follower_catches_up_from_snapshot_under_load() {
     let cluster = Cluster::of_voters(
         3,
         options(|config| {
@@ -96,20 +95,20 @@ async fn a_follower_that_misses_100_000_entries_catches_up_by_snapshot_when_the_
         }),
     )
     .await;
-    let (cluster, leader, away) = miss_and_return(cluster).await;
-    assert!(MISSED / 2 < cluster.metrics(leader).purged.index, "the log was purged behind the snapshots");
-    assert_eq!(cluster.metrics(away).counters.snapshots_installed, 1);
+    let (cluster, leader, lagging) = miss_and_return(cluster).await;
+    assert!(MISSED / 2 < cluster.metrics(leader).purged.index, "the log must have been purged");
+    assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
 }
 
 #[tokio::test]
-async fn a_learner_is_watched_until_it_may_be_promoted() {
+async fn watch_learner_reports_progress_until_promotable() {
     let cluster = Cluster::of_voters(1, options(|config| config.tuning.promotion_lag_entries_max = 5)).await;
     write_bulk(&cluster, 1, "k", 500).await;
     let raft = cluster.raft(1);
     let long = Duration::from_secs(60);
     let unknown = raft.wait_for_learner(2, long).await.unwrap_err();
     assert_eq!(unknown, ChangeMembershipError::UnknownNode { id: 2, members: [1].into() });
-    // It takes nothing yet: all that is known of it is that it is there.
+    // The learner responds, but cannot store entries.
     cluster.start(2).await;
     cluster.log_faults(2).stall();
     let late = raft.add_learner(2, Cluster::address(2), Some(Duration::from_millis(50))).await.unwrap_err();
@@ -125,11 +124,11 @@ async fn a_learner_is_watched_until_it_may_be_promoted() {
     cluster.log_faults(2).release();
     assert_eq!(watching.await.unwrap(), Ok(()));
     let seen = std::mem::take(&mut *seen.lock().unwrap());
-    assert!(seen.windows(2).all(|pair| pair[0].0 <= pair[1].0), "it only comes on: {seen:?}");
+    assert!(seen.windows(2).all(|pair| pair[0].0 <= pair[1].0), "the match index regressed: {seen:?}");
     assert_eq!(seen[0].0, 0);
     assert!(seen.last().is_some_and(|(matched, lag)| 500 < *matched && *lag <= 5), "{seen:?}");
     raft.promote([2]).await.unwrap();
-    // A node that does not lead knows nothing of it.
+    // Only the leader tracks a learner's progress.
     let error = cluster.raft(2).wait_for_learner(2, long).await.unwrap_err();
     assert!(
         matches!(&error, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1),
@@ -138,7 +137,7 @@ async fn a_learner_is_watched_until_it_may_be_promoted() {
 }
 
 #[tokio::test]
-async fn waiting_for_a_learner_ends_when_it_is_removed() {
+async fn wait_for_learner_fails_when_learner_is_removed() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     let raft = cluster.raft(1);
     cluster.start(2).await;

@@ -1,7 +1,7 @@
-//! Everything at once and at random: nodes killed and restarted, links cut, members changed, stores that fail.
+//! Random faults under load: crashes, restarts, partitions, membership changes and storage failures.
 //!
-//! A seed decides what is done and in which order, and which messages faults strike. Threads and timers do not obey
-//! it, so a failure may need some repetitions to show again.
+//! The seed determines the sequence of faults and which messages they hit. It does not control task scheduling, so a
+//! failure may take several runs to reproduce.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,16 +14,16 @@ use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, Register, S
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Nodes that there are; the first three are voters at first.
+/// The number of nodes. The first three are the initial voters.
 const NODES: u64 = 5;
 
-/// How long things go wrong, before everything is healed and checked.
+/// How long faults are injected before the cluster is healed and checked.
 const DURATION: Duration = Duration::from_secs(5);
 
-/// How long a whole run may take.
+/// The timeout of a whole run.
 const DURATION_MAX: Duration = Duration::from_secs(60);
 
-/// Says what a run that fails has done, and how to repeat it.
+/// On a panic, prints the steps taken and the command that repeats the run.
 #[derive(Clone)]
 struct Report {
     seed: u64,
@@ -32,18 +32,18 @@ struct Report {
 
 impl Report {
     fn step(&self, what: impl Into<String>) {
-        self.steps.lock().expect("nobody panics with the lock").push(what.into());
+        self.steps.lock().expect("the lock is not poisoned").push(what.into());
     }
 }
 
 impl Drop for Report {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let steps = std::mem::take(&mut *self.steps.lock().expect("nobody panics with the lock"));
+            let steps = std::mem::take(&mut *self.steps.lock().expect("the lock is not poisoned"));
             if steps.is_empty() {
                 return;
             }
-            eprintln!("the run came to: {}", steps.join("; "));
+            eprintln!("steps taken: {}", steps.join("; "));
             let seed = self.seed;
             eprintln!(
                 "repeat with: SEED={seed} cargo test -p openconsensus-tests --test cluster churn -- --include-ignored"
@@ -54,28 +54,28 @@ impl Drop for Report {
 
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn random_faults_lose_nothing_with_volatile_state() {
+async fn volatile_state_survives_random_faults() {
     churn(StateKind::Volatile).await;
 }
 
 #[tokio::test]
-async fn random_faults_lose_nothing_with_persistent_state() {
+async fn persistent_state_survives_random_faults() {
     churn(StateKind::Persistent).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a long run"]
-async fn random_faults_lose_nothing_with_lagging_state_on_many_threads() {
+async fn lagging_state_survives_random_faults_multi_threaded() {
     churn(StateKind::Lagging(50)).await;
 }
 
 async fn churn(state: StateKind) {
     let seed = match std::env::var("SEED") {
-        Ok(seed) => seed.parse().expect("SEED is a number"),
+        Ok(seed) => seed.parse().expect("SEED must be a number"),
         Err(_) => fastrand::u64(..),
     };
     let report = Report { seed, steps: Arc::default() };
-    timeout(DURATION_MAX, churn_with(state, report.clone())).await.expect("the run comes to an end");
+    timeout(DURATION_MAX, churn_with(state, report.clone())).await.expect("the run timed out");
 }
 
 async fn churn_with(state: StateKind, report: Report) {
@@ -108,12 +108,12 @@ async fn churn_with(state: StateKind, report: Report) {
     let mut churn = Churn {
         cluster: cluster.clone(),
         random: fastrand::Rng::with_seed(seed),
-        asked: JoinSet::new(),
+        requests: JoinSet::new(),
         report: report.clone(),
     };
     let end = Instant::now() + DURATION;
     while Instant::now() < end {
-        churn.disturb().await;
+        churn.inject_fault().await;
         sleep(Duration::from_millis(churn.random.u64(10..150))).await; // paces the faults
     }
     churn.repair().await;
@@ -132,10 +132,10 @@ async fn churn_with(state: StateKind, report: Report) {
     }
 }
 
-/// A register with a writer, and readers on every node.
+/// A register with one writer, and a reader on every node.
 struct Readers {
     register: Arc<Register>,
-    is_over: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
@@ -143,21 +143,21 @@ impl Readers {
     fn start(cluster: &Cluster) -> Self {
         let mut readers = Self {
             register: Arc::new(Register::new("register")),
-            is_over: Arc::default(),
+            is_stopping: Arc::default(),
             tasks: JoinSet::new(),
         };
-        let (mut client, register, is_over) =
-            (cluster.client(), readers.register.clone(), readers.is_over.clone());
+        let (mut client, register, is_stopping) =
+            (cluster.client(), readers.register.clone(), readers.is_stopping.clone());
         readers.tasks.spawn(async move {
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_stopping.load(Ordering::Relaxed) {
                 register.write(&mut client).await;
             }
         });
         for id in 1..=NODES {
-            let (client, register, is_over) =
-                (cluster.client(), readers.register.clone(), readers.is_over.clone());
+            let (client, register, is_stopping) =
+                (cluster.client(), readers.register.clone(), readers.is_stopping.clone());
             readers.tasks.spawn(async move {
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_stopping.load(Ordering::Relaxed) {
                     if !register.read_at(&client, id).await {
                         sleep(Duration::from_millis(5)).await; // paces the attempts
                     }
@@ -168,9 +168,9 @@ impl Readers {
     }
 
     async fn stop(mut self, cluster: &Cluster) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.is_stopping.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
-            ended.expect("nobody may panic");
+            ended.expect("a client panicked");
         }
         self.register.read(&mut cluster.client()).await;
         self.register.check();
@@ -180,14 +180,14 @@ impl Readers {
 struct Churn {
     cluster: Cluster,
     random: fastrand::Rng,
-    /// Requests that nobody waits for: their outcome does not matter.
-    asked: JoinSet<()>,
+    /// Background requests whose outcome is ignored.
+    requests: JoinSet<()>,
     report: Report,
 }
 
 impl Churn {
-    async fn disturb(&mut self) {
-        self.revive_failed().await;
+    async fn inject_fault(&mut self) {
+        self.restart_failed().await;
         let node = self.random.u64(1..=NODES);
         let other = self.random.u64(1..=NODES);
         let network = self.cluster.network().clone();
@@ -205,16 +205,16 @@ impl Churn {
                 let is_rough = self.random.bool();
                 network.set_faults(if is_rough { LinkFaults::rough() } else { LinkFaults::default() });
             }
-            9 => self.ask_for_transfer(),
-            10 => self.ask_for_change(node, other),
-            11 if is_running => self.ask_for_snapshot(node),
-            12 => self.disturb_store(node),
+            9 => self.request_transfer(),
+            10 => self.request_change(node, other),
+            11 if is_running => self.request_snapshot(node),
+            12 => self.inject_store_fault(node),
             _ => self.release_stores(),
         }
     }
 
-    /// Restarts nodes that a failing store has stopped.
-    async fn revive_failed(&self) {
+    /// Restarts the nodes that stopped on a storage failure.
+    async fn restart_failed(&self) {
         for id in self.cluster.running() {
             if self.cluster.metrics(id).fatal.is_some() {
                 self.stop(id).await;
@@ -230,7 +230,7 @@ impl Churn {
         }
     }
 
-    fn disturb_store(&mut self, id: u64) {
+    fn inject_store_fault(&mut self, id: u64) {
         let faults =
             if self.random.bool() { self.cluster.log_faults(id) } else { self.cluster.machine_faults(id) };
         match self.random.u32(0..3) {
@@ -251,7 +251,7 @@ impl Churn {
         }
     }
 
-    /// Starts a node. A write that is to fail may fail right then; the next attempt must not.
+    /// Starts a node. A scheduled write failure may fail the first attempt, but not the second.
     async fn start(&self, id: u64) {
         self.release_stores_of(id);
         if self.cluster.try_start(id).await.is_err() {
@@ -259,26 +259,26 @@ impl Churn {
         }
     }
 
-    /// Stops a node. It waits for what its stores are doing, so they must not be stalled.
+    /// Stops a node. Shutdown waits for pending writes, so stalled stores are released first.
     async fn stop(&self, id: u64) {
         self.release_stores_of(id);
         self.cluster.stop(id).await;
     }
 
-    fn ask_for_snapshot(&mut self, id: u64) {
+    fn request_snapshot(&mut self, id: u64) {
         let raft = self.cluster.raft(id);
-        self.asked.spawn(async move { drop(raft.snapshot().await) });
+        self.requests.spawn(async move { drop(raft.snapshot().await) });
     }
 
-    fn ask_for_transfer(&mut self) {
+    fn request_transfer(&mut self) {
         for id in self.cluster.running() {
             let raft = self.cluster.raft(id);
-            self.asked.spawn(async move { drop(raft.transfer_leadership(None).await) });
+            self.requests.spawn(async move { drop(raft.transfer_leadership(None).await) });
         }
     }
 
-    /// Asks every node for one change; only a leader can begin it.
-    fn ask_for_change(&mut self, node: u64, other: u64) {
+    /// Submits one random change to every node. Only a leader can start it.
+    fn request_change(&mut self, node: u64, other: u64) {
         let set = BTreeSet::from([node, other, self.random.u64(1..=NODES)]);
         let change: MembershipChange<Kv> = match self.random.u32(0..6) {
             0 | 1 => MembershipChange::AddLearners([(node, Cluster::address(node))].into()),
@@ -289,21 +289,21 @@ impl Churn {
         };
         for id in self.cluster.running() {
             let (raft, change) = (self.cluster.raft(id), change.clone());
-            self.asked.spawn(async move { drop(raft.change_membership(change, None).await) });
+            self.requests.spawn(async move { drop(raft.change_membership(change, None).await) });
         }
     }
 
     async fn repair(&mut self) {
-        self.asked.abort_all();
+        self.requests.abort_all();
         self.cluster.network().heal();
         self.cluster.network().calm();
         for id in 1..=NODES {
-            // A write that was made to fail and has not come up yet must not come up in the checks.
+            // Push scheduled write failures out of reach, so that none fires during the final checks.
             self.cluster.log_faults(id).fail_write(u64::MAX / 2);
             self.cluster.machine_faults(id).fail_write(u64::MAX / 2);
         }
         self.release_stores();
-        self.revive_failed().await;
+        self.restart_failed().await;
         self.start_all().await;
     }
 }

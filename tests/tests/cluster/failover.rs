@@ -1,4 +1,4 @@
-//! Leaders that die, and what becomes of the writes that were in flight.
+//! Leader failures, and the outcomes of the writes in flight.
 
 use futures::future::join_all;
 use openconsensus::{RoleName, WriteError};
@@ -27,24 +27,24 @@ async fn check_leader_crashes(state: StateKind, seed: u64) {
 }
 
 #[tokio::test]
-async fn no_acknowledged_write_is_lost_when_leaders_with_volatile_state_crash() {
+async fn leader_crash_loses_no_write_with_volatile_state() {
     check_leader_crashes(StateKind::Volatile, 11).await;
 }
 
 #[tokio::test]
-async fn no_acknowledged_write_is_lost_when_leaders_with_persistent_state_crash() {
+async fn leader_crash_loses_no_write_with_persistent_state() {
     check_leader_crashes(StateKind::Persistent, 12).await;
 }
 
 #[tokio::test]
-async fn no_acknowledged_write_is_lost_when_leaders_with_lagging_state_crash() {
+async fn leader_crash_loses_no_write_with_lagging_state() {
     check_leader_crashes(StateKind::Lagging(70), 13).await;
 }
 
-/// A write that somebody else waits for: its key, and what became of it.
+/// A background write, which yields its key and outcome.
 type Write = JoinHandle<(String, Result<(), WriteError<Kv>>)>;
 
-/// Writes `count` keys at node `id` without waiting for them to be answered. Returns the answers to come.
+/// Starts `count` writes at node `id` without awaiting them.
 fn write_in_background(cluster: &Cluster, id: u64, count: usize) -> Vec<Write> {
     let raft = cluster.raft(id);
     (0..count)
@@ -58,7 +58,7 @@ fn write_in_background(cluster: &Cluster, id: u64, count: usize) -> Vec<Write> {
         .collect()
 }
 
-/// Waits until `id` has `count` more entries than `before`.
+/// Waits until the last index of `id` is at least `before + count`.
 async fn appended(cluster: &Cluster, id: u64, before: u64, count: u64) {
     eventually("writes to be appended", || {
         let last = cluster.metrics(id).last.index;
@@ -68,7 +68,7 @@ async fn appended(cluster: &Cluster, id: u64, before: u64, count: u64) {
 }
 
 #[tokio::test]
-async fn writes_of_a_leader_that_was_cut_off_are_dropped_when_another_leader_took_their_place() {
+async fn overwritten_writes_of_isolated_leader_are_dropped() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.write_outcome_timeout_ms = 30_000)).await;
     let old = cluster.leader().await;
@@ -84,12 +84,12 @@ async fn writes_of_a_leader_that_was_cut_off_are_dropped_when_another_leader_too
         assert_eq!(result, Err(WriteError::Dropped), "{key}");
     }
     cluster.wait_equal(&[1, 2, 3]).await;
-    assert_eq!(cluster.reader(old).len(), 1, "none of the dropped writes is there");
+    assert_eq!(cluster.reader(old).len(), 1, "no dropped write may be applied");
     assert!(1 <= cluster.metrics(old).counters.truncations);
 }
 
 #[tokio::test]
-async fn writes_are_unknown_when_nobody_can_tell_in_time() {
+async fn writes_of_isolated_leader_time_out_as_unknown() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.write_outcome_timeout_ms = 50)).await;
     let old = cluster.leader().await;
     let before = cluster.wait_equal(&[1, 2, 3]).await;
@@ -101,24 +101,24 @@ async fn writes_are_unknown_when_nobody_can_tell_in_time() {
         let Err(WriteError::Unknown { log_id }) = result else { panic!("{result:?}") };
         assert!((before + 1..=before + 10).contains(&log_id.index), "write {n}: {log_id}");
     }
-    assert_ne!(cluster.metrics(old).role, RoleName::Leader, "a leader without a quorum steps down");
+    assert_ne!(cluster.metrics(old).role, RoleName::Leader, "a leader without a quorum must step down");
 }
 
 #[tokio::test]
-async fn a_write_that_the_next_leader_commits_is_acknowledged() {
+async fn write_committed_by_next_leader_is_acknowledged() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.write_outcome_timeout_ms = 30_000)).await;
     let old = cluster.leader().await;
     let before = cluster.wait_equal(&[1, 2, 3]).await;
     let followers: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-    // The followers hear the leader, which does not hear them.
+    // The followers receive the leader's appends, but their responses are lost.
     followers.iter().for_each(|id| cluster.network().cut_one_way(*id, old));
     let writes = write_in_background(&cluster, old, 10);
     for id in &followers {
         appended(&cluster, *id, before, 10).await;
     }
     let new = cluster.elect_instead_of(old).await;
-    assert_eq!(cluster.reader(old).len(), 0, "it cannot know yet that they are committed");
+    assert_eq!(cluster.reader(old).len(), 0, "the old leader cannot know of the commit yet");
     cluster.network().heal();
     for write in join_all(writes).await {
         let (key, result) = write.unwrap();
@@ -152,21 +152,21 @@ async fn check_restart_of_all(state: StateKind, is_crash: bool) {
 }
 
 #[tokio::test]
-async fn nothing_is_lost_when_every_node_crashes_at_once() {
+async fn crash_of_all_nodes_loses_no_write() {
     for state in [StateKind::Volatile, StateKind::Persistent, StateKind::Lagging(70)] {
         check_restart_of_all(state, true).await;
     }
 }
 
 #[tokio::test]
-async fn nothing_is_lost_when_every_node_is_stopped_and_started() {
+async fn restart_of_all_nodes_loses_no_write() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
         check_restart_of_all(state, false).await;
     }
 }
 
 #[tokio::test]
-async fn a_node_alone_keeps_what_it_has_acknowledged_over_crashes() {
+async fn single_node_crash_loses_no_write() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     let load = Load::start(&cluster, "load", 4);
     for _ in 0..5 {
@@ -181,17 +181,17 @@ async fn a_node_alone_keeps_what_it_has_acknowledged_over_crashes() {
 }
 
 #[tokio::test]
-async fn two_nodes_need_each_other() {
+async fn two_voters_need_both_to_commit() {
     let cluster = Cluster::of_voters(2, options(|config| config.tuning.write_outcome_timeout_ms = 100)).await;
     let mut client = cluster.client();
     client.must_write(put("k", "1")).await;
     let leader = cluster.leader().await;
     cluster.crash(3 - leader).await;
-    let patience = cluster.raft(leader).config().election_timeout_ms;
+    let election_timeout_ms = cluster.raft(leader).config().election_timeout_ms;
     cluster.reconfigure(leader, |config| config.election_timeout_ms = 300);
     let result = cluster.raft(leader).write(put("k", "2")).await;
     assert!(matches!(result, Err(WriteError::Unknown { .. })), "{result:?}");
-    cluster.reconfigure(leader, |config| config.election_timeout_ms = patience);
+    cluster.reconfigure(leader, |config| config.election_timeout_ms = election_timeout_ms);
     cluster.start(3 - leader).await;
     cluster.elect_among(&[1, 2]).await;
     assert!(matches!(client.write(put("k", "3")).await, Outcome::Applied(_)));

@@ -1,4 +1,4 @@
-//! Durable clusters in one process: nodes over gRPC on loopback ports, with their data in files.
+//! Durable in-process clusters: gRPC on loopback ports, and stores on disk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,14 +18,14 @@ use tokio::task::JoinSet;
 
 const CLUSTER: &str = "grpc test";
 
-/// Nodes of one cluster, each with a folder and a port of its own.
+/// The nodes of one cluster, each with its own directory and port.
 struct Nodes {
     dir: TempDir,
     addresses: BTreeMap<u64, String>,
     running: Mutex<BTreeMap<u64, Node>>,
 }
 
-/// A node that runs.
+/// A running node.
 struct Node {
     raft: Raft<Kv>,
     reader: KvReader,
@@ -47,9 +47,9 @@ async fn bind_for_restarts() -> GrpcServer {
 }
 
 impl Nodes {
-    /// Takes a port for each of `1..=count` and starts them, without a membership.
+    /// Starts nodes `1..=count` on free ports, without initializing a cluster.
     async fn start(count: u64) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let mut servers = Vec::new();
         for id in 1..=count {
             servers.push((id, bind_for_restarts().await));
@@ -62,14 +62,14 @@ impl Nodes {
         nodes
     }
 
-    fn folder(&self, id: u64) -> PathBuf {
+    fn data_dir(&self, id: u64) -> PathBuf {
         self.dir.path().join(format!("node-{id}"))
     }
 
     async fn start_on(&self, id: u64, cluster: &str, server: GrpcServer) {
         let identity = Identity::new(cluster, id);
         let (log, machine) =
-            StoresBuilder::new(self.folder(id), &identity).open(KvApplication).expect("the folder opens");
+            StoresBuilder::new(self.data_dir(id), &identity).open(KvApplication).expect("failed to open the stores");
         let reader = KvReader::new(&machine);
         // A handshake can take seconds on a busy machine.
         let grpc = GrpcConfig { connect_timeout_ms: 20_000, ..GrpcConfig::new(cluster) };
@@ -84,18 +84,18 @@ impl Nodes {
         let raft = Raft::start(id, config, runtime.clone(), network.clone(), log, machine).await.unwrap();
         let serving = server.serve(network.service(raft.clone()), None);
         let node = Node { raft, reader, network, runtime, serving };
-        assert!(self.running.lock().await.insert(id, node).is_none(), "node {id} runs already");
+        assert!(self.running.lock().await.insert(id, node).is_none(), "node {id} is already running");
     }
 
-    /// Starts `id` again, on its old port and with its old data.
+    /// Restarts `id` on its old port and data.
     async fn restart(&self, id: u64) {
-        let server = GrpcServer::bind(&self.addresses[&id]).await.expect("its old port is free");
+        let server = GrpcServer::bind(&self.addresses[&id]).await.expect("failed to rebind the node's port");
         self.start_on(id, CLUSTER, server).await;
     }
 
-    /// Kills `id`: its tasks end where they stand, its connections break.
+    /// Aborts the tasks of `id` and breaks its connections.
     async fn kill(&self, id: u64) {
-        let node = self.running.lock().await.remove(&id).expect("it runs");
+        let node = self.running.lock().await.remove(&id).expect("the node is running");
         let Node { raft, reader, network, runtime, serving } = node;
         runtime.crash().await;
         drop((raft, reader, network));
@@ -103,16 +103,16 @@ impl Nodes {
     }
 
     async fn stop(&self, id: u64) {
-        let node = self.running.lock().await.remove(&id).expect("it runs");
+        let node = self.running.lock().await.remove(&id).expect("the node is running");
         node.raft.shutdown().await;
         node.serving.shutdown().await;
     }
 
-    async fn node<R>(&self, id: u64, look: impl FnOnce(&Node) -> R) -> Option<R> {
-        self.running.lock().await.get(&id).map(look)
+    async fn node<R>(&self, id: u64, access: impl FnOnce(&Node) -> R) -> Option<R> {
+        self.running.lock().await.get(&id).map(access)
     }
 
-    /// Waits until all that run agree on a leader that runs.
+    /// Waits until all running nodes agree on a running, ready leader.
     async fn leader(&self) -> u64 {
         let metrics: Vec<_> = self.running.lock().await.values().map(|node| node.raft.metrics()).collect();
         eventually("a leader", || {
@@ -125,10 +125,10 @@ impl Nodes {
         .await
     }
 
-    /// Waits until those that run have purged all that is in their logs now, while others write.
-    async fn purge_what_there_is(&self) {
+    /// Waits until every running node has purged past the current end of the log. Needs concurrent writers.
+    async fn wait_for_purge(&self) {
         let metrics: Vec<_> = self.running.lock().await.values().map(|node| node.raft.metrics()).collect();
-        let last = metrics.iter().map(|node| node.latest().last).max().expect("a node runs");
+        let last = metrics.iter().map(|node| node.latest().last).max().expect("a node is running");
         eventually("purged logs", || {
             let purged: Vec<_> = metrics.iter().map(|node| node.latest().purged).collect();
             if purged.iter().all(|purged| last < *purged) { Ok(()) } else { Err((last, purged)) }
@@ -159,7 +159,7 @@ impl Nodes {
     /// Waits until all nodes have applied the same log, and checks their states.
     async fn check(&self, history: &Writes) {
         let nodes = self.running.lock().await;
-        eventually("equal nodes", || {
+        eventually("the nodes to converge", || {
             let seen: Vec<_> = nodes.values().map(|node| node.raft.metrics().latest()).collect();
             let is_equal = seen.iter().all(|node| {
                 node.last == seen[0].last && node.applied == node.last && node.committed == node.last.index
@@ -169,7 +169,7 @@ impl Nodes {
             if is_equal && is_current { Ok(()) } else { Err(seen) }
         })
         .await;
-        let checksum = nodes.values().next().expect("a node runs").reader.checksum().unwrap();
+        let checksum = nodes.values().next().expect("a node is running").reader.checksum().unwrap();
         for node in nodes.values() {
             assert_eq!(node.reader.checksum().unwrap(), checksum);
             history.check_values(|key| node.reader.get(key).unwrap());
@@ -183,7 +183,7 @@ impl Nodes {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a long run"]
-async fn a_durable_cluster_over_grpc_loses_nothing_when_its_leaders_are_killed() {
+async fn leader_kills_lose_no_write() {
     let nodes = Arc::new(Nodes::start(3).await);
     let raft = nodes.node(1, |node| node.raft.clone()).await.unwrap();
     raft.initialize(nodes.voters()).await.unwrap();
@@ -191,13 +191,13 @@ async fn a_durable_cluster_over_grpc_loses_nothing_when_its_leaders_are_killed()
     nodes.leader().await;
 
     let history = Arc::new(Writes::new());
-    let is_over = Arc::new(AtomicBool::new(false));
+    let is_stopping = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
     for writer in 0..4 {
-        let (nodes, history, is_over) = (nodes.clone(), history.clone(), is_over.clone());
+        let (nodes, history, is_stopping) = (nodes.clone(), history.clone(), is_stopping.clone());
         writers.spawn(async move {
             let mut count = 0;
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_stopping.load(Ordering::Relaxed) {
                 count += 1;
                 let key = format!("{writer}/{count:06}");
                 let outcome = nodes.write(&key).await;
@@ -224,16 +224,16 @@ async fn a_durable_cluster_over_grpc_loses_nothing_when_its_leaders_are_killed()
         nodes.restart(leader).await;
     }
     nodes.kill(2).await;
-    nodes.purge_what_there_is().await;
+    nodes.wait_for_purge().await;
     nodes.restart(2).await;
     acknowledged(50).await;
-    is_over.store(true, Ordering::Relaxed);
+    is_stopping.store(true, Ordering::Relaxed);
     while let Some(ended) = writers.join_next().await {
-        ended.expect("a writer must not panic");
+        ended.expect("a writer panicked");
     }
     nodes.check(&history).await;
     let installed = nodes.node(2, |node| node.raft.metrics().latest().counters.snapshots_installed).await;
-    assert!(Some(1) <= installed, "it came back by a snapshot over the network");
+    assert!(Some(1) <= installed, "node 2 must catch up by snapshot");
 
     for id in 1..=3 {
         nodes.stop(id).await;
@@ -245,21 +245,21 @@ async fn a_durable_cluster_over_grpc_loses_nothing_when_its_leaders_are_killed()
     nodes.check(&history).await;
     for id in 1..=3 {
         let raft = nodes.node(id, |node| node.raft.clone()).await.unwrap();
-        raft.read().await.expect("every node confirms a linearizable read");
+        raft.read().await.expect("linearizable read failed");
     }
 }
 
 #[tokio::test]
-async fn an_address_that_leads_to_another_node_is_refused_with_both_names() {
+async fn wrong_address_is_rejected_with_both_node_ids() {
     let nodes = Nodes::start(3).await;
     let mut voters = nodes.voters();
     voters.insert(2, nodes.addresses[&3].clone());
     let raft = nodes.node(1, |node| node.raft.clone()).await.unwrap();
-    let refused = raft.initialize(voters).await.unwrap_err();
-    let InitializeError::Join(JoinError::Refused { id: 2, reason }) = refused else { panic!("{refused}") };
+    let rejected = raft.initialize(voters).await.unwrap_err();
+    let InitializeError::Join(JoinError::Refused { id: 2, reason }) = rejected else { panic!("{rejected}") };
     assert!(reason.contains("it wants to reach node 2, this is node 3"), "{reason}");
 
-    // Nothing has begun. With its address set right the cluster does.
+    // The failed attempt changed nothing, so a retry with the right address succeeds.
     raft.initialize(nodes.voters()).await.unwrap();
     assert!(matches!(nodes.write("k").await, Outcome::Applied(_)));
     let history = Writes::new();
@@ -268,38 +268,38 @@ async fn an_address_that_leads_to_another_node_is_refused_with_both_names() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_is_refused_with_both_names() {
+async fn foreign_node_is_rejected_with_both_cluster_names() {
     let nodes = Nodes::start(1).await;
     let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
-    let stranger = Nodes {
+    let foreign = Nodes {
         dir: tempfile::tempdir().unwrap(),
         addresses: [(2, address.clone())].into(),
         running: Mutex::default(),
     };
-    stranger.start_on(2, "another cluster", server).await;
+    foreign.start_on(2, "another cluster", server).await;
     let raft = nodes.node(1, |node| node.raft.clone()).await.unwrap();
     raft.initialize(nodes.voters()).await.unwrap();
     nodes.leader().await;
-    let refused = raft.add_learner(2, address, None).await.unwrap_err();
-    let ChangeMembershipError::Join(JoinError::Refused { id: 2, reason }) = refused else {
-        panic!("{refused}")
+    let rejected = raft.add_learner(2, address, None).await.unwrap_err();
+    let ChangeMembershipError::Join(JoinError::Refused { id: 2, reason }) = rejected else {
+        panic!("{rejected}")
     };
     assert!(reason.contains(CLUSTER) && reason.contains("another cluster"), "{reason}");
 
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let silent = raft.add_learner(3, nobody, None).await.unwrap_err().to_string();
+    let closed_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let unreachable = raft.add_learner(3, closed_port, None).await.unwrap_err().to_string();
     assert!(
-        silent.contains("nodes {3} are unreachable") && silent.contains("Connection refused"),
-        "{silent}"
+        unreachable.contains("nodes {3} are unreachable") && unreachable.contains("Connection refused"),
+        "{unreachable}"
     );
 }
 
 #[tokio::test]
-async fn a_data_folder_of_another_node_is_refused_with_both_names() {
+async fn wrong_data_dir_is_rejected_with_both_node_ids() {
     let nodes = Nodes::start(1).await;
     nodes.stop(1).await;
-    let error = StoresBuilder::new(nodes.folder(1), &Identity::new(CLUSTER, 2))
+    let error = StoresBuilder::new(nodes.data_dir(1), &Identity::new(CLUSTER, 2))
         .open::<Kv, _>(KvApplication)
         .map(|_| ())
         .unwrap_err();
@@ -308,13 +308,13 @@ async fn a_data_folder_of_another_node_is_refused_with_both_names() {
     assert!(text.contains("node 1 of") && text.contains("node 2 of"), "{text}");
 }
 
-/// Two nodes were each started as a cluster of their own by mistake, and both added a third one. It followed two leaders of
-/// the same term whose logs had other entries under the same names. Here every connection says for which cluster it is,
-/// before a term is looked at, and a node that has a cluster begins no other, restarted or not.
+/// Two nodes were each bootstrapped as a cluster by mistake, and both added a third node. It followed two leaders of
+/// the same term, whose logs had different entries with equal log ids. Here every connection names its cluster before
+/// any term is compared, and a member never bootstraps a second cluster, even after a restart.
 ///
 /// `eBay/NuRaft#233`, `hashicorp/raft#114`, `microsoft/CCF#4582`, `databendlabs/openraft#1557`
 #[tokio::test]
-async fn known_bug_a_node_is_not_drawn_into_a_second_cluster() {
+async fn known_bug_node_joins_only_one_cluster() {
     let nodes = Nodes::start(2).await;
     let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
@@ -336,12 +336,12 @@ async fn known_bug_a_node_is_not_drawn_into_a_second_cluster() {
         })
         .await;
     }
-    // The second cluster is the first to ask for node 2.
+    // The wrong cluster reaches node 2 first.
     third.add_learner(2, nodes.addresses[&2].clone(), None).await.unwrap_err();
     let network = other.node(3, |node| node.network.clone()).await.unwrap();
     assert!(network.last_error(2).is_some());
     let second = nodes.node(2, |node| node.raft.clone()).await.unwrap();
-    assert_eq!(second.metrics().latest().term, 0, "no term was taken over");
+    assert_eq!(second.metrics().latest().term, 0, "node 2 must not adopt the foreign term");
     first.add_learner(2, nodes.addresses[&2].clone(), None).await.unwrap();
     eventually("node 2 to follow", || {
         let metrics = second.metrics().latest();
@@ -351,11 +351,11 @@ async fn known_bug_a_node_is_not_drawn_into_a_second_cluster() {
     .await;
     assert!(!second.metrics().latest().membership.membership.is_member(3));
 
-    // With data, restarted and cut off, it begins no cluster.
+    // Restarted and without a reachable leader, node 2 still rejects a bootstrap.
     nodes.kill(1).await;
     nodes.kill(2).await;
     nodes.restart(2).await;
     let second = nodes.node(2, |node| node.raft.clone()).await.unwrap();
-    let refused = second.initialize([(2, nodes.addresses[&2].clone())].into()).await.unwrap_err();
-    assert!(matches!(refused, InitializeError::AlreadyInitialized { .. }), "{refused}");
+    let rejected = second.initialize([(2, nodes.addresses[&2].clone())].into()).await.unwrap_err();
+    assert!(matches!(rejected, InitializeError::AlreadyInitialized { .. }), "{rejected}");
 }

@@ -15,7 +15,7 @@ use openconsensus_tests::eventually;
 
 type Hosts = BTreeMap<u64, Host<Kv>>;
 
-/// Host 3 belongs to another deployment than 1 and 2.
+/// Starts a host. Host 3 is in a different deployment from hosts 1 and 2.
 async fn start(id: u64, network: impl RaftNetwork<Kv>) -> Host<Kv> {
     let deployment = DeploymentId::new(if id == 3 { 8 << 100 } else { 7 << 100 });
     let options = HostOptions::default().deployment(deployment).store(StoreId::new(id.into()));
@@ -88,7 +88,7 @@ impl RequestTransport<Kv> for Json {
 
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn a_request_network_carries_identities_and_digests() {
+async fn request_network_carries_identities_and_digests() {
     let table = Arc::<Mutex<Hosts>>::default();
     let addresses: BTreeMap<_, _> = (1..=3).map(|id: u64| (id, id.to_string())).collect();
     for from in 1..=3 {

@@ -1,4 +1,4 @@
-//! Many groups on a few hosts.
+//! Multi-Raft: many groups on a few hosts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use openconsensus_tests::{AnyRuntime, FaultyLog, MemNetwork, SnapshotFaults, Sto
 use tokio::sync::Semaphore;
 
 const GROUPS: GroupId = 100;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Hosts 1 to 3 on one network, each with its stores.
 struct Hosts {
@@ -61,18 +61,18 @@ impl Hosts {
         self.hosts[&host].get(group).unwrap_or_else(|| panic!("group {group} has no node on host {host}"))
     }
 
-    /// Begins groups 1 to `GROUPS` with a node on each host, which have the names of their hosts.
-    async fn begin_groups(&self) {
+    /// Bootstraps groups `1..=GROUPS`, each with a voter on every host. Node ids equal host ids.
+    async fn bootstrap_groups(&self) {
         let members: BTreeMap<u64, String> = (1..=3).map(|id| (id, id.to_string())).collect();
-        let begin = async |group: GroupId| {
+        let bootstrap = async |group: GroupId| {
             let id = group % 3 + 1;
             let raft = self.hosts[&id].open(group, id).await.unwrap();
             raft.initialize(members.clone()).await.unwrap();
         };
-        join_all((1..=GROUPS).map(begin)).await;
+        join_all((1..=GROUPS).map(bootstrap)).await;
     }
 
-    /// Writes one key in each group, through some node of it, again and again until it is done.
+    /// Writes `key` in every group, retrying until each write is acknowledged.
     async fn write_everywhere(&self, key: &str) {
         let hosts: Vec<u64> = self.hosts.keys().copied().collect();
         let write = async |group: GroupId| {
@@ -82,7 +82,7 @@ impl Hosts {
                 match raft.write(put(key, group.to_string())).await {
                     Ok(_) => return,
                     Err(WriteError::Fatal(fatal)) => panic!("group {group} on host {host}: {fatal}"),
-                    // Nobody leads yet, or it is not known what became of it: the same value again does no harm.
+                    // There is no leader yet, or the outcome is unknown. The write is idempotent, so a retry is safe.
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await, // paces the attempts
                 }
             }
@@ -102,10 +102,10 @@ impl Hosts {
         }
     }
 
-    async fn wait_for_rest(&self) {
+    async fn wait_for_quiescence(&self) {
         for (id, host) in &self.hosts {
             for (group, raft) in host.nodes() {
-                eventually(&format!("group {group} to rest on host {id}"), || {
+                eventually(&format!("group {group} to quiesce on host {id}"), || {
                     let metrics = raft.metrics().latest();
                     if metrics.is_resting { Ok(()) } else { Err(metrics) }
                 })
@@ -117,12 +117,12 @@ impl Hosts {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn groups_with_nothing_to_do_rest_and_outlive_a_host() {
+async fn idle_groups_quiesce_and_survive_host_failure() {
     let mut hosts = Hosts::start().await;
-    hosts.begin_groups().await;
+    hosts.bootstrap_groups().await;
     hosts.write_everywhere("first").await;
     hosts.wait_for("first").await;
-    hosts.wait_for_rest().await;
+    hosts.wait_for_quiescence().await;
 
     // Each host says to two others that it lives, five times in a second, and nodes say nothing. So 60 messages take two seconds.
     // A stall of the process wakes the groups, so the count starts again after a burst.
@@ -140,11 +140,11 @@ async fn groups_with_nothing_to_do_rest_and_outlive_a_host() {
     hosts.write_everywhere("second").await;
     hosts.start_one(2).await;
     hosts.wait_for("second").await;
-    hosts.wait_for_rest().await;
+    hosts.wait_for_quiescence().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_made_where_a_group_is_extended_to_and_removed_for_good() {
+async fn host_creates_invited_node_and_removes_it_permanently() {
     let mut hosts = Hosts::start().await;
     let raft = hosts.hosts[&1].open(7, 1).await.unwrap();
     raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
@@ -160,16 +160,16 @@ async fn a_node_is_made_where_a_group_is_extended_to_and_removed_for_good() {
     hosts.hosts[&2].remove(7, 2).await.unwrap();
     assert!(hosts.hosts[&2].get(7).is_none());
     assert!(hosts.stores[&2].reader(7).is_none());
-    assert!(!hosts.stores[&2].invited(7, 2), "a name is never used twice");
+    assert!(!hosts.stores[&2].invited(7, 2), "a node id must not be reused");
     hosts.stop(2).await;
     hosts.start_one(2).await;
     assert!(hosts.hosts[&2].nodes().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_has_failed_is_started_again_and_takes_no_other_down() {
+async fn stopped_node_reopens_without_affecting_other_groups() {
     let hosts = Hosts::start().await;
-    hosts.begin_groups().await;
+    hosts.bootstrap_groups().await;
     let failed = hosts.raft(1, 5);
     failed.shutdown().await;
     hosts.raft(1, 6).write(put("k", "v")).await.unwrap();
@@ -178,9 +178,10 @@ async fn a_node_that_has_failed_is_started_again_and_takes_no_other_down() {
     hosts.write_everywhere("k").await;
 }
 
-/// A limit for each group was none: a host that came back empty was sent the snapshots of all its groups at once.
+/// The limit on concurrent snapshots is per host. With a limit per group, an empty host would receive all snapshots at
+/// once.
 #[test]
-fn a_host_that_needs_snapshots_of_many_groups_gets_a_few_at_a_time() {
+fn concurrent_snapshots_are_limited_per_peer() {
     // In virtual time, because a busy machine can exceed the short progress timeout.
     let sim = Sim::new(1);
     sim.run(send_many_snapshots(sim.world()));
@@ -198,16 +199,16 @@ async fn send_many_snapshots(runtime: SimRuntime) {
         hosts.push(host.unwrap());
         network.connect_receiver(id, Arc::new(hosts[hosts.len() - 1].clone()));
     }
-    // Each takes so long that the last ones wait for longer than any may stall.
+    // Transfers are so slow that the last ones queue for longer than the progress timeout.
     let faults = SnapshotFaults { chunk_delay: Duration::from_millis(100), ..SnapshotFaults::default() };
     network.set_snapshot_faults(faults);
     let extend = async |group: GroupId| {
         let raft = hosts[0].open(group, 1).await.unwrap();
         raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
-        raft.wait(PATIENCE).leader().await.unwrap();
+        raft.wait(TIMEOUT).leader().await.unwrap();
         raft.write(put("k", "v")).await.unwrap();
         raft.snapshot().await.unwrap();
-        raft.add_learner(2, "2".to_owned(), Some(PATIENCE)).await.unwrap();
+        raft.add_learner(2, "2".to_owned(), Some(TIMEOUT)).await.unwrap();
         assert_eq!(raft.metrics().latest().counters.snapshots_unsent, 0);
     };
     join_all((1..=NEEDED).map(extend)).await;
@@ -215,9 +216,10 @@ async fn send_many_snapshots(runtime: SimRuntime) {
     assert_eq!((traffic.snapshots_started, traffic.snapshots_at_once), (NEEDED, 2), "{traffic:?}");
 }
 
-/// A host was shut down while a node was being opened. The node ran on, with its stores open beside those of the host that was started next.
+/// A node that opens during shutdown must stop too. Otherwise it would keep its stores open while the next host uses
+/// them.
 #[tokio::test]
-async fn a_host_that_is_shut_down_leaves_no_node_behind() {
+async fn shutdown_stops_node_that_is_opening() {
     let network = MemNetwork::new(1);
     let host = Host::start(1, Config::default(), TokioRuntime, network.node(1), MemGroups::new());
     let host = host.await.unwrap();
@@ -228,22 +230,22 @@ async fn a_host_that_is_shut_down_leaves_no_node_behind() {
     assert!(host.nodes().is_empty());
 }
 
-/// What an operator does before a machine is switched off for good.
+/// Decommissions a host under load.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_is_drained_loses_all_its_groups_and_no_write() {
+async fn drain_moves_all_groups_and_loses_no_write() {
     // An election would interrupt replacements, so a busy machine must not cause one.
     let tuning = Tuning { heartbeat_interval_ms: Some(200), ..Tuning::default() };
     let mut hosts =
         Hosts::start_with(Config { election_timeout_ms: 10_000, tuning, ..Config::default() }).await;
-    hosts.begin_groups().await;
+    hosts.bootstrap_groups().await;
     let mut changes = hosts.hosts[&1].changes();
     assert_eq!(changes.next().await, (1..=GROUPS).collect());
     hosts.write_everywhere("first").await;
     hosts.start_one(4).await;
 
     let drained = hosts.hosts[&1].clone();
-    let here = async |group| {
-        // Until the group has left, it takes writes here.
+    let write_until_moved = async |group| {
+        // The group accepts writes on this host until it has moved.
         while let Some(raft) = drained.get(group) {
             match raft.write(put("second", group.to_string())).await {
                 Ok(_) | Err(WriteError::Fatal(Fatal::Stopped)) => return,
@@ -251,10 +253,10 @@ async fn a_host_that_is_drained_loses_all_its_groups_and_no_write() {
             }
         }
     };
-    let writing = join_all((1..=GROUPS).map(here));
-    let left = drained.drain(16, Duration::from_secs(30), |_, _| Some((4, "4".to_owned())));
-    let (left, _) = futures::join!(left, writing);
-    assert!(left.is_empty(), "{left:?}");
+    let writing = join_all((1..=GROUPS).map(write_until_moved));
+    let remaining = drained.drain(16, Duration::from_secs(30), |_, _| Some((4, "4".to_owned())));
+    let (remaining, _) = futures::join!(remaining, writing);
+    assert!(remaining.is_empty(), "{remaining:?}");
     assert!(drained.nodes().is_empty());
     assert!((1..=GROUPS).all(|group| hosts.stores[&1].reader(group).is_none()));
     assert_eq!(changes.next().await, (1..=GROUPS).collect());
@@ -265,18 +267,18 @@ async fn a_host_that_is_drained_loses_all_its_groups_and_no_write() {
     hosts.wait_for("third").await;
 }
 
-/// The stores of a host, with something wrong about them.
-struct Disturbed {
+/// Group storage with injectable faults.
+struct FaultyGroups {
     stores: MemGroups,
     faults: StoreFaults,
-    /// The state machine of group 1 does not get on as long as this is set, and blocks the thread that polls it.
+    /// While set, the state machine of group 1 blocks its thread in `apply`.
     blocks: Arc<AtomicBool>,
-    /// Stores are removed when there is a permit.
+    /// Each removal waits for a permit.
     removals: Arc<Semaphore>,
     opened: Arc<AtomicUsize>,
 }
 
-impl Disturbed {
+impl FaultyGroups {
     fn new() -> Self {
         let removals = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let (blocks, opened) = (Arc::default(), Arc::default());
@@ -284,7 +286,7 @@ impl Disturbed {
     }
 }
 
-impl Groups<Kv> for Disturbed {
+impl Groups<Kv> for FaultyGroups {
     type Log = FaultyLog<MemLog<Kv>>;
     type StateMachine = Blocking;
 
@@ -317,7 +319,7 @@ impl RaftStateMachine<Kv> for Blocking {
 
     async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
         while self.blocks.load(Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_millis(1)); // paces the looks; it blocks its thread, as no state machine should
+            std::thread::sleep(Duration::from_millis(1)); // paces the polling, and blocks the thread on purpose
         }
         self.inner.apply(batch).await
     }
@@ -335,18 +337,18 @@ impl RaftStateMachine<Kv> for Blocking {
     }
 }
 
-/// Hosts 1 to `count`, of which the last has disturbed stores.
-async fn start_disturbed(
+/// Starts hosts `1..=count`. The last one uses the faulty stores.
+async fn start_with_faulty_host(
     count: u64,
     config: &Config,
-    disturbed: Disturbed,
+    faulty: FaultyGroups,
 ) -> (MemNetwork<Kv>, Vec<Host<Kv>>) {
     let network = MemNetwork::new(1);
     let mut hosts = Vec::new();
-    let mut disturbed = Some(disturbed);
+    let mut faulty = Some(faulty);
     for id in 1..=count {
         let node = network.node(id);
-        let host = match disturbed.take_if(|_| id == count) {
+        let host = match faulty.take_if(|_| id == count) {
             Some(stores) => Host::start(id, config.clone(), TokioRuntime, node, stores).await,
             None => Host::start(id, config.clone(), TokioRuntime, node, MemGroups::new()).await,
         };
@@ -373,12 +375,12 @@ impl Drop for Blocked {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_apply_that_blocks_its_thread_delays_no_other_group() {
+async fn blocking_apply_delays_no_other_group() {
     let tuning = Tuning { receive_bytes_max: 1 << 20, append_bytes_max: 64 << 10, ..Tuning::default() };
     let config = Config { election_timeout_ms: 5000, tuning, ..Config::default() };
-    let disturbed = Disturbed::new();
-    let blocks = disturbed.blocks.clone();
-    let (_network, hosts) = start_disturbed(2, &config, disturbed).await;
+    let faulty = FaultyGroups::new();
+    let blocks = faulty.blocks.clone();
+    let (_network, hosts) = start_with_faulty_host(2, &config, faulty).await;
     let members = BTreeMap::from([(1, "1".to_owned()), (2, "2".to_owned())]);
     for group in 1..=2 {
         hosts[0].open(group, 1).await.unwrap().initialize(members.clone()).await.unwrap();
@@ -390,21 +392,21 @@ async fn an_apply_that_blocks_its_thread_delays_no_other_group() {
         for written in join_all((0..100).map(|n| flooded.write(put(n.to_string(), vec![0; 50_000])))).await {
             written.unwrap();
         }
-        // A forwarded write completes only once the blocked node's neighbour has applied it.
+        // A forwarded write completes only once group 2 has applied it on the blocked host.
         let neighbour = hosts[1].get(2).unwrap();
         for n in 0..20 {
             neighbour.write(put("k", n.to_string())).await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, writes).await.expect("both groups accept writes");
+    tokio::time::timeout(TIMEOUT, writes).await.expect("both groups accept writes");
 }
 
-/// The idle threads of tokio leave timers and sockets to the thread that has polled them last, even if that thread now blocks.
+/// Tokio's idle workers leave timers and sockets to the worker that polled them last, even if that worker now blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_apply_that_blocks_its_thread_does_not_stop_the_timers_of_an_idle_runtime() {
-    let disturbed = Disturbed::new();
-    let blocks = disturbed.blocks.clone();
-    let (_network, hosts) = start_disturbed(1, &Config::default(), disturbed).await;
+async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
+    let faulty = FaultyGroups::new();
+    let blocks = faulty.blocks.clone();
+    let (_network, hosts) = start_with_faulty_host(1, &Config::default(), faulty).await;
     let raft = hosts[0].open(1, 1).await.unwrap();
     raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
     let pause = || tokio::time::sleep(Duration::from_millis(20)); // paces the steps, so that the runtime is idle
@@ -417,27 +419,27 @@ async fn an_apply_that_blocks_its_thread_does_not_stop_the_timers_of_an_idle_run
             let later = pause().map(|()| fired.send(()));
             futures::join!(raft.write(put("k", "v")), later).0
         });
-        // The test's thread is no worker of the runtime, and its deadline must not depend on one.
-        timer.recv_timeout(PATIENCE).expect("a timer fires");
+        // The test's thread is not a worker, so this timeout fires even if the runtime's timers are stuck.
+        timer.recv_timeout(TIMEOUT).expect("a timer fires");
         drop(blocked);
         write.await.unwrap().unwrap();
     }
 }
 
-/// Each group that was in use found out by itself, after 5 seconds, and those at rest not before somebody wrote.
+/// One stalled write must move every leadership, including those of quiesced groups, which do not write.
 #[tokio::test(flavor = "multi_thread")]
-async fn all_groups_are_led_elsewhere_when_the_disk_of_a_host_hangs() {
+async fn disk_stall_moves_all_leaderships() {
     let tuning = Tuning { write_stall_timeout_ms: 500, ..Tuning::default() };
     let config = Config { election_timeout_ms: 1000, tuning, ..Config::default() };
-    let disturbed = Disturbed::new();
-    let faults = disturbed.faults.clone();
-    let (_network, hosts) = start_disturbed(3, &config, disturbed).await;
+    let faulty = FaultyGroups::new();
+    let faults = faulty.faults.clone();
+    let (_network, hosts) = start_with_faulty_host(3, &config, faulty).await;
     let members: BTreeMap<u64, String> = (1..=3).map(|id| (id, id.to_string())).collect();
-    let begin = async |group| {
+    let bootstrap = async |group| {
         let raft = hosts[2].open(group, 3).await.unwrap();
         raft.initialize(members.clone()).await.unwrap();
         loop {
-            let metrics = raft.wait(PATIENCE).until("rest", |metrics| metrics.is_resting).await.unwrap();
+            let metrics = raft.wait(TIMEOUT).until("rest", |metrics| metrics.is_resting).await.unwrap();
             let leader = metrics.leader.expect("a group at rest has a leader");
             if leader == 3 {
                 return;
@@ -447,34 +449,35 @@ async fn all_groups_are_led_elsewhere_when_the_disk_of_a_host_hangs() {
             let _tried_again = leader.transfer_leadership(Some(3)).await;
         }
     };
-    join_all((1..=GROUPS).map(begin)).await;
+    join_all((1..=GROUPS).map(bootstrap)).await;
     faults.stall();
     let writer = hosts[2].get(1).unwrap();
     let write = tokio::spawn(async move { writer.write(put("k", "v")).await });
     for group in 1..=GROUPS {
         let follower = hosts[0].get(group).unwrap();
         let leads = |leader: Option<u64>| leader.is_some_and(|leader| leader != 3);
-        let wait = follower.wait(PATIENCE);
+        let wait = follower.wait(TIMEOUT);
         wait.until("another leader", |metrics| leads(metrics.leader)).await.unwrap();
     }
     faults.release();
     drop(write.await);
 }
 
-/// The invitation was older than the removal. It opened the node again, on stores that were then removed.
+/// An invitation can arrive during a removal. It must not reopen the node on stores that are about to be deleted.
 #[tokio::test]
-async fn a_node_that_is_being_removed_is_not_opened_again() {
-    let disturbed = Disturbed::new();
-    let (removals, opened) = (disturbed.removals.clone(), disturbed.opened.clone());
-    let (_network, hosts) = start_disturbed(1, &Config::default(), disturbed).await;
+async fn invitation_does_not_reopen_node_during_removal() {
+    let faulty = FaultyGroups::new();
+    let (removals, opened) = (faulty.removals.clone(), faulty.opened.clone());
+    let (_network, hosts) = start_with_faulty_host(1, &Config::default(), faulty).await;
     let host = &hosts[0];
     host.open(7, 1).await.unwrap();
     removals.forget_permits(Semaphore::MAX_PERMITS);
     host.remove(7, 2).await.unwrap();
-    assert!(host.get(7).is_some(), "it is another node");
+    assert!(host.get(7).is_some(), "removing another node id must have no effect");
     let removing = host.remove(7, 1);
     let invite = async {
-        eventually("the node to stop", || if host.get(7).is_none() { Ok(()) } else { Err("it runs") }).await;
+        eventually("the node to stop", || if host.get(7).is_none() { Ok(()) } else { Err("still running") })
+            .await;
         let mut invitation = Message::new(1, Body::IdentityRequest { question: 1 });
         invitation.recipient.group = 7;
         invitation.between = Some(Between { from: 2, to: 1 });

@@ -1,5 +1,5 @@
-//! Bugs that other implementations of Raft have had, as far as it takes whole stores or whole clusters to show them: what
-//! went wrong there, and which rule keeps it out of here.
+//! Bugs of other Raft implementations that take real stores or whole clusters to reproduce. Each test states the bug
+//! and the rule that prevents it here.
 
 mod clients;
 mod snapshots;

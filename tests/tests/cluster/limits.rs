@@ -1,4 +1,4 @@
-//! Limits hold, and everybody who waits is answered.
+//! Limits are enforced, and every pending request gets a response.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio::time::timeout;
 
 use crate::options;
 
-/// Longer than anything takes that works.
+/// A timeout that only a hung operation reaches.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Stalls the logs of all nodes but `leader`, so that nothing is committed any more and nobody loses contact.
+/// Stalls the followers' logs. Nothing commits any more, but heartbeats continue.
 fn stall_followers(cluster: &Cluster, leader: u64) {
     cluster.running().into_iter().filter(|id| *id != leader).for_each(|id| cluster.log_faults(id).stall());
 }
@@ -23,7 +23,7 @@ fn release_all(cluster: &Cluster) {
     cluster.running().into_iter().for_each(|id| cluster.log_faults(id).release());
 }
 
-/// `count` writers at `id`, each with one command of a little over 1000 bytes.
+/// Spawns `count` writers at `id`, each with one command of just over 1000 bytes.
 fn writers(cluster: &Cluster, id: u64, count: u64) -> Vec<JoinHandle<Result<(), WriteError<Kv>>>> {
     (0..count)
         .map(|n| {
@@ -34,7 +34,7 @@ fn writers(cluster: &Cluster, id: u64, count: u64) -> Vec<JoinHandle<Result<(), 
 }
 
 #[tokio::test]
-async fn writers_wait_when_the_admission_limit_is_reached_and_go_on_after_it() {
+async fn admission_limit_applies_backpressure() {
     const LIMIT: u64 = 20_000;
     let cluster = Cluster::of_voters(
         3,
@@ -48,10 +48,10 @@ async fn writers_wait_when_the_admission_limit_is_reached_and_go_on_after_it() {
     let before = cluster.wait_equal(&[1, 2, 3]).await;
     stall_followers(&cluster, leader);
     let writers = writers(&cluster, leader, 200);
-    // Each command counts with about 1070 bytes.
+    // Each command counts as about 1070 bytes.
     let appended = || cluster.metrics(leader).last.index - before;
     eventually("the limit to be reached", || if 15 <= appended() { Ok(()) } else { Err(appended()) }).await;
-    // Let whoever could go over the limit do so: all 200 are waiting by now.
+    // All 200 writers are queued by now. Give them the chance to exceed the limit.
     for _ in 0..1000 {
         tokio::task::yield_now().await;
         assert!(appended() * 1000 <= LIMIT, "{} commands were admitted", appended());
@@ -66,7 +66,7 @@ async fn writers_wait_when_the_admission_limit_is_reached_and_go_on_after_it() {
 }
 
 #[tokio::test]
-async fn limits_change_while_a_node_runs_and_who_waits_for_them_goes_on() {
+async fn raising_limits_admits_queued_writes() {
     let narrow = |config: &mut Config| {
         config.uncommitted_bytes_max = 20_000;
         config.command_bytes_max = 5000;
@@ -109,7 +109,7 @@ async fn limits_change_while_a_node_runs_and_who_waits_for_them_goes_on() {
 }
 
 #[tokio::test]
-async fn writers_that_give_up_waiting_leave_room_for_others() {
+async fn cancelled_writes_free_their_capacity() {
     let cluster = Cluster::of_voters(
         3,
         options(|config| {
@@ -121,14 +121,14 @@ async fn writers_that_give_up_waiting_leave_room_for_others() {
     let leader = cluster.leader().await;
     cluster.wait_equal(&[1, 2, 3]).await;
     stall_followers(&cluster, leader);
-    let impatient = writers(&cluster, leader, 50);
+    let cancelled = writers(&cluster, leader, 50);
     eventually("the limit to be reached", || {
         let last = cluster.metrics(leader).last;
         if cluster.metrics(leader).committed + 3 <= last.index { Ok(()) } else { Err(last) }
     })
     .await;
-    impatient.iter().for_each(JoinHandle::abort);
-    join_all(impatient).await;
+    cancelled.iter().for_each(JoinHandle::abort);
+    join_all(cancelled).await;
     release_all(&cluster);
     for result in join_all(writers(&cluster, leader, 50)).await {
         assert_eq!(result.unwrap(), Ok(()));
@@ -136,7 +136,7 @@ async fn writers_that_give_up_waiting_leave_room_for_others() {
 }
 
 #[tokio::test]
-async fn shutdown_answers_everybody_who_waits() {
+async fn shutdown_fails_all_pending_requests() {
     let cluster = Cluster::of_voters(
         3,
         options(|config| {
@@ -164,30 +164,30 @@ async fn shutdown_answers_everybody_who_waits() {
         tokio::spawn(async move { changing.add_learner(9, Cluster::address(9), Some(LONG)).await });
     tokio::task::yield_now().await;
 
-    timeout(LONG, raft.shutdown()).await.expect("a shutdown ends");
+    timeout(LONG, raft.shutdown()).await.expect("shutdown hung");
     let mut unknown = 0;
-    for result in timeout(LONG, join_all(writers)).await.expect("every writer is answered") {
+    for result in timeout(LONG, join_all(writers)).await.expect("a write hung") {
         match result.unwrap() {
             Err(WriteError::Unknown { .. }) => unknown += 1,
             Err(WriteError::Fatal(Fatal::Stopped)) => {}
             result => panic!("{result:?}"),
         }
     }
-    assert!(10 <= unknown, "what was appended is unknown: {unknown}");
+    assert!(10 <= unknown, "appended writes must be unknown, but only {unknown} are");
     assert_eq!(waiting.await.unwrap(), Err(WaitError::Fatal(Fatal::Stopped)));
-    let transferred = timeout(LONG, transferring).await.expect("the transfer is answered").unwrap();
+    let transferred = timeout(LONG, transferring).await.expect("the transfer hung").unwrap();
     assert!(matches!(transferred, Err(TransferError::Fatal(Fatal::Stopped))), "{transferred:?}");
-    timeout(LONG, changing).await.expect("the change is answered").unwrap().expect_err("it cannot be done");
+    timeout(LONG, changing).await.expect("the change hung").unwrap().expect_err("the change must fail");
 
     assert_eq!(raft.write(put("k", "v")).await, Err(WriteError::Fatal(Fatal::Stopped)));
     assert_eq!(raft.read().await, Err(ReadError::Fatal(Fatal::Stopped)));
     assert_eq!(raft.metrics().latest().fatal, Some(Fatal::Stopped));
-    timeout(LONG, raft.shutdown()).await.expect("a second shutdown ends at once");
+    timeout(LONG, raft.shutdown()).await.expect("the second shutdown hung");
     release_all(&cluster);
 }
 
 #[tokio::test]
-async fn shutdown_answers_reads_that_wait_for_a_quorum() {
+async fn shutdown_fails_reads_awaiting_quorum() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 60_000)).await;
     let leader = cluster.leader().await;
     let raft = cluster.raft(leader);
@@ -199,15 +199,15 @@ async fn shutdown_answers_reads_that_wait_for_a_quorum() {
         })
         .collect();
     tokio::task::yield_now().await;
-    timeout(LONG, raft.shutdown()).await.expect("a shutdown ends");
+    timeout(LONG, raft.shutdown()).await.expect("shutdown hung");
     for read in reads {
-        let result = timeout(LONG, read).await.expect("every reader is answered").unwrap();
+        let result = timeout(LONG, read).await.expect("a read hung").unwrap();
         assert!(matches!(result, Err(ReadError::Fatal(Fatal::Stopped))), "{result:?}");
     }
 }
 
 #[tokio::test]
-async fn a_node_stops_when_its_last_handle_is_dropped() {
+async fn node_stops_when_last_handle_is_dropped() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let mut metrics = cluster.raft(leader).metrics();
@@ -220,12 +220,12 @@ async fn a_node_stops_when_its_last_handle_is_dropped() {
             }
         }
     };
-    assert_eq!(timeout(LONG, stopped).await.expect("the node stops"), Fatal::Stopped);
+    assert_eq!(timeout(LONG, stopped).await.expect("the node did not stop"), Fatal::Stopped);
     cluster.elect_instead_of(leader).await;
 }
 
 #[tokio::test]
-async fn waiting_ends_at_its_deadline_and_says_what_it_saw() {
+async fn wait_timeout_reports_last_state() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     let wait = cluster.raft(1).wait(Duration::from_millis(30));
     let error = wait.applied(1_000_000).await.unwrap_err();

@@ -1,4 +1,5 @@
-//! The linearizability checker: known histories, random ones against a naive search, large ones, and the file format.
+//! Tests of the linearizability checker: known histories, random ones against a naive search, large ones, and the file
+//! format.
 
 mod format;
 mod known;
@@ -32,7 +33,7 @@ fn cas(expected: Option<u32>, value: Option<u32>) -> KvRequest<u32> {
     KvRequest::compare_and_set(KEY, expected, value)
 }
 
-/// An operation: called and ended at these times, which are all different.
+/// An operation: call time, end time, request and outcome. All times in a history must be distinct.
 type Line = (u64, u64, KvRequest<u32>, Outcome<KvResponse<u32>>);
 
 fn done(called: u64, ended: u64, request: KvRequest<u32>) -> Line {
@@ -43,7 +44,7 @@ fn read(called: u64, ended: u64, value: Option<u32>) -> Line {
     (called, ended, get(), Outcome::Returned(KvResponse::Value(value)))
 }
 
-fn answered(called: u64, ended: u64, request: KvRequest<u32>, response: KvResponse<u32>) -> Line {
+fn returned(called: u64, ended: u64, request: KvRequest<u32>, response: KvResponse<u32>) -> Line {
     (called, ended, request, Outcome::Returned(response))
 }
 
@@ -55,7 +56,7 @@ fn absent(called: u64, ended: u64, request: KvRequest<u32>) -> Line {
     (called, ended, request, Outcome::Absent)
 }
 
-/// The history of these operations. Each is of a client of its own, numbered from 1.
+/// Builds a history in which each operation has its own client, numbered from 1.
 fn history(lines: &[Line]) -> KvHistory {
     let mut moments: Vec<(u64, usize, bool)> = Vec::new();
     for (at, (called, ended, ..)) in lines.iter().enumerate() {
@@ -71,7 +72,7 @@ fn history(lines: &[Line]) -> KvHistory {
         if is_call {
             ids[at] = Some(history.call(at as u64 + 1, time, request.clone()));
         } else {
-            history.end(ids[at].expect("it was called"), time, outcome.clone());
+            history.end(ids[at].expect("the call precedes the end"), time, outcome.clone());
         }
     }
     history

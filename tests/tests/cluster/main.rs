@@ -1,4 +1,4 @@
-//! Clusters in one process, whose network and stores fail on demand.
+//! In-process clusters with injected network and storage faults.
 
 mod catch_up;
 mod churn;
@@ -28,29 +28,29 @@ use openconsensus::{Config, LogId, WriteError};
 use openconsensus_memstore::kv::Command;
 use openconsensus_tests::{Cluster, ClusterOptions, put};
 
-/// The default options, with another configuration.
+/// The default options, with `change` applied to the configuration.
 fn options(change: impl FnOnce(&mut Config)) -> ClusterOptions {
     let mut options = ClusterOptions::default();
     change(&mut options.config);
     options
 }
 
-/// Some node that runs and is not `id`.
+/// Any running node other than `id`.
 fn other_than(cluster: &Cluster, id: u64) -> u64 {
-    cluster.running().into_iter().find(|other| *other != id).expect("more than one node runs")
+    cluster.running().into_iter().find(|other| *other != id).expect("another node is running")
 }
 
-/// Lets `leader` take a silent peer for lost, and try again what has failed, after a short while. It leads on all the same,
-/// however late its peers are.
-fn lose_patience(cluster: &Cluster, leader: u64) {
+/// Shortens the election timeout of `leader`, which also governs how soon it marks a peer inactive and retries a failed
+/// snapshot. Disables check-quorum, so that it stays leader.
+fn shorten_leader_timeout(cluster: &Cluster, leader: u64) {
     cluster.reconfigure(leader, |config| {
         config.election_timeout_ms = 300;
         config.tuning.check_quorum = false;
     });
 }
 
-/// Writes `entries` entries as fast as the cluster takes them, over 200 keys that begin with `prefix`: through `leader`, and
-/// where it leads no more, through the next one.
+/// Writes `entries` entries in large batches, spread over 200 keys that start with `prefix`. Starts at `leader` and
+/// follows leader changes.
 async fn write_bulk(cluster: &Cluster, leader: u64, prefix: &str, entries: u64) {
     let mut leader = leader;
     let commands: Vec<Command> =
@@ -59,15 +59,15 @@ async fn write_bulk(cluster: &Cluster, leader: u64, prefix: &str, entries: u64) 
         loop {
             match cluster.raft(leader).write_many(batch.to_vec()).await {
                 Ok(_) => break,
-                // Certainly not written.
+                // Definitely not applied, so a retry is safe.
                 Err(WriteError::NotLeader { .. } | WriteError::Dropped) => leader = cluster.leader().await,
-                Err(error) => panic!("the leader takes writes: {error}"),
+                Err(error) => panic!("bulk write failed: {error}"),
             }
         }
     }
 }
 
-/// The entry of the membership in force on `id`.
+/// The log id of the effective membership on `id`.
 fn membership_entry(cluster: &Cluster, id: u64) -> LogId {
     cluster.metrics(id).membership.log_id
 }

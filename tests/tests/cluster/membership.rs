@@ -1,4 +1,4 @@
-//! Changes of the membership.
+//! Membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,21 +10,21 @@ use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually, put};
 
 use crate::{membership_entry, options, other_than, write_bulk};
 
-/// Longer than a learner takes to catch up.
+/// The timeout for a learner to catch up.
 const LONG: Option<Duration> = Some(Duration::from_secs(60));
 
 fn voters_of(cluster: &Cluster, id: u64) -> Vec<u64> {
     cluster.metrics(id).membership.membership.voters().iter().copied().collect()
 }
 
-/// Starts `id` and adds it as a learner that has caught up.
+/// Starts `id`, adds it as a learner, and waits until it has caught up.
 async fn add_learner(cluster: &Cluster, id: u64) {
     cluster.start(id).await;
     let leader = cluster.leader().await;
     cluster.raft(leader).add_learner(id, Cluster::address(id), LONG).await.unwrap();
 }
 
-/// Asks whoever leads to make a change, again where nothing was begun.
+/// Submits a change to the current leader. Retries after errors which guarantee that the change did not start.
 async fn change(cluster: &Cluster, change: MembershipChange<openconsensus_memstore::kv::Kv>) {
     loop {
         let leader = cluster.leader().await;
@@ -41,8 +41,8 @@ async fn change(cluster: &Cluster, change: MembershipChange<openconsensus_memsto
     }
 }
 
-/// Waits until `id` knows a membership with exactly these voters, that is not joint.
-async fn sees_voters(cluster: &Cluster, id: u64, voters: &[u64]) {
+/// Waits until the membership on `id` is not joint and has exactly these voters.
+async fn wait_for_voters(cluster: &Cluster, id: u64, voters: &[u64]) {
     eventually("the membership", || {
         let metrics = cluster.metrics(id);
         let is_seen = !metrics.membership.membership.is_joint() && voters_of(cluster, id) == voters;
@@ -52,7 +52,7 @@ async fn sees_voters(cluster: &Cluster, id: u64, voters: &[u64]) {
 }
 
 #[tokio::test]
-async fn a_learner_is_added_catches_up_and_is_promoted() {
+async fn learner_catches_up_and_is_promoted() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     write_bulk(&cluster, leader, "k", 3000).await;
@@ -61,22 +61,23 @@ async fn a_learner_is_added_catches_up_and_is_promoted() {
     let metrics = cluster.metrics(leader);
     assert_eq!(metrics.membership.log_id, added);
     assert_eq!(metrics.membership.membership.learners().collect::<Vec<_>>(), [4]);
-    assert!(metrics.peers[&4].lag_entries <= 1000, "it was waited for");
+    assert!(metrics.peers[&4].lag_entries <= 1000, "add_learner must wait for catch-up");
 
     let raft = cluster.raft(leader);
     let promoted = raft.change_membership(MembershipChange::Promote([4].into()), Some(added)).await.unwrap();
     assert!(added < promoted);
-    sees_voters(&cluster, 4, &[1, 2, 3, 4]).await;
+    wait_for_voters(&cluster, 4, &[1, 2, 3, 4]).await;
     cluster.wait_equal(&[1, 2, 3, 4]).await;
-    // It votes now: with two of four down, nothing can be committed without it.
+    // Node 4 votes now: with one of four voters down, every quorum includes it.
     let down: Vec<u64> = (1..=3).filter(|id| *id != leader).take(1).collect();
     cluster.crash(down[0]).await;
     cluster.raft(leader).write(put("k", "v")).await.unwrap();
 }
 
-/// The first node is the only voter for a moment. A write that was acknowledged then was lost with its disk.
+/// During bootstrap the first node is briefly the only voter. A write acknowledged then would be lost with that node's
+/// disk.
 #[tokio::test]
-async fn writes_wait_until_all_nodes_of_a_new_cluster_vote() {
+async fn writes_wait_for_bootstrap_to_complete() {
     let cluster = Cluster::new(ClusterOptions::default());
     for id in 1..=3 {
         cluster.start(id).await;
@@ -84,7 +85,7 @@ async fn writes_wait_until_all_nodes_of_a_new_cluster_vote() {
     [2, 3].iter().for_each(|id| cluster.log_faults(*id).stall());
     let raft = cluster.raft(1);
     let nodes = (1..=3).map(|id| (id, Cluster::address(id))).collect();
-    let founding = tokio::spawn(async move { raft.initialize(nodes).await });
+    let bootstrap = tokio::spawn(async move { raft.initialize(nodes).await });
     eventually("node 1 to lead", || {
         let metrics = cluster.metrics(1);
         if metrics.role == RoleName::Leader { Ok(()) } else { Err(metrics) }
@@ -92,35 +93,35 @@ async fn writes_wait_until_all_nodes_of_a_new_cluster_vote() {
     .await;
     let raft = cluster.raft(1);
     let writing = tokio::spawn(async move { raft.write(put("k", "v")).await });
-    // As long as a write takes, and much longer.
+    // Much longer than a write takes.
     let wait = cluster.raft(1).wait(Duration::from_millis(300));
     let written = wait.until("a write", |metrics| 0 < metrics.counters.commands_appended).await;
     assert!(written.is_err(), "{written:?}");
     [2, 3].iter().for_each(|id| cluster.log_faults(*id).release());
-    founding.await.unwrap().unwrap();
+    bootstrap.await.unwrap().unwrap();
     writing.await.unwrap().unwrap();
     cluster.wait_equal(&[1, 2, 3]).await;
 }
 
-/// It has said who it is, and then its disk hangs.
+/// Node 2 reports its identity, and then its disk stalls.
 #[tokio::test]
 #[ignore = "needs a long run"]
-async fn a_cluster_that_begins_without_one_of_its_nodes_names_it() {
+async fn incomplete_bootstrap_names_missing_node() {
     let cluster = Cluster::new(ClusterOptions::default());
     for id in [1, 2] {
         cluster.start(id).await;
     }
     cluster.log_faults(2).stall();
     let nodes = BTreeMap::from([1, 2].map(|id| (id, Cluster::address(id))));
-    let begun = cluster.raft(1).initialize(nodes).await.unwrap_err();
-    assert_eq!(begun, InitializeError::Incomplete { missing: [2].into() });
+    let error = cluster.raft(1).initialize(nodes).await.unwrap_err();
+    assert_eq!(error, InitializeError::Incomplete { missing: [2].into() });
     cluster.log_faults(2).release();
     cluster.client().must_write(put("k", "v")).await;
-    sees_voters(&cluster, 2, &[1, 2]).await;
+    wait_for_voters(&cluster, 2, &[1, 2]).await;
 }
 
 #[tokio::test]
-async fn a_learner_does_not_count_as_a_voter() {
+async fn learner_neither_counts_for_quorum_nor_campaigns() {
     let cluster = Cluster::of_voters(1, options(|config| config.tuning.write_outcome_timeout_ms = 100)).await;
     add_learner(&cluster, 2).await;
     cluster.crash(2).await;
@@ -128,13 +129,13 @@ async fn a_learner_does_not_count_as_a_voter() {
     cluster.start(2).await;
     cluster.crash(1).await;
     cluster.reconfigure(2, |config| config.election_timeout_ms = 300);
-    // It has the log and hears of no leader, and still does not campaign: it would have to before this passes.
+    // The learner has the log and no leader. A voter would campaign well within this wait.
     let wait = cluster.raft(2).wait(Duration::from_millis(1500));
     wait.until("a campaign", |metrics| metrics.role != RoleName::Follower).await.unwrap_err();
 }
 
 #[tokio::test]
-async fn three_nodes_are_replaced_by_three_others_under_load() {
+async fn all_voters_are_replaced_under_load() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
@@ -147,10 +148,14 @@ async fn three_nodes_are_replaced_by_three_others_under_load() {
     let new = cluster.leader_among(&[4, 5, 6]).await;
     load.acknowledged(50).await;
     for id in 4..=6 {
-        sees_voters(&cluster, id, &[4, 5, 6]).await;
-        assert_eq!(cluster.metrics(id).membership.membership.nodes().len(), 3, "the old ones are gone");
+        wait_for_voters(&cluster, id, &[4, 5, 6]).await;
+        assert_eq!(
+            cluster.metrics(id).membership.membership.nodes().len(),
+            3,
+            "the old voters must be removed"
+        );
     }
-    assert!(cluster.metrics(new).term <= terms + 3, "the change of leaders did not take many elections");
+    assert!(cluster.metrics(new).term <= terms + 3, "the leader change took too many elections");
     for id in 1..=3 {
         cluster.stop(id).await;
     }
@@ -163,35 +168,35 @@ async fn three_nodes_are_replaced_by_three_others_under_load() {
 }
 
 #[tokio::test]
-async fn a_follower_is_removed_and_does_not_disturb_the_rest() {
+async fn removed_follower_does_not_disrupt_cluster() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
-    let gone = other_than(&cluster, leader);
-    change(&cluster, MembershipChange::Remove([gone].into())).await;
-    let left: Vec<u64> = (1..=3).filter(|id| *id != gone).collect();
-    sees_voters(&cluster, leader, &left).await;
+    let removed = other_than(&cluster, leader);
+    change(&cluster, MembershipChange::Remove([removed].into())).await;
+    let remaining: Vec<u64> = (1..=3).filter(|id| *id != removed).collect();
+    wait_for_voters(&cluster, leader, &remaining).await;
     let term = cluster.metrics(leader).term;
-    cluster.reconfigure(gone, |config| config.election_timeout_ms = 300);
-    // It hears nothing any more, and may ask for votes as often as it likes.
-    let wait = cluster.raft(gone).wait(Duration::from_millis(1500));
-    let silent = wait.until("an election", |metrics| metrics.term != term).await;
-    assert!(silent.is_err(), "{silent:?}");
+    cluster.reconfigure(removed, |config| config.election_timeout_ms = 300);
+    // The removed node gets no more heartbeats. Its vote requests must not raise any term.
+    let wait = cluster.raft(removed).wait(Duration::from_millis(1500));
+    let election = wait.until("an election", |metrics| metrics.term != term).await;
+    assert!(election.is_err(), "{election:?}");
     cluster.client().must_write(put("k", "v")).await;
-    cluster.wait_equal(&left).await;
+    cluster.wait_equal(&remaining).await;
     assert_eq!((cluster.metrics(leader).term, cluster.metrics(leader).role), (term, RoleName::Leader));
 }
 
 #[tokio::test]
-async fn the_leader_removes_itself_and_hands_over() {
+async fn leader_removes_itself_and_transfers_leadership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(20).await;
     let old = cluster.leader().await;
     cluster.raft(old).change_membership(MembershipChange::Remove([old].into()), None).await.unwrap();
-    let left: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-    let new = cluster.leader_among(&left).await;
-    sees_voters(&cluster, new, &left).await;
-    // It is told who leads now, though it is no member, so that its clients are.
+    let remaining: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
+    let new = cluster.leader_among(&remaining).await;
+    wait_for_voters(&cluster, new, &remaining).await;
+    // The removed leader learns its successor, so that it can redirect its clients.
     let wait = cluster.raft(old).wait(Duration::from_secs(60));
     wait.until("the new leader", |metrics| metrics.leader == Some(new)).await.unwrap();
     let metrics = cluster.metrics(old);
@@ -202,12 +207,12 @@ async fn the_leader_removes_itself_and_hands_over() {
     load.acknowledged(20).await;
     cluster.stop(old).await;
     let history = load.stop().await;
-    cluster.wait_equal(&left).await;
+    cluster.wait_equal(&remaining).await;
     history.check(&cluster.reader(new).view());
 }
 
 #[tokio::test]
-async fn a_voter_is_demoted_to_a_learner_and_promoted_again() {
+async fn voter_is_demoted_and_promoted_again() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let demoted = other_than(&cluster, leader);
@@ -217,34 +222,34 @@ async fn a_voter_is_demoted_to_a_learner_and_promoted_again() {
     cluster.client().must_write(put("k", "v")).await;
     cluster.wait_equal(&[1, 2, 3]).await;
     change(&cluster, MembershipChange::Promote([demoted].into())).await;
-    sees_voters(&cluster, leader, &[1, 2, 3]).await;
+    wait_for_voters(&cluster, leader, &[1, 2, 3]).await;
 }
 
 #[tokio::test]
-async fn several_voters_change_at_once_through_a_joint_membership() {
+async fn joint_consensus_changes_several_voters() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     add_learner(&cluster, 4).await;
     add_learner(&cluster, 5).await;
     change(&cluster, MembershipChange::Promote([4, 5].into())).await;
     let leader = cluster.leader().await;
-    sees_voters(&cluster, leader, &[1, 2, 3, 4, 5]).await;
-    let gone: BTreeSet<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
-    change(&cluster, MembershipChange::Remove(gone.clone())).await;
-    let left: Vec<u64> = (1..=5).filter(|id| !gone.contains(id)).collect();
-    sees_voters(&cluster, leader, &left).await;
+    wait_for_voters(&cluster, leader, &[1, 2, 3, 4, 5]).await;
+    let removed: BTreeSet<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
+    change(&cluster, MembershipChange::Remove(removed.clone())).await;
+    let remaining: Vec<u64> = (1..=5).filter(|id| !removed.contains(id)).collect();
+    wait_for_voters(&cluster, leader, &remaining).await;
     cluster.client().must_write(put("k", "v")).await;
-    cluster.wait_equal(&left).await;
+    cluster.wait_equal(&remaining).await;
 }
 
 #[tokio::test]
-async fn the_next_leader_finishes_a_change_that_its_predecessor_began() {
+async fn next_leader_completes_joint_change() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for id in 4..=6 {
         add_learner(&cluster, id).await;
     }
     cluster.wait_equal(&[1, 2, 3, 4, 5, 6]).await;
     let old = cluster.leader().await;
-    // Followers hear the leader, which does not hear them: it begins a change and cannot end it.
+    // The followers' responses are lost, so the leader starts the change but cannot commit it.
     cluster.running().into_iter().filter(|id| *id != old).for_each(|id| {
         cluster.network().cut_one_way(id, old);
     });
@@ -262,16 +267,16 @@ async fn the_next_leader_finishes_a_change_that_its_predecessor_began() {
     cluster.crash(old).await;
     cluster.elect_instead_of(old).await;
     for id in 4..=6 {
-        sees_voters(&cluster, id, &[4, 5, 6]).await;
+        wait_for_voters(&cluster, id, &[4, 5, 6]).await;
     }
     cluster.network().heal();
     cluster.leader_among(&[4, 5, 6]).await;
     cluster.wait_equal(&[4, 5, 6]).await;
-    change.await.unwrap().expect_err("its leader has crashed");
+    change.await.unwrap().expect_err("the change must fail on the crashed leader");
 }
 
 #[tokio::test]
-async fn a_change_that_was_not_committed_is_rolled_back() {
+async fn uncommitted_change_is_rolled_back() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 30_000)).await;
     let old = cluster.leader().await;
     cluster.wait_equal(&[1, 2, 3]).await;
@@ -295,7 +300,7 @@ async fn a_change_that_was_not_committed_is_rolled_back() {
 }
 
 #[tokio::test]
-async fn the_way_to_reach_a_node_can_be_changed() {
+async fn node_address_is_updated() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let moved = BTreeMap::from([(2, "elsewhere".to_string())]);
     change(&cluster, MembershipChange::UpdateNodes(moved)).await;
@@ -338,28 +343,28 @@ async fn memberships_survive_restarts_and_snapshots() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_away_when_it_was_removed_reports_it_and_does_not_come_back() {
+async fn node_removed_while_down_learns_it_and_cannot_rejoin() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
-    let away = other_than(&cluster, leader);
-    cluster.stop(away).await;
-    change(&cluster, MembershipChange::Remove([away].into())).await;
+    let offline = other_than(&cluster, leader);
+    cluster.stop(offline).await;
+    change(&cluster, MembershipChange::Remove([offline].into())).await;
     cluster.client().must_write(put("k", "v")).await;
-    let raft = cluster.start(away).await;
+    let raft = cluster.start(offline).await;
     let wait = raft.wait(Duration::from_secs(60));
     wait.until("its removal", |metrics| metrics.standing == Standing::Removed).await.unwrap();
     assert_eq!(raft.metrics().latest().role, RoleName::Follower);
     let leader = cluster.raft(cluster.leader().await);
-    let refused = leader.add_learner(away, Cluster::address(away), LONG).await.unwrap_err();
-    assert_eq!(refused, ChangeMembershipError::Join(JoinError::IdUsed { id: away }));
-    // With an empty disk it comes back under another id.
+    let rejected = leader.add_learner(offline, Cluster::address(offline), LONG).await.unwrap_err();
+    assert_eq!(rejected, ChangeMembershipError::Join(JoinError::IdUsed { id: offline }));
+    // With empty stores, the machine can rejoin under a new id.
     cluster.start(4).await;
     leader.add_learner(4, Cluster::address(4), LONG).await.unwrap();
-    cluster.wait_equal(&[1, 2, 3, 4].into_iter().filter(|id| *id != away).collect::<Vec<_>>()).await;
+    cluster.wait_equal(&[1, 2, 3, 4].into_iter().filter(|id| *id != offline).collect::<Vec<_>>()).await;
 }
 
 #[tokio::test]
-async fn any_change_is_made_in_one_call_and_only_to_the_membership_that_was_seen() {
+async fn set_applies_any_change_to_expected_membership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let raft = cluster.raft(leader);
@@ -368,7 +373,7 @@ async fn any_change_is_made_in_one_call_and_only_to_the_membership_that_was_seen
     }
     let seen = raft.add_learner(4, Cluster::address(4), LONG).await.unwrap();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    // One voter goes, the other becomes a learner, the learner a voter, and a new learner comes.
+    // One change removes a voter, demotes another, promotes the learner and adds a new learner.
     let nodes: BTreeMap<u64, String> = [leader, others[0], 4, 5].map(|id| (id, Cluster::address(id))).into();
     let set = MembershipChange::Set { voters: [leader, 4].into(), nodes: nodes.clone() };
     raft.change_membership(set.clone(), Some(seen)).await.unwrap();
@@ -380,29 +385,33 @@ async fn any_change_is_made_in_one_call_and_only_to_the_membership_that_was_seen
     cluster.wait_equal(&[leader, others[0], 4, 5]).await;
 }
 
-/// An operator need not look for the leader, and may even have it replaced by a node that follows it.
+/// Followers forward changes, so an operator need not find the leader, even to replace it.
 #[tokio::test]
-async fn any_member_adds_promotes_and_replaces_others() {
+async fn followers_forward_membership_changes() {
     let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
     let leader = cluster.leader().await;
-    let [asked, other] = [1, 2, 3].into_iter().filter(|id| *id != leader).collect::<Vec<_>>()[..] else {
-        panic!("there are two others")
+    let [follower, other] = [1, 2, 3].into_iter().filter(|id| *id != leader).collect::<Vec<_>>()[..] else {
+        panic!("expected two followers")
     };
-    let (asked, other) = (cluster.raft(asked), cluster.raft(other));
+    let (follower, other) = (cluster.raft(follower), cluster.raft(other));
     cluster.start(4).await;
     cluster.start(5).await;
-    // When the learner has caught up only the leader will know, so it is not even added.
-    let refused = asked.add_learner(4, Cluster::address(4), LONG).await.unwrap_err();
+    // Only the leader can wait for catch-up, so a follower rejects this without adding the learner.
+    let rejected = follower.add_learner(4, Cluster::address(4), LONG).await.unwrap_err();
     assert!(
-        matches!(&refused, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == leader),
-        "{refused}"
+        matches!(&rejected, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == leader),
+        "{rejected}"
     );
     assert!(!cluster.metrics(leader).membership.membership.is_member(4));
-    let added = asked.add_learner(4, Cluster::address(4), None).await.unwrap();
-    assert_eq!(other.add_learner(4, Cluster::address(4), None).await, Ok(added), "it is one already");
+    let added = follower.add_learner(4, Cluster::address(4), None).await.unwrap();
+    assert_eq!(
+        other.add_learner(4, Cluster::address(4), None).await,
+        Ok(added),
+        "add_learner must be idempotent"
+    );
     cluster.raft(leader).wait_for_learner(4, Duration::from_secs(60)).await.unwrap();
     other.promote([4]).await.unwrap();
-    asked.replace(leader, 5, Cluster::address(5), Duration::from_secs(60)).await.unwrap();
+    follower.replace(leader, 5, Cluster::address(5), Duration::from_secs(60)).await.unwrap();
     let voters: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
-    assert_eq!(voters_of(&cluster, asked.id()), voters);
+    assert_eq!(voters_of(&cluster, follower.id()), voters);
 }

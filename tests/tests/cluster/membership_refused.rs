@@ -1,4 +1,4 @@
-//! Changes of the membership that are refused, each with the reason, and leave nothing behind.
+//! Rejected membership changes: each reports its reason and has no effect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,20 +7,21 @@ use openconsensus::{ChangeMembershipError, JoinError, LogId, MembershipChange};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, eventually, put};
 
-use crate::{lose_patience, membership_entry, options, other_than, write_bulk};
+use crate::{membership_entry, options, other_than, shorten_leader_timeout, write_bulk};
 
-/// Asks the leader for `change`, which must be refused, and checks that the membership is as it was.
-async fn refusal(cluster: &Cluster, change: MembershipChange<Kv>) -> ChangeMembershipError<Kv> {
+/// Submits `change` to the leader, asserts that it is rejected without effect, and returns the error.
+async fn expect_rejection(cluster: &Cluster, change: MembershipChange<Kv>) -> ChangeMembershipError<Kv> {
     let leader = cluster.leader().await;
     let before = cluster.metrics(leader).membership.clone();
-    let error = cluster.raft(leader).change_membership(change, None).await.expect_err("it must be refused");
+    let error =
+        cluster.raft(leader).change_membership(change, None).await.expect_err("the change must be rejected");
     cluster.client().must_write(put("after", "1")).await;
     assert_eq!(cluster.metrics(leader).membership, before);
     error
 }
 
 #[tokio::test]
-async fn unknown_nodes_are_refused() {
+async fn rejects_unknown_nodes() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for change in [
         MembershipChange::Remove([9].into()),
@@ -30,30 +31,34 @@ async fn unknown_nodes_are_refused() {
         MembershipChange::SetVoters([1, 2, 9].into()),
         MembershipChange::UpdateNodes(BTreeMap::from([(9, "nine".to_string())])),
     ] {
-        let error = refusal(&cluster, change.clone()).await;
-        let right =
+        let error = expect_rejection(&cluster, change.clone()).await;
+        let expected =
             "node 9 is not a member; members are {1, 2, 3}; name one of them, or add it as a learner first";
-        assert_eq!(error.to_string(), right, "{change:?}");
+        assert_eq!(error.to_string(), expected, "{change:?}");
     }
 }
 
 #[tokio::test]
-async fn the_last_voter_cannot_go() {
+async fn rejects_removal_of_last_voter() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     for change in [
         MembershipChange::Remove([1].into()),
         MembershipChange::Demote([1].into()),
         MembershipChange::SetVoters([].into()),
     ] {
-        assert_eq!(refusal(&cluster, change.clone()).await, ChangeMembershipError::NoVoters, "{change:?}");
+        assert_eq!(
+            expect_rejection(&cluster, change.clone()).await,
+            ChangeMembershipError::NoVoters,
+            "{change:?}"
+        );
     }
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let all = MembershipChange::Remove([1, 2, 3].into());
-    assert_eq!(refusal(&cluster, all).await, ChangeMembershipError::NoVoters);
+    assert_eq!(expect_rejection(&cluster, all).await, ChangeMembershipError::NoVoters);
 }
 
 #[tokio::test]
-async fn a_change_of_nothing_is_refused() {
+async fn rejects_empty_change() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for change in [
         MembershipChange::AddLearners(BTreeMap::new()),
@@ -63,61 +68,65 @@ async fn a_change_of_nothing_is_refused() {
         MembershipChange::SetVoters([1, 2, 3].into()),
         MembershipChange::UpdateNodes(BTreeMap::from([(1, Cluster::address(1))])),
     ] {
-        assert_eq!(refusal(&cluster, change.clone()).await, ChangeMembershipError::Empty, "{change:?}");
+        assert_eq!(
+            expect_rejection(&cluster, change.clone()).await,
+            ChangeMembershipError::Empty,
+            "{change:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_change_that_does_not_fit_a_node_is_refused() {
+async fn rejects_change_for_wrong_member_role() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let learners = MembershipChange::AddLearners(BTreeMap::from([(2, Cluster::address(2))]));
-    assert_eq!(refusal(&cluster, learners).await, ChangeMembershipError::AlreadyMember { id: 2 });
-    let error = refusal(&cluster, MembershipChange::Promote([2].into())).await;
+    assert_eq!(expect_rejection(&cluster, learners).await, ChangeMembershipError::AlreadyMember { id: 2 });
+    let error = expect_rejection(&cluster, MembershipChange::Promote([2].into())).await;
     assert_eq!(error.to_string(), "node 2 is a voter; this change needs a learner");
     cluster.start(4).await;
     let leader = cluster.leader().await;
     let wait = Some(Duration::from_secs(60));
     cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
-    let error = refusal(&cluster, MembershipChange::Demote([4].into())).await;
+    let error = expect_rejection(&cluster, MembershipChange::Demote([4].into())).await;
     assert_eq!(error.to_string(), "node 4 is a learner; this change needs a voter");
 }
 
 #[tokio::test]
-async fn a_change_is_refused_when_the_membership_is_not_the_expected_one() {
+async fn rejects_change_to_unexpected_membership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.raft(cluster.leader().await);
     let actual = leader.metrics().latest().membership.log_id;
     let expected = LogId::new(actual.term + 7, actual.index);
-    let gone = other_than(&cluster, leader.id());
-    let change = MembershipChange::Remove([gone].into());
+    let removed = other_than(&cluster, leader.id());
+    let change = MembershipChange::Remove([removed].into());
     let error = leader.change_membership(change.clone(), Some(expected)).await.unwrap_err();
     assert_eq!(error, ChangeMembershipError::Mismatch { expected, actual });
     let changed = leader.change_membership(change.clone(), Some(actual)).await.unwrap();
-    // Two administrators with the same plan: the second one is told that it has been carried out.
+    // A second operator with the same plan learns that the membership has already changed.
     let error = leader.change_membership(change, Some(actual)).await.unwrap_err();
     assert_eq!(error, ChangeMembershipError::Mismatch { expected: actual, actual: changed });
 }
 
 #[tokio::test]
-async fn a_learner_that_lacks_too_much_is_not_promoted() {
+async fn rejects_promotion_of_lagging_learner() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.promotion_lag_entries_max = 100)).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
     let wait = Some(Duration::from_secs(60));
     cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
-    // Its disk takes no writes, but it answers heartbeats.
+    // The learner's disk stalls, but it still responds to heartbeats.
     cluster.log_faults(4).stall();
     write_bulk(&cluster, leader, "k", 500).await;
-    let error = refusal(&cluster, MembershipChange::Promote([4].into())).await;
+    let error = expect_rejection(&cluster, MembershipChange::Promote([4].into())).await;
     let ChangeMembershipError::NotCaughtUp { id: 4, behind, limit: 100 } = error else { panic!("{error}") };
     assert!((400..=520).contains(&behind), "{behind} behind");
     let voters = MembershipChange::SetVoters([1, 2, 3, 4].into());
-    let error = refusal(&cluster, voters.clone()).await;
+    let error = expect_rejection(&cluster, voters.clone()).await;
     assert!(matches!(error, ChangeMembershipError::NotCaughtUp { .. }), "{error}");
     cluster.log_faults(4).release();
     cluster.wait_equal(&[1, 2, 3, 4]).await;
-    eventually("the leader to know", || {
+    eventually("the leader to see the learner catch up", || {
         let lag = cluster.metrics(leader).peers[&4].lag_entries;
         if lag <= 100 { Ok(()) } else { Err(lag) }
     })
@@ -126,27 +135,27 @@ async fn a_learner_that_lacks_too_much_is_not_promoted() {
 }
 
 #[tokio::test]
-async fn a_learner_that_does_not_answer_is_not_promoted() {
+async fn rejects_promotion_of_inactive_learner() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
     cluster.raft(leader).add_learner(4, Cluster::address(4), None).await.unwrap();
     cluster.crash(4).await;
-    lose_patience(&cluster, leader);
-    eventually("its silence to be noticed", || {
+    shorten_leader_timeout(&cluster, leader);
+    eventually("the learner to become inactive", || {
         let peer = cluster.metrics(leader).peers[&4].clone();
         // Twice the longest election timeout.
         if peer.contact_ms.is_some_and(|ms| 1200 < ms) { Ok(()) } else { Err(peer) }
     })
     .await;
-    let error = refusal(&cluster, MembershipChange::Promote([4].into())).await;
+    let error = expect_rejection(&cluster, MembershipChange::Promote([4].into())).await;
     assert_eq!(error, ChangeMembershipError::NotActive { id: 4 });
 }
 
-/// A learner came back with an empty folder, and an operator added it again. That was done, as it seemed, but the learner got
-/// nothing. To let it vote, the operator was told to start it.
+/// A learner restarts with empty stores. Adding it again must fail, because the leader will not replicate to it.
+/// Promoting it must name the same cause, and not ask the operator to start the node.
 #[tokio::test]
-async fn a_learner_that_has_lost_its_data_is_neither_added_again_nor_promoted() {
+async fn rejects_learner_that_lost_its_data() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
@@ -155,7 +164,7 @@ async fn a_learner_that_has_lost_its_data_is_neither_added_again_nor_promoted() 
     cluster.crash(4).await;
     cluster.wipe(4);
     cluster.start(4).await;
-    eventually("the loss to be noticed", || {
+    eventually("the leader to detect the data loss", || {
         let peer = cluster.metrics(leader).peers[&4].clone();
         if peer.replaced { Ok(()) } else { Err(peer) }
     })
@@ -165,11 +174,11 @@ async fn a_learner_that_has_lost_its_data_is_neither_added_again_nor_promoted() 
         let added = cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await;
         assert_eq!(added, Err(used.clone()));
     }
-    assert_eq!(refusal(&cluster, MembershipChange::Promote([4].into())).await, used);
+    assert_eq!(expect_rejection(&cluster, MembershipChange::Promote([4].into())).await, used);
 }
 
 #[tokio::test]
-async fn waiting_for_a_learner_that_takes_nothing_ends_and_keeps_it() {
+async fn catch_up_timeout_keeps_learner() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
@@ -184,7 +193,7 @@ async fn waiting_for_a_learner_that_takes_nothing_ends_and_keeps_it() {
 }
 
 #[tokio::test]
-async fn a_second_change_waits_for_the_first() {
+async fn rejects_change_while_another_is_pending() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     cluster.wait_equal(&[1, 2, 3]).await;
@@ -208,7 +217,7 @@ async fn a_second_change_waits_for_the_first() {
 }
 
 #[tokio::test]
-async fn a_follower_does_not_change_the_membership() {
+async fn follower_rejects_change_without_forwarding() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let follower = cluster.raft(other_than(&cluster, leader));

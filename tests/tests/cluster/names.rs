@@ -1,5 +1,4 @@
-//! The names of spans and events, held against the table in the guide: those in the source, and those that nodes really
-//! trace.
+//! Checks the guide's tables of spans and events against the source, and against what running nodes emit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -21,9 +20,9 @@ const TABLE: &str = include_str!("../../../openconsensus/guide/names.md");
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Name {
     levels: BTreeSet<String>,
-    /// Fields that are always there.
+    /// Fields that are always present.
     fields: BTreeSet<String>,
-    /// Fields that may be missing.
+    /// Fields that may be absent.
     optional: BTreeSet<String>,
 }
 
@@ -33,7 +32,7 @@ impl Name {
     }
 }
 
-/// The rows of the table whose first column is headed so.
+/// The rows of the table whose first column has the heading `head`.
 fn table(head: &str) -> BTreeMap<String, Name> {
     let rows = TABLE.lines().skip_while(|line| !line.starts_with(&format!("| {head} |"))).skip(2);
     let rows = rows.take_while(|line| line.starts_with('|'));
@@ -42,8 +41,8 @@ fn table(head: &str) -> BTreeMap<String, Name> {
         let levels = cells[2].split(" or ").map(str::to_owned).collect();
         let mut name = Name { levels, ..Name::default() };
         for field in cells[3].split(", ") {
-            let place = if field.starts_with('(') { &mut name.optional } else { &mut name.fields };
-            place.insert(field.trim_matches(['(', ')', '`']).to_owned());
+            let set = if field.starts_with('(') { &mut name.optional } else { &mut name.fields };
+            set.insert(field.trim_matches(['(', ')', '`']).to_owned());
         }
         (cells[1].trim_matches('`').to_owned(), name)
     })
@@ -52,8 +51,8 @@ fn table(head: &str) -> BTreeMap<String, Name> {
 
 // ---- in the source -----------------------------------------------------------------------------------------------
 
-/// The names that the calls of some macros in `text` give, each with its level and fields. A call without one is named by
-/// its text.
+/// The name, level and fields of each `tracing` macro call in `text`. A call without a name is listed under its first
+/// argument.
 fn names_in(text: &str, suffix: &str) -> Vec<(String, Name)> {
     let mut found = Vec::new();
     for level in ["error", "warn", "info", "debug", "trace"] {
@@ -62,10 +61,10 @@ fn names_in(text: &str, suffix: &str) -> Vec<(String, Name)> {
             let arguments = arguments(&text[at + opening.len()..]);
             let mut name = arguments.first().map_or("", String::as_str).to_owned();
             let mut fields = BTreeSet::new();
-            for (place, argument) in arguments.iter().enumerate() {
+            for (index, argument) in arguments.iter().enumerate() {
                 if let Some(given) = argument.strip_prefix("name:") {
                     name = given.trim().trim_matches('"').to_owned();
-                } else if place == 0 && argument.starts_with('"') && suffix == "_span" {
+                } else if index == 0 && argument.starts_with('"') && suffix == "_span" {
                     name = argument.trim_matches('"').to_owned();
                 } else if argument.starts_with('"') {
                     break;
@@ -81,7 +80,7 @@ fn names_in(text: &str, suffix: &str) -> Vec<(String, Name)> {
     found
 }
 
-/// The arguments of a call, from behind its opening parenthesis on.
+/// Splits the arguments of a call. `text` starts after the opening parenthesis.
 fn arguments(text: &str) -> Vec<String> {
     let (mut depth, mut is_text, mut all) = (0, false, vec![String::new()]);
     for c in text.chars() {
@@ -104,13 +103,13 @@ fn arguments(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// What `text` is made of without its tests.
+/// `text` without its test module.
 fn without_tests(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
 }
 
-fn source_texts(folder: &Path, texts: &mut Vec<String>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn source_texts(dir: &Path, texts: &mut Vec<String>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if path.is_dir() && name != "tests" {
@@ -121,12 +120,12 @@ fn source_texts(folder: &Path, texts: &mut Vec<String>) {
     }
 }
 
-/// Joins all that is known of each name: a field that some call leaves out is optional.
-fn joined(found: Vec<(String, Name)>) -> BTreeMap<String, Name> {
-    let mut joined: BTreeMap<String, Name> = BTreeMap::new();
+/// Merges the calls that share a name. A field that some call omits is optional.
+fn merged(found: Vec<(String, Name)>) -> BTreeMap<String, Name> {
+    let mut merged: BTreeMap<String, Name> = BTreeMap::new();
     for (name, call) in found {
-        let Some(known) = joined.get_mut(&name) else {
-            joined.insert(name, call);
+        let Some(known) = merged.get_mut(&name) else {
+            merged.insert(name, call);
             continue;
         };
         known.levels.extend(call.levels);
@@ -134,19 +133,19 @@ fn joined(found: Vec<(String, Name)>) -> BTreeMap<String, Name> {
         known.fields = known.fields.intersection(&call.fields).cloned().collect();
         known.optional.extend(all.difference(&known.fields).cloned());
     }
-    joined
+    merged
 }
 
 #[test]
-fn the_guide_names_every_event_in_the_source_with_its_level_and_fields() {
+fn guide_matches_spans_and_events_in_source() {
     let mut texts = Vec::new();
     source_texts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../openconsensus/src"), &mut texts);
-    let events = joined(texts.iter().flat_map(|text| names_in(text, "")).collect());
+    let events = merged(texts.iter().flat_map(|text| names_in(text, "")).collect());
     let listed = table("event");
     for name in events.keys().chain(listed.keys()) {
         assert_eq!(events.get(name), listed.get(name), "event {name}: in the source, and in guide/names.md");
     }
-    let spans = joined(texts.iter().flat_map(|text| names_in(text, "_span")).collect());
+    let spans = merged(texts.iter().flat_map(|text| names_in(text, "_span")).collect());
     let listed = table("span");
     for name in spans.keys().chain(listed.keys()) {
         let (Some(span), Some(listed)) = (spans.get(name), listed.get(name)) else {
@@ -159,7 +158,7 @@ fn the_guide_names_every_event_in_the_source_with_its_level_and_fields() {
 }
 
 #[test]
-fn names_are_found_in_source_texts() {
+fn parses_tracing_macro_calls() {
     let text = r#"
         tracing::warn!(name: "a.b", %node, from = %x.f(1, "c, d"), ?entries, "said");
         tracing::info!("unnamed");
@@ -178,27 +177,27 @@ fn names_are_found_in_source_texts() {
 
 // ---- in a cluster ------------------------------------------------------------------------------------------------
 
-/// A span or an event that a node has traced.
+/// A span or event that a node emitted.
 #[derive(Clone, Debug, Default)]
 struct Traced {
     name: String,
     level: String,
     values: BTreeMap<String, String>,
-    /// The `raft.node` that it is inside of.
+    /// The node id of the enclosing `raft.node` span.
     inside: Option<String>,
 }
 
 #[derive(Default)]
-struct Seen {
-    /// A span has its place as its id.
+struct Collected {
+    /// A span's id is its index here, plus one.
     spans: Vec<Traced>,
     events: Vec<Traced>,
     entered: Vec<usize>,
 }
 
-/// Remembers all that the core traces on this thread.
+/// Records everything that the core traces on this thread.
 #[derive(Clone, Default)]
-struct Collector(Arc<Mutex<Seen>>);
+struct Collector(Arc<Mutex<Collected>>);
 
 impl Visit for Traced {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
@@ -206,10 +205,10 @@ impl Visit for Traced {
     }
 }
 
-impl Seen {
+impl Collected {
     fn traced(&self, metadata: &Metadata<'_>) -> Traced {
         let mut nodes =
-            self.entered.iter().map(|place| &self.spans[*place]).filter(|span| span.name == "raft.node");
+            self.entered.iter().map(|index| &self.spans[*index]).filter(|span| span.name == "raft.node");
         Traced {
             name: metadata.name().to_owned(),
             level: metadata.level().to_string().to_lowercase(),
@@ -227,11 +226,11 @@ impl Subscriber for Collector {
     }
 
     fn new_span(&self, attributes: &Attributes<'_>) -> Id {
-        let mut seen = self.0.lock().unwrap();
-        let mut span = seen.traced(attributes.metadata());
+        let mut collected = self.0.lock().unwrap();
+        let mut span = collected.traced(attributes.metadata());
         attributes.record(&mut span);
-        seen.spans.push(span);
-        Id::from_u64(seen.spans.len() as u64)
+        collected.spans.push(span);
+        Id::from_u64(collected.spans.len() as u64)
     }
 
     fn record(&self, span: &Id, values: &Record<'_>) {
@@ -241,11 +240,11 @@ impl Subscriber for Collector {
     fn record_follows_from(&self, _span: &Id, _follows: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut seen = self.0.lock().unwrap();
-        let mut traced = seen.traced(event.metadata());
+        let mut collected = self.0.lock().unwrap();
+        let mut traced = collected.traced(event.metadata());
         event.record(&mut traced);
         traced.values.remove("message");
-        seen.events.push(traced);
+        collected.events.push(traced);
     }
 
     fn enter(&self, span: &Id) {
@@ -253,18 +252,14 @@ impl Subscriber for Collector {
     }
 
     fn exit(&self, span: &Id) {
-        let mut seen = self.0.lock().unwrap();
-        let left = seen.entered.pop();
-        assert_eq!(
-            left,
-            Some(span.into_u64() as usize - 1),
-            "spans are left in the order in which they nest"
-        );
+        let mut collected = self.0.lock().unwrap();
+        let left = collected.entered.pop();
+        assert_eq!(left, Some(span.into_u64() as usize - 1), "spans must exit in reverse order of entry");
     }
 }
 
-/// Elections, a snapshot that is built, sent and installed, a change, a transfer, and the end.
-async fn eventful_life() {
+/// Runs an election, a snapshot transfer, a membership change, a leadership transfer and a shutdown.
+async fn exercise_cluster() {
     let config = Config {
         snapshot_after_entries: None,
         log_keep_entries: 0,
@@ -273,8 +268,8 @@ async fn eventful_life() {
     };
     let cluster = Cluster::of_voters(3, ClusterOptions { config, ..ClusterOptions::default() }).await;
     let leader = cluster.leader().await;
-    let away = other_than(&cluster, leader);
-    cluster.stop(away).await;
+    let lagging = other_than(&cluster, leader);
+    cluster.stop(lagging).await;
     write_bulk(&cluster, leader, "k", 100).await;
     let leader = cluster.leader().await;
     let meta = cluster.raft(leader).snapshot().await.unwrap();
@@ -283,48 +278,48 @@ async fn eventful_life() {
         if metrics.purged == meta.last { Ok(()) } else { Err(metrics) }
     })
     .await;
-    cluster.start(away).await;
+    cluster.start(lagging).await;
     cluster.wait_equal(&[1, 2, 3]).await;
     cluster.start(4).await;
     let leader = cluster.leader().await;
     cluster.raft(leader).add_learner(4, Cluster::address(4), None).await.unwrap();
     let next = cluster.raft(leader).transfer_leadership(None).await.unwrap();
-    let nobody = cluster.raft(next).transfer_leadership(Some(9)).await;
-    nobody.unwrap_err();
+    let to_non_member = cluster.raft(next).transfer_leadership(Some(9)).await;
+    to_non_member.unwrap_err();
     for id in cluster.running() {
         cluster.stop(id).await;
     }
 }
 
 #[tokio::test]
-async fn nodes_trace_under_the_names_of_the_guide_and_inside_of_their_node() {
+async fn emitted_spans_and_events_match_guide() {
     let collector = Collector::default();
-    // A second one, because with one alone another thread that comes to an event first, and collects nothing, turns the
-    // event off for all threads.
+    // With only one dispatcher, `tracing` caches the interest of the first thread that reaches a callsite. Another
+    // test's thread, which has no subscriber, would disable the callsite for this one too.
     let _second = tracing::Dispatch::new(Collector::default());
     let guard = tracing::subscriber::set_default(collector.clone());
-    eventful_life().await;
+    exercise_cluster().await;
     drop(guard);
-    let seen = collector.0.lock().unwrap();
-    for (kind, traced) in [("span", &seen.spans), ("event", &seen.events)] {
+    let collected = collector.0.lock().unwrap();
+    for (kind, traced) in [("span", &collected.spans), ("event", &collected.events)] {
         let listed = table(kind);
         for one in traced {
             let row = listed.get(&one.name).unwrap_or_else(|| panic!("{kind} {one:?} is not in the guide"));
-            assert!(row.levels.contains(&one.level), "{kind} {one:?} has another level: {row:?}");
+            assert!(row.levels.contains(&one.level), "{kind} {one:?} has an undocumented level: {row:?}");
             assert!(
                 one.values.keys().all(|field| row.has(field)),
-                "{kind} {one:?} has other fields: {row:?}"
+                "{kind} {one:?} has undocumented fields: {row:?}"
             );
             let has_all = row.fields.iter().all(|field| one.values.contains_key(field));
             assert!(has_all, "{kind} {one:?} lacks a field: {row:?}");
             if let (Some(node), Some(inside)) = (one.values.get("node"), &one.inside) {
-                assert_eq!(node, inside, "{kind} {one:?} is inside of another node");
+                assert_eq!(node, inside, "{kind} {one:?} is inside another node's span");
             }
         }
     }
     let names = |traced: &[Traced]| traced.iter().map(|one| one.name.clone()).collect::<BTreeSet<_>>();
     let listed: BTreeSet<_> = table("span").into_keys().collect();
-    assert_eq!(names(&seen.spans), listed, "all kinds of spans are opened");
+    assert_eq!(names(&collected.spans), listed, "every documented span must be opened");
     for expected in [
         "raft.started",
         "raft.role",
@@ -338,12 +333,12 @@ async fn nodes_trace_under_the_names_of_the_guide_and_inside_of_their_node() {
         "raft.snapshot.installed",
         "raft.stopped",
     ] {
-        assert!(names(&seen.events).contains(expected), "nobody has traced {expected}");
+        assert!(names(&collected.events).contains(expected), "no node emitted {expected}");
     }
-    let inside: Vec<_> = seen.spans.iter().filter(|span| span.name != "raft.node").collect();
+    let inside: Vec<_> = collected.spans.iter().filter(|span| span.name != "raft.node").collect();
     assert!(inside.iter().all(|span| span.inside.is_some()), "a span outside of its node: {inside:?}");
     let outcomes = |name: &str| {
-        let spans = seen.spans.iter().filter(|span| span.name == name);
+        let spans = collected.spans.iter().filter(|span| span.name == name);
         spans.filter_map(|span| span.values.get("outcome").cloned()).collect::<BTreeSet<_>>()
     };
     assert!(outcomes("raft.election").contains("won"));

@@ -1,4 +1,4 @@
-//! Networks that lose, hold back, repeat and reorder.
+//! Partitions, and networks that drop, delay, duplicate and reorder messages.
 
 use std::time::Duration;
 
@@ -16,24 +16,24 @@ async fn check_history(cluster: &Cluster, ids: &[u64], load: Load) {
 }
 
 #[tokio::test]
-async fn the_larger_part_goes_on_and_the_smaller_one_does_not() {
+async fn only_majority_partition_commits() {
     let cluster =
         Cluster::of_voters(5, options(|config| config.tuning.write_outcome_timeout_ms = 30_000)).await;
     let old = cluster.leader().await;
-    let (small, large): (Vec<u64>, Vec<u64>) = (1..=5).partition(|id| *id == old || *id == old % 5 + 1);
-    cluster.network().partition(&[&small, &large]);
+    let (minority, majority): (Vec<u64>, Vec<u64>) = (1..=5).partition(|id| *id == old || *id == old % 5 + 1);
+    cluster.network().partition(&[&minority, &majority]);
     let raft = cluster.raft(old);
     let lost = tokio::spawn(async move { raft.write(put("lost", "1")).await });
 
     cluster.reconfigure(old, |config| config.election_timeout_ms = 300);
-    let new = cluster.elect_among(&large).await;
+    let new = cluster.elect_among(&majority).await;
     cluster.raft(new).write(put("kept", "1")).await.unwrap();
     let stepped_down = || {
         let metrics = cluster.metrics(old);
         if metrics.role == RoleName::Leader { Err(metrics) } else { Ok(()) }
     };
-    eventually("the leader of the smaller part to step down", stepped_down).await;
-    for id in &small {
+    eventually("the minority's leader to step down", stepped_down).await;
+    for id in &minority {
         let result = cluster.raft(*id).write(put("refused", "1")).await;
         assert!(matches!(result, Err(WriteError::NotLeader { .. })), "{result:?}");
     }
@@ -45,15 +45,15 @@ async fn the_larger_part_goes_on_and_the_smaller_one_does_not() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_cut_off_does_not_disturb_when_it_comes_back() {
+async fn rejoining_node_does_not_disrupt_leader() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let term = cluster.metrics(leader).term;
-    let away = crate::other_than(&cluster, leader);
-    cluster.network().isolate(away);
-    cluster.reconfigure(away, |config| config.election_timeout_ms = 300);
-    eventually("the node that is away to look for votes", || {
-        let metrics = cluster.metrics(away);
+    let isolated = crate::other_than(&cluster, leader);
+    cluster.network().isolate(isolated);
+    cluster.reconfigure(isolated, |config| config.election_timeout_ms = 300);
+    eventually("the isolated node to start a pre-vote", || {
+        let metrics = cluster.metrics(isolated);
         if metrics.role == RoleName::PreCandidate { Ok(()) } else { Err(metrics) }
     })
     .await;
@@ -64,16 +64,16 @@ async fn a_node_that_was_cut_off_does_not_disturb_when_it_comes_back() {
 }
 
 #[tokio::test]
-async fn a_node_that_only_its_leader_cannot_reach_does_not_disturb() {
+async fn follower_partitioned_from_leader_does_not_disrupt_it() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let term = cluster.metrics(leader).term;
-    let apart = crate::other_than(&cluster, leader);
-    cluster.network().cut(leader, apart);
-    cluster.reconfigure(apart, |config| config.election_timeout_ms = 300);
+    let partitioned = crate::other_than(&cluster, leader);
+    cluster.network().cut(leader, partitioned);
+    cluster.reconfigure(partitioned, |config| config.election_timeout_ms = 300);
     let load = Load::start(&cluster, "load", 2);
-    eventually("the node apart to look for votes", || {
-        let metrics = cluster.metrics(apart);
+    eventually("the partitioned follower to start a pre-vote", || {
+        let metrics = cluster.metrics(partitioned);
         if metrics.role == RoleName::PreCandidate { Ok(()) } else { Err(metrics) }
     })
     .await;
@@ -84,7 +84,7 @@ async fn a_node_that_only_its_leader_cannot_reach_does_not_disturb() {
 }
 
 #[tokio::test]
-async fn a_leader_that_nobody_hears_is_replaced() {
+async fn leader_that_cannot_send_is_replaced() {
     let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
@@ -98,7 +98,7 @@ async fn a_leader_that_nobody_hears_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_leader_that_hears_nobody_steps_down_and_is_replaced() {
+async fn leader_that_cannot_receive_is_replaced() {
     let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
@@ -121,32 +121,32 @@ async fn check_faults(seed: u64, faults: LinkFaults, config: Config) {
 }
 
 #[tokio::test]
-async fn delayed_messages_do_no_harm() {
+async fn tolerates_delayed_messages() {
     let delay = Duration::from_millis(1)..Duration::from_millis(20);
     check_faults(21, LinkFaults { delay, ..LinkFaults::default() }, ClusterOptions::config()).await;
 }
 
 #[tokio::test]
-async fn repeated_messages_do_no_harm() {
+async fn tolerates_duplicated_messages() {
     let hold = Duration::from_millis(50);
     let faults = LinkFaults { duplicate: 0.5, hold, ..LinkFaults::default() };
     check_faults(22, faults, ClusterOptions::config()).await;
 }
 
 #[tokio::test]
-async fn reordered_messages_do_no_harm() {
+async fn tolerates_reordered_messages() {
     let hold = Duration::from_millis(30);
     let faults = LinkFaults { reorder: 0.3, hold, ..LinkFaults::default() };
     check_faults(23, faults, ClusterOptions::config()).await;
 }
 
 #[tokio::test]
-async fn lost_messages_do_no_harm() {
+async fn tolerates_dropped_messages() {
     check_faults(24, LinkFaults { drop: 0.2, ..LinkFaults::default() }, ClusterOptions::config()).await;
 }
 
 #[tokio::test]
-async fn all_of_it_at_once_with_small_limits_does_no_harm() {
+async fn tolerates_all_link_faults_with_small_limits() {
     let config = Config {
         snapshot_after_entries: Some(60),
         log_keep_entries: 10,

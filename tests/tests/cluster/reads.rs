@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::{options, other_than};
 
 #[tokio::test]
-async fn every_node_reads_what_was_acknowledged_anywhere() {
+async fn every_node_reads_acknowledged_writes() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
     for n in 0..30 {
@@ -23,7 +23,7 @@ async fn every_node_reads_what_was_acknowledged_anywhere() {
 }
 
 #[tokio::test]
-async fn a_learner_serves_linearizable_reads() {
+async fn learner_serves_linearizable_reads() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     cluster.start(2).await;
     let wait = Some(std::time::Duration::from_secs(10));
@@ -37,15 +37,15 @@ async fn a_learner_serves_linearizable_reads() {
 }
 
 #[tokio::test]
-async fn a_leader_in_a_minority_does_not_serve_reads() {
+async fn isolated_leader_rejects_reads() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
     client.must_write(put("k", "1")).await;
     let old = cluster.leader().await;
     cluster.network().isolate(old);
-    let patience = cluster.raft(old).config().tuning.read_timeout_ms;
+    let read_timeout_ms = cluster.raft(old).config().tuning.read_timeout_ms;
     cluster.reconfigure(old, |config| config.tuning.read_timeout_ms = 300);
-    // Before anybody has noticed the cut, and after.
+    // Reads must fail both before and after the others elect a new leader.
     let early = client.read_at(old, "k").await;
     assert!(matches!(early, Err(ReadError::NotConfirmed { .. })), "{early:?}");
     let new = cluster.elect_instead_of(old).await;
@@ -53,14 +53,14 @@ async fn a_leader_in_a_minority_does_not_serve_reads() {
     let late = client.read_at(old, "k").await;
     assert!(matches!(late, Err(ReadError::NotConfirmed { .. })), "{late:?}");
     assert_eq!(client.read_at(new, "k").await.unwrap(), Some(b"2".to_vec()));
-    cluster.reconfigure(old, |config| config.tuning.read_timeout_ms = patience);
+    cluster.reconfigure(old, |config| config.tuning.read_timeout_ms = read_timeout_ms);
     cluster.network().heal();
     cluster.wait_equal(&[1, 2, 3]).await;
     assert_eq!(client.read_at(old, "k").await.unwrap(), Some(b"2".to_vec()));
 }
 
 #[tokio::test]
-async fn a_follower_that_is_cut_off_does_not_serve_reads() {
+async fn isolated_follower_rejects_reads() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 300)).await;
     let leader = cluster.leader().await;
     let follower = other_than(&cluster, leader);
@@ -69,10 +69,10 @@ async fn a_follower_that_is_cut_off_does_not_serve_reads() {
     assert!(matches!(result, Err(ReadError::NotConfirmed { .. })), "{result:?}");
 }
 
-/// A node was asked for a read, learnt from its leader which entry it had to apply first, and was removed from the
-/// cluster before it got that entry. The reader waited for ever.
+/// A node may never apply the read index that it got from the leader, for example if it is removed first. The read must
+/// time out instead of hanging.
 #[tokio::test]
-async fn a_read_ends_on_a_node_that_does_not_get_the_entry_it_waits_for() {
+async fn read_times_out_if_read_index_is_never_applied() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 2000)).await;
     let leader = cluster.leader().await;
     let follower = other_than(&cluster, leader);
@@ -81,13 +81,13 @@ async fn a_read_ends_on_a_node_that_does_not_get_the_entry_it_waits_for() {
     cluster.client().must_write(put("k", "1")).await;
     let result = cluster.client().read_at(follower, "k").await;
     let Err(ReadError::Behind { needed, applied }) = result else { panic!("{result:?}") };
-    assert!(applied < needed, "it has applied {applied} and needs {needed}");
+    assert!(applied < needed, "applied {applied}, needed {needed}");
     cluster.machine_faults(follower).release();
     assert_eq!(cluster.client().read_at(follower, "k").await.unwrap(), Some(b"1".to_vec()));
 }
 
 #[tokio::test]
-async fn a_new_leader_reads_what_its_predecessor_has_acknowledged() {
+async fn new_leader_reads_writes_of_previous_term() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
     let mut leader = cluster.leader().await;
@@ -102,36 +102,36 @@ async fn a_new_leader_reads_what_its_predecessor_has_acknowledged() {
     }
 }
 
-/// A register with one writer, and readers on every node, until [`stop`](Self::stop), which checks every read.
-struct Checked {
+/// A register with one writer and a reader on every node. [`stop`](Self::stop) checks the history.
+struct RegisterLoad {
     cluster: Cluster,
     register: Arc<Register>,
-    is_over: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     reads: Arc<AtomicU64>,
     tasks: JoinSet<()>,
 }
 
-impl Checked {
+impl RegisterLoad {
     fn start(cluster: &Cluster) -> Self {
-        let mut checked = Self {
+        let mut load = Self {
             cluster: cluster.clone(),
             register: Arc::new(Register::new("register")),
-            is_over: Arc::default(),
+            is_stopping: Arc::default(),
             reads: Arc::default(),
             tasks: JoinSet::new(),
         };
-        let (mut client, register, is_over) =
-            (cluster.client(), checked.register.clone(), checked.is_over.clone());
-        checked.tasks.spawn(async move {
-            while !is_over.load(Ordering::Relaxed) {
+        let (mut client, register, is_stopping) =
+            (cluster.client(), load.register.clone(), load.is_stopping.clone());
+        load.tasks.spawn(async move {
+            while !is_stopping.load(Ordering::Relaxed) {
                 register.write(&mut client).await;
             }
         });
         for id in cluster.running() {
-            let (client, register) = (cluster.client(), checked.register.clone());
-            let (is_over, reads) = (checked.is_over.clone(), checked.reads.clone());
-            checked.tasks.spawn(async move {
-                while !is_over.load(Ordering::Relaxed) {
+            let (client, register) = (cluster.client(), load.register.clone());
+            let (is_stopping, reads) = (load.is_stopping.clone(), load.reads.clone());
+            load.tasks.spawn(async move {
+                while !is_stopping.load(Ordering::Relaxed) {
                     if register.read_at(&client, id).await {
                         reads.fetch_add(1, Ordering::Relaxed);
                     } else {
@@ -140,10 +140,10 @@ impl Checked {
                 }
             });
         }
-        checked
+        load
     }
 
-    /// Waits until there were so many more reads.
+    /// Waits for `count` more successful reads.
     async fn reads(&self, count: u64) {
         let goal = self.reads.load(Ordering::Relaxed) + count;
         eventually("more reads", || {
@@ -154,9 +154,9 @@ impl Checked {
     }
 
     async fn stop(mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.is_stopping.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
-            ended.expect("nobody may panic");
+            ended.expect("a client panicked");
         }
         self.register.read(&mut self.cluster.client()).await;
         self.register.check();
@@ -164,28 +164,28 @@ impl Checked {
 }
 
 #[tokio::test]
-async fn reads_are_linearizable_while_leaders_change() {
+async fn reads_are_linearizable_across_leader_changes() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 300)).await;
-    let checked = Checked::start(&cluster);
+    let load = RegisterLoad::start(&cluster);
     for _ in 0..3 {
-        checked.reads(100).await;
+        load.reads(100).await;
         let old = cluster.leader().await;
         cluster.network().isolate(old);
         cluster.elect_instead_of(old).await;
-        checked.reads(100).await;
+        load.reads(100).await;
         cluster.network().heal();
         cluster.leader().await;
     }
-    checked.stop().await;
+    load.stop().await;
 }
 
 #[tokio::test]
-async fn reads_are_linearizable_on_a_rough_network() {
+async fn reads_are_linearizable_under_link_faults() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 300)).await;
     cluster.network().set_faults(LinkFaults::rough());
-    let checked = Checked::start(&cluster);
-    checked.reads(300).await;
+    let load = RegisterLoad::start(&cluster);
+    load.reads(300).await;
     cluster.network().calm();
-    checked.reads(100).await;
-    checked.stop().await;
+    load.reads(100).await;
+    load.stop().await;
 }

@@ -1,4 +1,4 @@
-//! What is left when a majority or a whole cluster is lost, and how a new one is made of it.
+//! Disaster recovery: building a new cluster from a survivor or a backup after the quorum is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,17 +13,19 @@ use openconsensus_tests::{Cluster, ClusterOptions, CrashRuntime, StateKind, even
 
 use crate::{options, other_than, write_bulk};
 
-/// Lets `voters` be the members, and waits until all of them vote.
+/// Makes `voters` the only members, and waits until all of them are voters.
 async fn set_voters(cluster: &Cluster, leader: u64, voters: &[u64]) {
     let ids: BTreeSet<u64> = voters.iter().copied().collect();
     let nodes: BTreeMap<u64, String> = ids.iter().map(|id| (*id, Cluster::address(*id))).collect();
     let change = MembershipChange::Set { voters: ids.clone(), nodes };
     cluster.raft(leader).change_membership(change, None).await.unwrap();
     let wait = cluster.raft(leader).wait(Duration::from_secs(60));
-    wait.until("all to vote", |metrics| *metrics.membership.membership.voters() == ids).await.unwrap();
+    wait.until("all members to be voters", |metrics| *metrics.membership.membership.voters() == ids)
+        .await
+        .unwrap();
 }
 
-/// Begins a new cluster with what node `id`, which does not run, has stored.
+/// Turns the stores of the stopped node `id` into a new single-node cluster.
 async fn recover(cluster: &Cluster, id: u64) {
     let state_machine = MemStateMachine::persistent(&cluster.machine_disk(id));
     recover_cluster(id, Cluster::address(id), CrashRuntime::new(7), cluster.log(id), state_machine)
@@ -31,9 +33,9 @@ async fn recover(cluster: &Cluster, id: u64) {
         .unwrap();
 }
 
-/// Two of three nodes are lost for good. The third begins a new cluster, in which new nodes have the ids of the lost ones.
+/// Two of three nodes are lost. The survivor forms a new cluster, whose new nodes reuse the lost ids.
 #[tokio::test]
-async fn a_survivor_begins_a_new_cluster_with_all_that_it_has() {
+async fn survivor_recovers_cluster_with_its_data() {
     for takes_snapshot in [false, true] {
         let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
         let leader = cluster.leader().await;
@@ -58,21 +60,21 @@ async fn a_survivor_begins_a_new_cluster_with_all_that_it_has() {
         }
         set_voters(&cluster, survivor, &[1, 2, 3]).await;
         cluster.wait_equal(&[1, 2, 3]).await;
-        // The new ones vote: the survivor is not needed any more.
+        // The new nodes are a quorum without the survivor.
         cluster.crash(survivor).await;
         cluster.elect_instead_of(survivor).await;
         cluster.client().must_write(put("new", "w")).await;
     }
 }
 
-/// The state was sound, and nothing could be made of it.
+/// An intact state machine is enough to recover, even if the log is lost.
 #[tokio::test]
-async fn a_state_without_a_log_begins_a_new_cluster() {
+async fn recovers_from_state_without_log() {
     for state in [StateKind::Persistent, StateKind::Volatile] {
         let cluster = Cluster::of_voters(1, ClusterOptions { state, ..ClusterOptions::default() }).await;
         write_bulk(&cluster, 1, "k", 500).await;
         if state == StateKind::Volatile {
-            // Nothing else is left of it.
+            // A volatile state machine retains only its snapshot.
             cluster.raft(1).snapshot().await.unwrap();
         }
         let (applied, before) = (cluster.wait_equal(&[1]).await, cluster.reader(1).view().checksum());
@@ -91,10 +93,10 @@ async fn a_state_without_a_log_begins_a_new_cluster() {
     }
 }
 
-/// The log of the new cluster begins with that of the old one, and a new node knows nothing else at first. So it answered the store that the
-/// leader had in the old cluster. It was refused, and never got more than a leader sends without an answer.
+/// The recovered log starts with the old cluster's membership, so a new node at first addresses its responses to the
+/// leader's old store id. If the leader rejected those, replication would stop once the in-flight window was full.
 #[tokio::test]
-async fn a_new_node_gets_all_of_the_log_that_begins_with_the_old_cluster() {
+async fn new_node_replicates_log_from_before_recovery() {
     let one_by_one = options(|config| {
         (config.tuning.append_bytes_max, config.tuning.inflight_appends_max) = (1024, 1);
     });
@@ -109,23 +111,23 @@ async fn a_new_node_gets_all_of_the_log_that_begins_with_the_old_cluster() {
     cluster.wait_equal(&[1, 2]).await;
 }
 
-/// Of five nodes two are left, and one of them was away when the last write came.
+/// Two of five nodes survive, and one of them missed the last write.
 #[tokio::test]
-async fn the_survivor_that_has_most_is_found() {
+async fn latest_log_finds_most_up_to_date_survivor() {
     let cluster = Cluster::of_voters(5, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let mut others = (1..=5).filter(|id| *id != leader);
-    let (late, survivor) = (others.next().unwrap(), others.next().unwrap());
+    let (lagging, survivor) = (others.next().unwrap(), others.next().unwrap());
     cluster.client().must_write(put("k", "old")).await;
     cluster.wait_equal(&[1, 2, 3, 4, 5]).await;
-    cluster.stop(late).await;
+    cluster.stop(lagging).await;
     cluster.client().must_write(put("k", "new")).await;
     cluster.wait_equal(&[leader, survivor]).await;
-    for id in (1..=5).filter(|id| *id != late) {
+    for id in (1..=5).filter(|id| *id != lagging) {
         cluster.stop(id).await;
     }
     let mut logs = Vec::new();
-    for id in [late, survivor] {
+    for id in [lagging, survivor] {
         logs.push(cluster.log(id).load().await.unwrap());
     }
     let latest = latest_log(&logs).unwrap();
@@ -139,7 +141,7 @@ async fn the_survivor_that_has_most_is_found() {
 }
 
 #[test]
-fn a_later_term_counts_more_than_a_longer_log() {
+fn latest_log_prefers_higher_term_to_longer_log() {
     let log = |term, index, commit| LogState::<Kv> {
         hard_state: HardState { term, commit, ..HardState::default() },
         purged: LogId::ZERO,
@@ -147,15 +149,15 @@ fn a_later_term_counts_more_than_a_longer_log() {
     };
     let found = |logs: &[LogState<Kv>]| latest_log(logs).map(|latest| (latest.place, latest.complete_upto));
     assert_eq!(found(&[log(2, 9, 5), log(3, 7, 4), log(3, 6, 6)]), Some((1, 6)));
-    assert_eq!(found(&[log(3, 7, 9)]), Some((0, 7)), "a hint may be ahead of the log");
+    assert_eq!(found(&[log(3, 7, 9)]), Some((0, 7)), "the commit hint must be capped at the last index");
     assert_eq!(found(&[LogState { purged: LogId::new(1, 8), ..log(1, 8, 3) }]), Some((0, 8)));
     assert_eq!(found(&[LogState::default()]), None);
     assert_eq!(found(&[]), None);
 }
 
-/// The nodes that were given up come back with all their data, and want to go on as before.
+/// The nodes that were presumed lost restart with their old data.
 #[tokio::test]
-async fn nodes_of_the_old_cluster_cannot_disturb_the_new_one() {
+async fn old_cluster_cannot_disrupt_recovered_one() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.client().must_write(put("k", "old")).await;
     cluster.wait_equal(&[1, 2, 3]).await;
@@ -169,10 +171,10 @@ async fn nodes_of_the_old_cluster_cannot_disturb_the_new_one() {
     let term = cluster.metrics(3).term;
     cluster.start(1).await;
     cluster.start(2).await;
-    // The old cluster has a majority, so it goes on too.
+    // The old cluster has a quorum again, so it also makes progress.
     let old = cluster.elect_among(&[1, 2]).await;
     cluster.raft(old).write(put("k", "older")).await.unwrap();
-    eventually("the leader of the old cluster to be refused", || {
+    eventually("the leader of the old cluster to be rejected", || {
         let metrics = cluster.metrics(3);
         if metrics.stranger.is_some_and(|stranger| stranger.id == old) { Ok(()) } else { Err(metrics) }
     })
@@ -184,18 +186,18 @@ async fn nodes_of_the_old_cluster_cannot_disturb_the_new_one() {
 }
 
 #[tokio::test]
-async fn a_backup_becomes_a_new_cluster_with_any_members() {
+async fn backup_restores_to_cluster_with_other_members() {
     let old = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = old.leader().await;
     write_bulk(&old, leader, "k", 500).await;
     let view = old.reader(leader).view();
     let backup = old.raft(leader).open_snapshot(0).await.unwrap();
-    // What is written while it is read is not in it.
+    // Writes made after the backup was opened are not part of it.
     old.client().must_write(put("later", "v")).await;
     old.raft(leader).snapshot().await.unwrap();
 
     let new = Cluster::new(ClusterOptions { seed: 2, ..ClusterOptions::default() });
-    // A first start of each makes its stores.
+    // Starting a node once creates its stores.
     for id in [2, 5, 6] {
         new.start(id).await;
     }
@@ -211,19 +213,20 @@ async fn a_backup_becomes_a_new_cluster_with_any_members() {
     set_voters(&new, 5, &[2, 5, 6]).await;
     new.wait_equal(&[2, 5, 6]).await;
 
-    // Never over something that is there.
+    // A restore never overwrites existing data.
     new.stop(5).await;
     let backup = old.raft(leader).open_snapshot(0).await.unwrap();
-    let refused = restore_cluster(5, node, CrashRuntime::new(7), log, state_machine(), backup).await;
-    assert!(matches!(refused, Err(RepairError::NotEmpty { .. })), "{refused:?}");
+    let rejected = restore_cluster(5, node, CrashRuntime::new(7), log, state_machine(), backup).await;
+    assert!(matches!(rejected, Err(RepairError::NotEmpty { .. })), "{rejected:?}");
     new.start(5).await;
     new.elect_among(&[2, 5, 6]).await;
     new.wait_equal(&[2, 5, 6]).await;
 }
 
-/// A fencing token is a log id. The old cluster issued more of them, in later terms, than the backup and the survivor know.
+/// Log ids serve as fencing tokens. The old cluster issued some in later terms than the backup or the survivor has
+/// seen.
 #[tokio::test]
-async fn log_ids_keep_growing_after_a_restore_or_recovery() {
+async fn log_ids_increase_across_restore_and_recovery() {
     for is_restore in [true, false] {
         let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
         cluster.wait_equal(&[1, 2, 3]).await;
@@ -260,10 +263,10 @@ async fn log_ids_keep_growing_after_a_restore_or_recovery() {
     }
 }
 
-/// A snapshot was being built when a backup was asked for, and became the backup: it lacked a write that had been acknowledged in
-/// the meantime.
+/// A snapshot that is already being built when a backup is requested may lack acknowledged writes. It must not become
+/// the backup.
 #[tokio::test]
-async fn a_backup_has_what_was_acknowledged_before_it_was_asked_for() {
+async fn backup_includes_acknowledged_writes() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     cluster.client().must_write(put("before", "1")).await;
     let (raft, faults) = (cluster.raft(1), cluster.machine_faults(1));
@@ -273,7 +276,7 @@ async fn a_backup_has_what_was_acknowledged_before_it_was_asked_for() {
         let raft = raft.clone();
         async move { raft.snapshot().await.unwrap() }
     });
-    eventually("a snapshot to be on its way", || {
+    eventually("the snapshot build to start", || {
         if writes < faults.writes() { Ok(()) } else { Err(faults.writes()) }
     })
     .await;
@@ -281,19 +284,19 @@ async fn a_backup_has_what_was_acknowledged_before_it_was_asked_for() {
     cluster.client().must_write(put("acknowledged", "1")).await;
     let read = raft.read().await.unwrap();
     let backup = raft.open_snapshot(read).await.unwrap();
-    assert!(building.await.unwrap().last.index < read, "it was begun too late to show anything");
+    assert!(building.await.unwrap().last.index < read, "the first snapshot must predate the write");
     assert!(read <= backup.meta.last.index, "{:?} lacks entry {read}", backup.meta);
     let error = raft.open_snapshot(read + 100).await.unwrap_err();
     assert!(error.to_string().contains("has been applied"), "{error}");
 }
 
 #[tokio::test]
-async fn there_is_no_cluster_to_be_made_of_nothing() {
+async fn recovery_rejects_empty_stores() {
     let cluster = Cluster::new(ClusterOptions::default());
     cluster.start(1).await;
     cluster.stop(1).await;
     let state_machine = MemStateMachine::persistent(&cluster.machine_disk(1));
-    let refused =
+    let rejected =
         recover_cluster(1, Cluster::address(1), CrashRuntime::new(7), cluster.log(1), state_machine);
-    assert!(matches!(refused.await, Err(RepairError::Empty)));
+    assert!(matches!(rejected.await, Err(RepairError::Empty)));
 }

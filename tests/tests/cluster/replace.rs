@@ -1,4 +1,4 @@
-//! A node takes the place of another one, and something goes wrong on the way.
+//! Replacing a member, with failures along the way.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use openconsensus_tests::{Cluster, ClusterOptions, put};
 
 use crate::other_than;
 
-/// More than enough.
+/// A timeout that only a hung operation reaches.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Asks whoever leads to put `new` in the place of `old`, again where nothing was begun.
+/// Asks the current leader to replace `old` with `new`. Retries after errors which guarantee that nothing changed.
 async fn replace(
     cluster: &Cluster,
     old: u64,
@@ -33,14 +33,14 @@ async fn replace(
     }
 }
 
-/// Starts node `new`, which says who it is and never has the log, and lets it take the place of `old`.
-async fn begin_in_vain(cluster: &Cluster, old: u64, new: u64) {
+/// Starts replacing `old` with `new`, whose stalled disk keeps it from catching up.
+async fn start_stalled_replacement(cluster: &Cluster, old: u64, new: u64) {
     cluster.start(new).await;
     cluster.log_faults(new).stall();
-    let begun = replace(cluster, old, new, Duration::from_millis(1)).await;
+    let result = replace(cluster, old, new, Duration::from_millis(1)).await;
     assert!(
-        matches!(begun, Err(ChangeMembershipError::StillCatchingUp { id, .. }) if id == new),
-        "{begun:?}"
+        matches!(result, Err(ChangeMembershipError::StillCatchingUp { id, .. }) if id == new),
+        "{result:?}"
     );
 }
 
@@ -50,14 +50,15 @@ async fn voters(cluster: &Cluster) -> Vec<u64> {
     membership.voters().iter().copied().collect()
 }
 
-/// Node 4 was to take the place of a lost node, and died. The command with node 5 said that the lost node was no member.
+/// Node 4 crashes while it replaces a lost node. Repeating the command with node 5 must work, and not report that the
+/// lost node is no member.
 #[tokio::test]
-async fn a_successor_that_dies_has_a_successor() {
+async fn crashed_successor_can_be_replaced() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let lost = other_than(&cluster, leader);
     cluster.crash(lost).await;
-    begin_in_vain(&cluster, lost, 4).await;
+    start_stalled_replacement(&cluster, lost, 4).await;
     cluster.crash(4).await;
     cluster.start(5).await;
     replace(&cluster, lost, 5, LONG).await.unwrap();
@@ -67,12 +68,12 @@ async fn a_successor_that_dies_has_a_successor() {
     cluster.wait_equal(&expected).await;
 }
 
-/// Two operators replaced the same node, each by another one. Both were told that theirs had taken the place.
+/// Two operators replace the same node with different successors. Only one of them may be told that it succeeded.
 #[tokio::test]
-async fn a_successor_that_is_replaced_itself_has_not_taken_the_place() {
+async fn superseded_replacement_fails() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let lost = other_than(&cluster, cluster.leader().await);
-    begin_in_vain(&cluster, lost, 4).await;
+    start_stalled_replacement(&cluster, lost, 4).await;
     cluster.start(5).await;
     let (first, second) = tokio::join!(replace(&cluster, lost, 4, LONG), replace(&cluster, lost, 5, LONG));
     second.unwrap();
@@ -80,16 +81,16 @@ async fn a_successor_that_is_replaced_itself_has_not_taken_the_place() {
 }
 
 #[tokio::test]
-async fn where_two_nodes_are_being_replaced_the_one_to_replace_is_asked_for() {
+async fn ambiguous_replacement_must_name_successor() {
     let cluster = Cluster::of_voters(5, ClusterOptions::default()).await;
     for (old, new) in [(2, 6), (3, 7)] {
-        begin_in_vain(&cluster, old, new).await;
+        start_stalled_replacement(&cluster, old, new).await;
     }
     cluster.crash(6).await;
     cluster.start(8).await;
-    let refused = replace(&cluster, 2, 8, LONG).await.unwrap_err().to_string();
-    assert!(refused.contains("node 2 is being replaced already; name its successor"), "{refused}");
-    // As it says. Node 7 is still waited for.
+    let rejected = replace(&cluster, 2, 8, LONG).await.unwrap_err().to_string();
+    assert!(rejected.contains("node 2 is being replaced already; name its successor"), "{rejected}");
+    // Follow the error's advice. The change still waits for node 7.
     replace(&cluster, 6, 8, Duration::from_millis(1)).await.unwrap_err();
     cluster.log_faults(7).release();
     replace(&cluster, 6, 8, LONG).await.unwrap();
@@ -97,16 +98,16 @@ async fn where_two_nodes_are_being_replaced_the_one_to_replace_is_asked_for() {
 }
 
 #[tokio::test]
-async fn the_next_leader_goes_on_with_a_replacement_and_the_same_call_waits_for_it() {
+async fn next_leader_completes_replacement() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let old = other_than(&cluster, leader);
-    begin_in_vain(&cluster, old, 4).await;
+    start_stalled_replacement(&cluster, old, 4).await;
     let leader = cluster.leader().await;
     cluster.crash(leader).await;
     cluster.log_faults(4).release();
     replace(&cluster, old, 4, LONG).await.unwrap();
-    // And once more, when all is done.
+    // Repeating a completed replacement succeeds.
     replace(&cluster, old, 4, LONG).await.unwrap();
     let expected: Vec<u64> = (1..=4).filter(|id| *id != old).collect();
     assert_eq!(voters(&cluster).await, expected);
@@ -114,33 +115,34 @@ async fn the_next_leader_goes_on_with_a_replacement_and_the_same_call_waits_for_
     cluster.wait_equal(&expected).await;
 }
 
-/// The commands of an operator first reached the node that had lost its data. It said that the cluster had no members.
+/// An operator's command may first reach the node that lost its data. It must report `NotLeader`, not an empty
+/// membership.
 #[tokio::test]
-async fn a_node_that_does_not_lead_replaces_nobody() {
+async fn non_leader_rejects_replacement() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
-    for (asked, known) in [(4, None), (other_than(&cluster, leader), Some(leader))] {
-        let refused = cluster.raft(asked).replace(2, 5, Cluster::address(5), LONG).await.unwrap_err();
-        let ChangeMembershipError::NotLeader { leader } = &refused else { panic!("{asked}: {refused}") };
+    for (id, known) in [(4, None), (other_than(&cluster, leader), Some(leader))] {
+        let rejected = cluster.raft(id).replace(2, 5, Cluster::address(5), LONG).await.unwrap_err();
+        let ChangeMembershipError::NotLeader { leader } = &rejected else { panic!("{id}: {rejected}") };
         assert_eq!(leader.as_ref().map(|leader| leader.id), known);
     }
 }
 
-/// Somebody mistook one voter for the new node. It had two places then, and the cluster was smaller by one.
+/// Naming an existing voter as the successor by mistake would shrink the cluster by one.
 #[tokio::test]
-async fn a_voter_takes_the_place_of_no_other_member() {
+async fn voter_cannot_be_successor() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.start(4).await;
     cluster.raft(cluster.leader().await).add_learner(4, Cluster::address(4), Some(LONG)).await.unwrap();
     for (old, new) in [(1, 3), (4, 3), (3, 3)] {
-        let refused = replace(&cluster, old, new, LONG).await;
-        assert_eq!(refused, Err(ChangeMembershipError::AlreadyMember { id: new }), "{old} by {new}");
+        let rejected = replace(&cluster, old, new, LONG).await;
+        assert_eq!(rejected, Err(ChangeMembershipError::AlreadyMember { id: new }), "{old} by {new}");
     }
-    // Nobody was ever called 9, so nobody has taken its place.
-    let refused = replace(&cluster, 9, 3, LONG).await;
-    assert!(matches!(refused, Err(ChangeMembershipError::UnknownNode { id: 9, .. })), "{refused:?}");
-    // A learner has no place among the voters yet.
+    // Node 9 was never a member, so this is no repeat of a completed replacement.
+    let rejected = replace(&cluster, 9, 3, LONG).await;
+    assert!(matches!(rejected, Err(ChangeMembershipError::UnknownNode { id: 9, .. })), "{rejected:?}");
+    // A learner is a valid successor.
     replace(&cluster, 1, 4, LONG).await.unwrap();
     assert_eq!(voters(&cluster).await, [2, 3, 4]);
 }

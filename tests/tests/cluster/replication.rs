@@ -1,4 +1,4 @@
-//! Election and replication while nothing goes wrong, and what is refused at the door.
+//! Election and replication without faults, and the validation of requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,27 +29,27 @@ async fn check_replication(voters: u64) {
 }
 
 #[tokio::test]
-async fn one_node_alone_is_a_cluster() {
+async fn single_node_commits() {
     check_replication(1).await;
 }
 
 #[tokio::test]
-async fn two_nodes_elect_a_leader_and_hold_the_same_state() {
+async fn two_nodes_replicate() {
     check_replication(2).await;
 }
 
 #[tokio::test]
-async fn three_nodes_elect_a_leader_and_hold_the_same_state() {
+async fn three_nodes_replicate() {
     check_replication(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_on_many_threads_elect_a_leader_and_hold_the_same_state() {
+async fn five_nodes_replicate_multi_threaded() {
     check_replication(5).await;
 }
 
 #[tokio::test]
-async fn commands_are_answered_with_what_applying_them_returned() {
+async fn write_returns_state_machine_response() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
     assert_eq!(client.must_write(put("k", "1")).await, Response::Previous(None));
@@ -69,7 +69,7 @@ async fn commands_are_answered_with_what_applying_them_returned() {
 }
 
 #[tokio::test]
-async fn many_commands_in_one_call_are_answered_in_order() {
+async fn write_many_returns_responses_in_order() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.raft(cluster.leader().await);
     let commands: Vec<_> = (0..5000).map(|n| put(format!("key {}", n % 7), n.to_string())).collect();
@@ -81,7 +81,7 @@ async fn many_commands_in_one_call_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn many_writers_at_once_are_all_answered() {
+async fn concurrent_writes_all_complete() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.raft(cluster.leader().await);
     let writers = (0..1000).map(|n| leader.write(put(format!("key {n}"), n.to_string())));
@@ -93,7 +93,7 @@ async fn many_writers_at_once_are_all_answered() {
 }
 
 #[tokio::test]
-async fn a_command_over_the_limit_is_refused_and_not_appended() {
+async fn oversized_command_is_rejected() {
     let cluster = Cluster::of_voters(3, options(|config| config.command_bytes_max = 1000)).await;
     let leader = cluster.raft(cluster.leader().await);
     cluster.wait_equal(&[1, 2, 3]).await;
@@ -107,12 +107,12 @@ async fn a_command_over_the_limit_is_refused_and_not_appended() {
 
     leader.write(put("other", vec![0; 900])).await.unwrap();
     let last = cluster.wait_equal(&[1, 2, 3]).await;
-    assert_eq!(last, before.index + 1, "only the small command is in the log");
+    assert_eq!(last, before.index + 1, "only the small command may be appended");
     assert_eq!(cluster.reader(1).get("small"), None);
 }
 
 #[tokio::test]
-async fn a_follower_refuses_writes_and_names_the_leader() {
+async fn follower_rejects_write_with_leader_hint() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let follower = crate::other_than(&cluster, leader);
@@ -123,13 +123,13 @@ async fn a_follower_refuses_writes_and_names_the_leader() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_initialized_once_and_by_one_of_its_voters() {
+async fn initialize_succeeds_once_and_only_on_voter() {
     let cluster = Cluster::new(ClusterOptions::default());
     let raft = cluster.start(1).await;
     let nodes = |ids: &[u64]| ids.iter().map(|id| (*id, Cluster::address(*id))).collect::<BTreeMap<_, _>>();
     assert_eq!(raft.initialize(nodes(&[])).await, Err(InitializeError::Empty));
     assert_eq!(raft.initialize(nodes(&[2, 3])).await, Err(InitializeError::NotAMember { id: 1 }));
-    assert_eq!(raft.metrics().latest().last.index, 0, "a refusal leaves nothing behind");
+    assert_eq!(raft.metrics().latest().last.index, 0, "a rejected bootstrap must not write");
     raft.initialize(nodes(&[1])).await.unwrap();
     cluster.leader().await;
     let again = raft.initialize(nodes(&[1])).await;
@@ -137,14 +137,14 @@ async fn a_cluster_is_initialized_once_and_by_one_of_its_voters() {
 }
 
 #[tokio::test]
-async fn every_node_may_be_asked_to_initialize_the_same_cluster() {
+async fn initialize_may_be_called_on_every_node() {
     let cluster = Cluster::new(ClusterOptions::default());
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, Cluster::address(id))).collect();
     for id in 1..=3 {
         cluster.start(id).await;
     }
     for id in 1..=3 {
-        // Whoever is late has heard of the cluster already.
+        // Later calls find the node already initialized by the first.
         let result = cluster.raft(id).initialize(nodes.clone()).await;
         assert!(matches!(result, Ok(()) | Err(InitializeError::AlreadyInitialized { .. })), "{result:?}");
     }
@@ -154,34 +154,34 @@ async fn every_node_may_be_asked_to_initialize_the_same_cluster() {
 }
 
 #[tokio::test]
-async fn a_wrong_configuration_is_refused_at_start() {
+async fn start_rejects_invalid_config() {
     let cluster = Cluster::new(options(|config| config.tuning.heartbeat_interval_ms = Some(10_000)));
-    let error = cluster.try_start(1).await.expect_err("a heartbeat must be shorter than an election timeout");
+    let error = cluster.try_start(1).await.expect_err("the heartbeat interval is too long");
     assert!(matches!(error, StartError::Config(_)));
     assert!(error.to_string().starts_with("heartbeat_interval_ms is 10000"), "{error}");
     assert!(error.to_string().contains("allowed: 1 to 2500"), "{error}");
 }
 
 #[tokio::test]
-async fn nodes_that_are_no_members_wait_to_be_told() {
+async fn non_member_stays_idle() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let stranger = cluster.start(9).await;
+    let non_member = cluster.start(9).await;
     cluster.client().must_write(put("k", "v")).await;
     cluster.wait_equal(&[1, 2, 3]).await;
-    let metrics = stranger.metrics().latest();
+    let metrics = non_member.metrics().latest();
     assert_eq!((metrics.term, metrics.role, metrics.last.index), (0, RoleName::Follower, 0));
-    assert!(matches!(stranger.write(put("k", "v")).await, Err(WriteError::NotLeader { leader: None })));
+    assert!(matches!(non_member.write(put("k", "v")).await, Err(WriteError::NotLeader { leader: None })));
 }
 
 #[tokio::test]
-async fn metrics_show_what_happens() {
+async fn metrics_reflect_replication() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     for n in 0..10 {
         cluster.raft(leader).write(put("k", n.to_string())).await.unwrap();
     }
     let last = cluster.wait_equal(&[1, 2, 3]).await;
-    let metrics = eventually("peers that have everything", || {
+    let metrics = eventually("all peers to catch up", || {
         let metrics = cluster.metrics(leader);
         if metrics.peers.values().all(|peer| peer.matched == last) { Ok(metrics) } else { Err(metrics) }
     })

@@ -1,5 +1,5 @@
-//! Runtimes: every one that nodes live on here passes the conformance suite and the cluster test, and such that are
-//! broken on purpose do not.
+//! Every supported runtime passes the conformance suite and the cluster test. Deliberately broken runtimes fail the
+//! suite.
 
 mod broken;
 mod cluster;
@@ -18,22 +18,22 @@ async fn check_in_real_time<R: AsyncRuntime>(factory: impl Fn() -> R) -> Report 
 }
 
 #[test]
-fn tokio_with_many_threads_conforms() {
+fn multi_thread_tokio_conforms() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
-    // On a worker, as a node would be, and not on the thread that waits for it.
+    // Run on a worker thread, as a node would, not on the thread in `block_on`.
     let report = runtime.block_on(async { tokio::spawn(check_in_real_time(|| TokioRuntime)).await.unwrap() });
     report.assert_passed_except(&[]);
 }
 
 #[test]
-fn tokio_with_one_thread_conforms() {
+fn current_thread_tokio_conforms() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(check_in_real_time(|| TokioRuntime)).assert_passed_except(&[]);
 }
 
 #[test]
-fn tokio_with_processes_that_can_be_killed_conforms() {
+fn crash_runtime_conforms() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let starts = std::sync::atomic::AtomicU64::new(1);
     let start = || CrashRuntime::new(starts.fetch_add(1, std::sync::atomic::Ordering::SeqCst));
@@ -46,7 +46,7 @@ fn smol_conforms() {
 }
 
 #[test]
-fn simulations_conform_in_every_order_and_with_every_clock() {
+fn simulator_conforms_with_exact_and_skewed_clocks() {
     for seed in 1..=5 {
         let sim = Sim::new(seed).with_deadlock_timeout(Duration::from_secs(60));
         let world = sim.world();

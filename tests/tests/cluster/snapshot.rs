@@ -1,16 +1,16 @@
-//! Snapshots on their way, and the log that is purged behind them.
+//! Snapshot transfer and log compaction.
 
 use std::time::Duration;
 
 use openconsensus::{Config, ProgressName, PurgeError, SnapshotError, Tuning};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, SnapshotFaults, StateKind, eventually, put};
 
-use crate::{lose_patience, options, other_than, write_bulk};
+use crate::{options, other_than, shorten_leader_timeout, write_bulk};
 
-/// A snapshot of the state that these tests write has more bytes than this.
+/// A lower bound on the size of the snapshots in these tests.
 const SNAPSHOT_BYTES_MIN: u64 = 10_000;
 
-/// Snapshots only when asked for, and nothing kept behind them.
+/// Builds snapshots only on request, and keeps no entries that a snapshot covers.
 fn config() -> Config {
     Config {
         snapshot_after_entries: None,
@@ -20,42 +20,42 @@ fn config() -> Config {
     }
 }
 
-/// A cluster of three in which one follower has crashed and needs a snapshot. Returns it, its leader and the follower.
-async fn with_follower_behind(state: StateKind) -> (Cluster, u64, u64) {
+/// A cluster of three with a crashed follower that needs a snapshot. Returns the cluster, the leader and that follower.
+async fn with_lagging_follower(state: StateKind) -> (Cluster, u64, u64) {
     let options = ClusterOptions { config: config(), state, ..ClusterOptions::default() };
     let cluster = Cluster::of_voters(3, options).await;
     let leader = cluster.leader().await;
-    let away = other_than(&cluster, leader);
-    cluster.crash(away).await;
+    let lagging = other_than(&cluster, leader);
+    cluster.crash(lagging).await;
     write_bulk(&cluster, leader, "missed", 1000).await;
     for id in cluster.running() {
         snapshot_and_purge(&cluster, id).await;
     }
-    (cluster, leader, away)
+    (cluster, leader, lagging)
 }
 
-/// Builds a snapshot on `id` and purges the log behind it, whoever has not got all of it.
+/// Builds a snapshot on `id` and purges the log up to it, even if a follower still needs those entries.
 async fn snapshot_and_purge(cluster: &Cluster, id: u64) {
     let meta = cluster.raft(id).snapshot().await.unwrap();
     assert!(meta.size_bytes.is_some_and(|bytes| SNAPSHOT_BYTES_MIN < bytes), "{meta:?}");
     assert_eq!(cluster.raft(id).purge_log(meta.last.index).await, Ok(meta.last));
 }
 
-async fn check_equal(cluster: &Cluster, away: u64) {
+async fn check_converged(cluster: &Cluster, lagging: u64) {
     cluster.client().must_write(put("after", "1")).await;
     cluster.wait_equal(&[1, 2, 3]).await;
-    assert_eq!(cluster.reader(away).len(), 201);
+    assert_eq!(cluster.reader(lagging).len(), 201);
 }
 
 #[tokio::test]
-async fn a_snapshot_on_request_covers_what_was_applied() {
+async fn requested_snapshot_covers_applied_entries() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     write_bulk(&cluster, 1, "k", 100).await;
     let applied = cluster.metrics(1).applied;
     let meta = cluster.raft(1).snapshot().await.unwrap();
     assert!(applied.index <= meta.last.index, "{meta:?}");
     assert!(meta.membership.membership.is_voter(1));
-    eventually("the snapshot to show", || {
+    eventually("the metrics to show the snapshot", || {
         let metrics = cluster.metrics(1);
         if metrics.snapshot == meta.last && metrics.counters.snapshots_built == 1 {
             Ok(())
@@ -67,13 +67,13 @@ async fn a_snapshot_on_request_covers_what_was_applied() {
 }
 
 #[tokio::test]
-async fn there_is_no_snapshot_of_nothing() {
+async fn empty_node_rejects_snapshot_request() {
     let cluster = Cluster::new(ClusterOptions::default());
     assert_eq!(cluster.start(1).await.snapshot().await, Err(SnapshotError::Empty));
 }
 
 #[tokio::test]
-async fn snapshots_are_built_and_the_log_is_purged_by_itself() {
+async fn log_is_compacted_automatically() {
     let cluster = Cluster::of_voters(
         3,
         options(|config| {
@@ -99,129 +99,133 @@ async fn snapshots_are_built_and_the_log_is_purged_by_itself() {
 }
 
 #[tokio::test]
-async fn a_follower_whose_entries_are_purged_gets_a_snapshot() {
+async fn follower_gets_snapshot_for_purged_entries() {
     for state in [StateKind::Volatile, StateKind::Persistent, StateKind::Lagging(50)] {
-        let (cluster, leader, away) = with_follower_behind(state).await;
-        cluster.start(away).await;
-        check_equal(&cluster, away).await;
-        assert_eq!(cluster.metrics(away).counters.snapshots_installed, 1);
-        eventually("the leader to count it", || {
+        let (cluster, leader, lagging) = with_lagging_follower(state).await;
+        cluster.start(lagging).await;
+        check_converged(&cluster, lagging).await;
+        assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
+        eventually("the leader to resume replication", || {
             let metrics = cluster.metrics(leader);
             let is_done = metrics.counters.snapshots_sent == 1
-                && metrics.peers[&away].progress == ProgressName::Replicate;
+                && metrics.peers[&lagging].progress == ProgressName::Replicate;
             if is_done { Ok(()) } else { Err(metrics) }
         })
         .await;
-        // What was installed is found again.
-        cluster.crash(away).await;
-        cluster.start(away).await;
+        // The installed snapshot survives a crash.
+        cluster.crash(lagging).await;
+        cluster.start(lagging).await;
         cluster.wait_equal(&[1, 2, 3]).await;
     }
 }
 
 #[tokio::test]
-async fn a_transfer_that_breaks_half_way_is_begun_again() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
-    lose_patience(&cluster, leader);
+async fn broken_transfer_is_retried() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
+    shorten_leader_timeout(&cluster, leader);
     cluster.network().set_snapshot_faults(SnapshotFaults {
         break_after_bytes: Some(SNAPSHOT_BYTES_MIN / 2),
         chunk_bytes: Some(1000),
         ..SnapshotFaults::default()
     });
-    cluster.start(away).await;
-    broken_transfers(&cluster, 2).await;
-    assert_eq!(cluster.reader(away).len(), 0, "half a snapshot is none");
+    cluster.start(lagging).await;
+    wait_for_broken_transfers(&cluster, 2).await;
+    assert_eq!(cluster.reader(lagging).len(), 0, "a partial snapshot must not be installed");
     cluster.network().calm();
-    check_equal(&cluster, away).await;
+    check_converged(&cluster, lagging).await;
 }
 
 #[tokio::test]
-async fn a_transfer_that_stalls_is_given_up_and_begun_again() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
-    lose_patience(&cluster, leader);
-    // Longer than a whole snapshot takes: it is seen to move only when it is there.
+async fn stalled_transfer_times_out_and_is_retried() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
+    shorten_leader_timeout(&cluster, leader);
+    // Longer than a whole transfer, because the leader sees progress only once a snapshot is complete.
     cluster.reconfigure(leader, |config| config.tuning.snapshot_progress_timeout_ms = 1500);
     cluster.network().set_snapshot_faults(SnapshotFaults {
         stall_after_bytes: Some(SNAPSHOT_BYTES_MIN / 2),
         chunk_bytes: Some(1000),
         ..SnapshotFaults::default()
     });
-    cluster.start(away).await;
+    cluster.start(lagging).await;
     eventually("a second transfer", || {
         let traffic = cluster.network().traffic();
         if 2 <= traffic.snapshots_started { Ok(()) } else { Err(traffic) }
     })
     .await;
     cluster.network().calm();
-    check_equal(&cluster, away).await;
+    check_converged(&cluster, lagging).await;
 }
 
 #[tokio::test]
-async fn a_transfer_goes_on_after_the_receiver_crashed_in_it() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
-    lose_patience(&cluster, leader);
+async fn transfer_is_retried_after_receiver_crash() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
+    shorten_leader_timeout(&cluster, leader);
     slow_snapshots(&cluster);
-    cluster.start(away).await;
-    bytes_passed(&cluster, SNAPSHOT_BYTES_MIN / 4).await;
-    cluster.crash(away).await;
-    broken_transfers(&cluster, 1).await;
+    cluster.start(lagging).await;
+    wait_for_snapshot_bytes(&cluster, SNAPSHOT_BYTES_MIN / 4).await;
+    cluster.crash(lagging).await;
+    wait_for_broken_transfers(&cluster, 1).await;
     cluster.network().calm();
-    cluster.start(away).await;
-    check_equal(&cluster, away).await;
+    cluster.start(lagging).await;
+    check_converged(&cluster, lagging).await;
 }
 
 #[tokio::test]
-async fn the_next_leader_sends_a_snapshot_when_the_first_one_crashed_in_it() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
+async fn next_leader_resends_snapshot_after_sender_crash() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     slow_snapshots(&cluster);
-    cluster.start(away).await;
-    bytes_passed(&cluster, SNAPSHOT_BYTES_MIN / 4).await;
+    cluster.start(lagging).await;
+    wait_for_snapshot_bytes(&cluster, SNAPSHOT_BYTES_MIN / 4).await;
     cluster.crash(leader).await;
     cluster.network().calm();
     cluster.elect_instead_of(leader).await;
     cluster.start(leader).await;
-    check_equal(&cluster, away).await;
+    check_converged(&cluster, lagging).await;
 }
 
 #[tokio::test]
-async fn a_transfer_that_the_network_cuts_is_begun_again() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
-    lose_patience(&cluster, leader);
+async fn transfer_is_retried_after_partition() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
+    shorten_leader_timeout(&cluster, leader);
     slow_snapshots(&cluster);
-    cluster.start(away).await;
-    bytes_passed(&cluster, SNAPSHOT_BYTES_MIN / 4).await;
-    cluster.network().cut(leader, away);
-    broken_transfers(&cluster, 1).await;
+    cluster.start(lagging).await;
+    wait_for_snapshot_bytes(&cluster, SNAPSHOT_BYTES_MIN / 4).await;
+    cluster.network().cut(leader, lagging);
+    wait_for_broken_transfers(&cluster, 1).await;
     cluster.network().heal();
     cluster.network().calm();
-    check_equal(&cluster, away).await;
+    check_converged(&cluster, lagging).await;
 }
 
 #[tokio::test]
-async fn a_purge_does_not_cut_off_a_transfer_in_flight() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
+async fn purge_keeps_entries_after_snapshot_in_flight() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     slow_snapshots(&cluster);
-    cluster.start(away).await;
-    bytes_passed(&cluster, 1).await;
-    // Each of these would purge what the follower needs next, if it was allowed to.
+    cluster.start(lagging).await;
+    wait_for_snapshot_bytes(&cluster, 1).await;
+    // Each of these snapshots would purge entries that the follower needs next, if the leader did not hold them.
     for _ in 0..3 {
         write_bulk(&cluster, leader, "missed", 100).await;
         cluster.raft(leader).snapshot().await.unwrap();
     }
-    assert_eq!(cluster.metrics(away).counters.snapshots_installed, 0, "the transfer is still under way");
-    check_equal(&cluster, away).await;
-    assert_eq!(cluster.network().traffic().snapshots_started, 1, "one transfer was enough");
-    assert_eq!(cluster.metrics(away).counters.snapshots_installed, 1);
+    assert_eq!(
+        cluster.metrics(lagging).counters.snapshots_installed,
+        0,
+        "the transfer must still be in flight"
+    );
+    check_converged(&cluster, lagging).await;
+    assert_eq!(cluster.network().traffic().snapshots_started, 1, "one transfer must suffice");
+    assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
 }
 
 #[tokio::test]
-async fn writes_go_on_while_a_snapshot_is_sent_and_while_one_is_built() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Volatile).await;
+async fn writes_continue_during_snapshot_transfer_and_build() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     slow_snapshots(&cluster);
     cluster.machine_faults(leader).slow_down(Duration::from_millis(1));
-    cluster.start(away).await;
+    cluster.start(lagging).await;
     let load = Load::start(&cluster, "load", 4);
-    bytes_passed(&cluster, 1).await;
+    wait_for_snapshot_bytes(&cluster, 1).await;
     load.acknowledged(20).await;
     let raft = cluster.raft(leader);
     let building = tokio::spawn(async move { raft.snapshot().await });
@@ -230,18 +234,18 @@ async fn writes_go_on_while_a_snapshot_is_sent_and_while_one_is_built() {
     cluster.network().calm();
     let history = load.stop().await;
     cluster.wait_equal(&[1, 2, 3]).await;
-    history.check(&cluster.reader(away).view());
+    history.check(&cluster.reader(lagging).view());
 }
 
-/// A state machine that had no room for a snapshot stopped its node, and the cluster lost a voter for want of a file that
-/// nobody needed.
+/// A failed snapshot build, for example on a full disk, must not stop the node: the cluster would lose a voter over a
+/// file that it does not need yet.
 #[tokio::test]
-async fn a_snapshot_that_cannot_be_built_is_told_and_the_node_goes_on() {
+async fn failed_snapshot_build_is_not_fatal() {
     let cluster =
         Cluster::of_voters(1, ClusterOptions { config: config(), ..ClusterOptions::default() }).await;
     write_bulk(&cluster, 1, "k", 100).await;
     let first = cluster.raft(1).snapshot().await.unwrap();
-    // The write after the next one is the snapshot.
+    // Apply one more entry, so that there is a new snapshot to build. That build is the next write.
     cluster.client().must_write(put("more", "1")).await;
     cluster.machine_faults(1).fail_write(1);
     let error = cluster.raft(1).snapshot().await.unwrap_err();
@@ -263,15 +267,15 @@ async fn a_snapshot_that_cannot_be_built_is_told_and_the_node_goes_on() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_damaged_on_the_leaders_disk_is_replaced_and_sent() {
+async fn leader_rebuilds_corrupt_snapshot() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
-        let (cluster, leader, away) = with_follower_behind(state).await;
-        lose_patience(&cluster, leader);
+        let (cluster, leader, lagging) = with_lagging_follower(state).await;
+        shorten_leader_timeout(&cluster, leader);
         for id in cluster.running() {
             cluster.machine_disk(id).damage_snapshot();
         }
-        cluster.start(away).await;
-        check_equal(&cluster, away).await;
+        cluster.start(lagging).await;
+        check_converged(&cluster, lagging).await;
         let leader = cluster.metrics(leader);
         let counters = leader.counters;
         assert_eq!((counters.snapshots_damaged, counters.snapshots_built), (1, 2), "{counters:?}");
@@ -282,34 +286,34 @@ async fn a_snapshot_that_is_damaged_on_the_leaders_disk_is_replaced_and_sent() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_damaged_on_its_way_is_refused_and_sent_again() {
-    let (cluster, leader, away) = with_follower_behind(StateKind::Persistent).await;
-    lose_patience(&cluster, leader);
+async fn snapshot_corrupted_in_transit_is_rejected_and_resent() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Persistent).await;
+    shorten_leader_timeout(&cluster, leader);
     cluster
         .network()
         .set_snapshot_faults(SnapshotFaults { flip_bit_at: Some(1000), ..SnapshotFaults::default() });
-    cluster.start(away).await;
-    eventually("damaged snapshots to be refused", || {
-        let metrics = cluster.metrics(away);
+    cluster.start(lagging).await;
+    eventually("corrupt snapshots to be rejected", || {
+        let metrics = cluster.metrics(lagging);
         if 2 <= metrics.counters.snapshots_refused { Ok(()) } else { Err(metrics) }
     })
     .await;
-    let metrics = cluster.metrics(away);
+    let metrics = cluster.metrics(lagging);
     assert_eq!((metrics.snapshot, &metrics.fatal), (openconsensus::LogId::ZERO, &None));
-    assert_eq!(cluster.reader(away).len(), 0, "the state is as before");
+    assert_eq!(cluster.reader(lagging).len(), 0, "the state must be unchanged");
     cluster.network().calm();
-    check_equal(&cluster, away).await;
-    // It was not the leader's snapshot that was damaged.
+    check_converged(&cluster, lagging).await;
+    // The leader's own copy was intact.
     assert_eq!(cluster.metrics(leader).counters.snapshots_damaged, 0);
 }
 
-/// With its state on the disk a node needs no snapshot, and builds another one for others. With nothing but the snapshot
-/// it has lost what its log begins behind.
+/// A persistent state machine does not need its snapshot, and builds a new one for its peers. A volatile one has lost
+/// the purged prefix of the log.
 #[tokio::test]
-async fn a_node_whose_snapshot_is_damaged_starts_only_if_it_has_its_state() {
+async fn corrupt_snapshot_prevents_start_unless_state_is_persistent() {
     for (state, starts) in [(StateKind::Persistent, true), (StateKind::Volatile, false)] {
-        let (cluster, leader, away) = with_follower_behind(state).await;
-        let other = (1..=3).find(|id| *id != leader && *id != away).unwrap();
+        let (cluster, leader, lagging) = with_lagging_follower(state).await;
+        let other = (1..=3).find(|id| *id != leader && *id != lagging).unwrap();
         cluster.crash(other).await;
         cluster.machine_disk(other).damage_snapshot();
         let started = cluster.try_start(other).await;
@@ -324,29 +328,29 @@ async fn a_node_whose_snapshot_is_damaged_starts_only_if_it_has_its_state() {
     }
 }
 
-/// Operators purge for want of room; whoever is late gets a snapshot.
+/// An operator purges to free disk space. A lagging follower then needs a snapshot.
 #[tokio::test]
-async fn a_log_that_is_purged_by_hand_is_purged_on_the_disk_and_late_peers_get_a_snapshot() {
+async fn manual_purge_is_durable_and_forces_snapshot_transfer() {
     let config = Config { log_keep_entries: 100_000, ..config() };
     let cluster = Cluster::of_voters(3, ClusterOptions { config, ..ClusterOptions::default() }).await;
     let leader = cluster.leader().await;
-    let away = other_than(&cluster, leader);
-    cluster.crash(away).await;
+    let lagging = other_than(&cluster, leader);
+    cluster.crash(lagging).await;
     write_bulk(&cluster, leader, "missed", 1000).await;
     let raft = cluster.raft(leader);
     let upto = cluster.metrics(leader).applied.index;
-    let refused = raft.purge_log(upto).await.unwrap_err();
-    assert_eq!(refused, PurgeError::NotInSnapshot { upto, snapshot: openconsensus::LogId::ZERO });
+    let rejected = raft.purge_log(upto).await.unwrap_err();
+    assert_eq!(rejected, PurgeError::NotInSnapshot { upto, snapshot: openconsensus::LogId::ZERO });
     let snapshot = raft.snapshot().await.unwrap().last;
     assert_eq!(cluster.log(leader).state().purged.index, 0);
     assert_eq!(raft.purge_log(snapshot.index).await, Ok(snapshot));
     assert_eq!(cluster.log(leader).state().purged, snapshot);
-    cluster.start(away).await;
-    check_equal(&cluster, away).await;
-    assert_eq!(cluster.metrics(away).counters.snapshots_installed, 1);
+    cluster.start(lagging).await;
+    check_converged(&cluster, lagging).await;
+    assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
 }
 
-/// Lets a snapshot take about half a second.
+/// Slows a transfer to about half a second.
 fn slow_snapshots(cluster: &Cluster) {
     cluster.network().set_snapshot_faults(SnapshotFaults {
         chunk_bytes: Some(200),
@@ -355,15 +359,15 @@ fn slow_snapshots(cluster: &Cluster) {
     });
 }
 
-async fn bytes_passed(cluster: &Cluster, bytes: u64) {
-    eventually("a snapshot to be under way", || {
+async fn wait_for_snapshot_bytes(cluster: &Cluster, bytes: u64) {
+    eventually("snapshot bytes to be transferred", || {
         let traffic = cluster.network().traffic();
         if bytes <= traffic.snapshot_bytes { Ok(()) } else { Err(traffic) }
     })
     .await;
 }
 
-async fn broken_transfers(cluster: &Cluster, count: u64) {
+async fn wait_for_broken_transfers(cluster: &Cluster, count: u64) {
     eventually("transfers to break", || {
         let traffic = cluster.network().traffic();
         if count <= traffic.snapshots_broken { Ok(()) } else { Err(traffic) }

@@ -5,7 +5,7 @@ use openconsensus_tests::{Cluster, ClusterOptions, Load, StateKind, StoreFaults,
 
 use crate::other_than;
 
-/// Waits until `id` has stopped, and returns why.
+/// Waits until `id` has stopped, and returns the reason.
 async fn fatal(cluster: &Cluster, id: u64) -> Fatal {
     eventually("the node to stop", || {
         let metrics = cluster.metrics(id);
@@ -14,7 +14,8 @@ async fn fatal(cluster: &Cluster, id: u64) -> Fatal {
     .await
 }
 
-/// A store of one node fails under load: that node stops, the others go on, and after a repair nothing is missing.
+/// Fails one node's store under load. That node must stop, the others must continue, and no write may be missing after
+/// the repair.
 async fn check_failure(
     is_leader: bool,
     break_store: impl FnOnce(&Cluster, u64),
@@ -28,7 +29,7 @@ async fn check_failure(
     break_store(&cluster, failing);
     let reason = fatal(&cluster, failing).await;
 
-    // The reason sticks.
+    // Later requests fail with the same reason.
     let raft = cluster.raft(failing);
     assert_eq!(raft.write(put("k", "v")).await, Err(WriteError::Fatal(reason.clone())));
     assert_eq!(raft.read().await, Err(ReadError::Fatal(reason.clone())));
@@ -37,7 +38,11 @@ async fn check_failure(
     cluster.elect_among(&others).await;
     load.acknowledged(50).await;
     if !is_leader {
-        assert_eq!(cluster.leader_among(&others).await, leader, "a leader does not fall with a follower");
+        assert_eq!(
+            cluster.leader_among(&others).await,
+            leader,
+            "a follower's failure must not depose the leader"
+        );
     }
     repair(&cluster, failing);
     cluster.stop(failing).await;
@@ -55,7 +60,7 @@ fn is_full(fatal: &Fatal) -> bool {
 }
 
 #[tokio::test]
-async fn a_full_disk_stops_the_leader_and_loses_nothing() {
+async fn full_disk_stops_leader_without_data_loss() {
     let fill = |cluster: &Cluster, id| cluster.log_faults(id).fill();
     let free = |cluster: &Cluster, id| cluster.log_faults(id).free();
     let reason = check_failure(true, fill, free).await;
@@ -63,7 +68,7 @@ async fn a_full_disk_stops_the_leader_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_full_disk_stops_a_follower_and_loses_nothing() {
+async fn full_disk_stops_follower_without_data_loss() {
     let fill = |cluster: &Cluster, id| cluster.log_faults(id).fill();
     let free = |cluster: &Cluster, id| cluster.log_faults(id).free();
     let reason = check_failure(false, fill, free).await;
@@ -71,7 +76,7 @@ async fn a_full_disk_stops_a_follower_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn one_failed_write_stops_a_node_even_if_the_next_would_work() {
+async fn transient_write_failure_is_fatal() {
     for nth in [1, 2, 5] {
         let reason =
             check_failure(true, |cluster, id| cluster.log_faults(id).fail_write(nth), |_, _| {}).await;
@@ -83,7 +88,7 @@ async fn one_failed_write_stops_a_node_even_if_the_next_would_work() {
 }
 
 #[tokio::test]
-async fn a_state_machine_that_fails_stops_its_node() {
+async fn state_machine_failure_is_fatal() {
     for is_leader in [true, false] {
         let fail = |cluster: &Cluster, id| cluster.machine_faults(id).fail_write(3);
         let reason = check_failure(is_leader, fail, |_, _| {}).await;
@@ -92,7 +97,7 @@ async fn a_state_machine_that_fails_stops_its_node() {
 }
 
 #[tokio::test]
-async fn a_full_disk_of_a_node_alone_keeps_what_was_acknowledged() {
+async fn full_disk_stops_single_node_without_data_loss() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
@@ -108,7 +113,7 @@ async fn a_full_disk_of_a_node_alone_keeps_what_was_acknowledged() {
     history.check(&cluster.reader(1).view());
 }
 
-/// Stalls a store of one node under load: the others go on, and it catches up afterwards.
+/// Stalls one node's store under load. The others must continue, and the node must catch up afterwards.
 async fn check_stall(is_leader: bool, faults: impl Fn(&Cluster, u64) -> StoreFaults) {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let load = Load::start(&cluster, "load", 4);
@@ -127,7 +132,7 @@ async fn check_stall(is_leader: bool, faults: impl Fn(&Cluster, u64) -> StoreFau
 }
 
 #[tokio::test]
-async fn nothing_is_acknowledged_before_a_quorum_has_it_on_disk() {
+async fn write_is_acknowledged_only_when_durable_on_quorum() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let before = cluster.wait_equal(&[1, 2, 3]).await;
@@ -142,33 +147,33 @@ async fn nothing_is_acknowledged_before_a_quorum_has_it_on_disk() {
         })
         .await;
     }
-    // A round of heartbeats and its answers: whatever was sent before them has arrived too.
+    // A read takes a heartbeat round, so any earlier acknowledgement has reached the leader by then.
     cluster.raft(leader).read().await.unwrap();
-    assert_eq!(cluster.metrics(leader).committed, before, "two of three have it in memory alone");
+    assert_eq!(cluster.metrics(leader).committed, before, "the entry is durable only on the leader");
     assert!(!write.is_finished());
     cluster.log_faults(followers[0]).release();
-    write.await.unwrap().expect("two of three have it on their disks");
+    write.await.unwrap().expect("the entry is durable on a quorum");
     cluster.log_faults(followers[1]).release();
     cluster.wait_equal(&[1, 2, 3]).await;
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_stalls_does_not_hold_up_the_others() {
+async fn stalled_leader_log_does_not_block_cluster() {
     check_stall(true, Cluster::log_faults).await;
 }
 
 #[tokio::test]
-async fn a_follower_whose_disk_stalls_does_not_hold_up_the_others() {
+async fn stalled_follower_log_does_not_block_cluster() {
     check_stall(false, Cluster::log_faults).await;
 }
 
 #[tokio::test]
-async fn a_follower_whose_state_machine_stalls_does_not_hold_up_the_others() {
+async fn stalled_follower_state_machine_does_not_block_cluster() {
     check_stall(false, Cluster::machine_faults).await;
 }
 
 #[tokio::test]
-async fn slow_disks_make_writes_slow_and_nothing_else() {
+async fn slow_disks_cause_no_election() {
     let cluster =
         Cluster::of_voters(3, ClusterOptions { state: StateKind::Persistent, ..ClusterOptions::default() })
             .await;
@@ -182,5 +187,5 @@ async fn slow_disks_make_writes_slow_and_nothing_else() {
     let history = load.stop().await;
     cluster.wait_equal(&[1, 2, 3]).await;
     history.check(&cluster.reader(leader).view());
-    assert_eq!(cluster.metrics(leader).term, term, "no election was needed");
+    assert_eq!(cluster.metrics(leader).term, term, "slow disks must not cause an election");
 }

@@ -1,5 +1,5 @@
-//! Nodes of another cluster that have the ids of members, over a network of requests: they are refused and told to whom they speak, and
-//! the members go on undisturbed.
+//! Nodes of another cluster that share ids with members, over a `RequestNetwork`. The members reject them, tell them
+//! which cluster they reached, and are not disrupted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,36 +15,36 @@ use openconsensus_memstore::{MemLog, MemStateMachine};
 use openconsensus_tests::{ClusterOptions, put};
 use tokio::sync::mpsc;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Who sends, where its answers go, and what it says.
+/// The sender's id, its reply address and its messages.
 type Request = (u64, String, Vec<Message<Kv>>);
 
-/// Who listens at which address.
+/// The inbox at each address.
 #[derive(Clone, Default)]
-struct Internet(Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<Request>>>>);
+struct Router(Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<Request>>>>);
 
-/// The way of one node to the others.
-struct Requests {
+/// One node's transport.
+struct Transport {
     id: u64,
     address: String,
-    internet: Internet,
+    router: Router,
 }
 
-impl Requests {
+impl Transport {
     fn unreachable(node: &str) -> NetworkError {
-        NetworkError::Unreachable(AnyError::error(format!("nobody listens at {node}")))
+        NetworkError::Unreachable(AnyError::error(format!("no listener at {node}")))
     }
 }
 
-impl RequestTransport<Kv> for Requests {
+impl RequestTransport<Kv> for Transport {
     async fn deliver(
         &self,
         _peer: u64,
         node: &String,
         messages: Vec<Message<Kv>>,
     ) -> Result<(), NetworkError> {
-        let inbox = self.internet.0.lock().unwrap().get(node).cloned();
+        let inbox = self.router.0.lock().unwrap().get(node).cloned();
         let inbox = inbox.ok_or_else(|| Self::unreachable(node))?;
         inbox.send((self.id, self.address.clone(), messages)).map_err(|_| Self::unreachable(node))
     }
@@ -60,16 +60,16 @@ impl RequestTransport<Kv> for Requests {
     }
 }
 
-impl Internet {
-    /// Somebody who calls itself `id` and listens at an address.
+impl Router {
+    /// Creates an endpoint that listens at `address` and sends as `id`.
     fn connect(
         &self,
         id: u64,
         address: &str,
-    ) -> (RequestNetwork<Kv, TokioRuntime, Requests>, mpsc::UnboundedReceiver<Request>) {
+    ) -> (RequestNetwork<Kv, TokioRuntime, Transport>, mpsc::UnboundedReceiver<Request>) {
         let (inbox, requests) = mpsc::unbounded_channel();
         self.0.lock().unwrap().insert(address.to_owned(), inbox);
-        let transport = Requests { id, address: address.to_owned(), internet: self.clone() };
+        let transport = Transport { id, address: address.to_owned(), router: self.clone() };
         (RequestNetwork::new(TokioRuntime, transport, RequestNetworkLimits::default()), requests)
     }
 
@@ -91,7 +91,7 @@ impl Internet {
         raft
     }
 
-    /// A cluster of nodes 1 to `count`, of which node 1 leads.
+    /// Bootstraps a cluster of nodes `1..=count`, led by node 1.
     async fn start_cluster(&self, name: &str, count: u64) -> Vec<Raft<Kv>> {
         let addresses: BTreeMap<u64, String> = (1..=count).map(|id| (id, format!("{name}{id}"))).collect();
         let mut nodes = Vec::new();
@@ -107,12 +107,12 @@ fn cluster_of(node: &Raft<Kv>) -> ClusterId {
     node.metrics().latest().membership.membership.cluster()
 }
 
-/// The answer went to the node of its own cluster that has the id of whoever had asked, and "node 2 does not answer" was all that the
-/// operator heard.
+/// The response must go to the sender's address. Routed by id, it would reach the responder's own peer with that id,
+/// and the operator would see only that node 2 is unreachable.
 #[tokio::test]
-async fn a_node_of_another_cluster_says_so_over_requests() {
-    let internet = Internet::default();
-    let (ours, other) = (internet.start_cluster("a", 1).await, internet.start_cluster("b", 3).await);
+async fn foreign_node_reports_its_cluster() {
+    let router = Router::default();
+    let (ours, other) = (router.start_cluster("a", 1).await, router.start_cluster("b", 3).await);
     let error = ours[0].add_learner(2, "b2".into(), None).await.unwrap_err();
     let (theirs, ours) = (cluster_of(&other[1]), cluster_of(&ours[0]));
     let expected = JoinError::NotEmpty { id: 2, cluster: theirs, ours };
@@ -120,37 +120,37 @@ async fn a_node_of_another_cluster_says_so_over_requests() {
 }
 
 #[tokio::test]
-async fn a_stranger_over_requests_is_counted_and_answered_and_gets_nothing_that_is_for_the_member() {
-    let internet = Internet::default();
-    let nodes = internet.start_cluster("b", 3).await;
+async fn foreign_sender_gets_only_identity_responses() {
+    let router = Router::default();
+    let nodes = router.start_cluster("b", 3).await;
     let before = nodes[1].metrics().latest();
-    // It calls itself node 1, as the leader does.
-    let (network, mut answers) = internet.connect(1, "a1");
+    // The foreign sender claims id 1, like the leader.
+    let (network, mut inbox) = router.connect(1, "a1");
     let recipient = Recipient { cluster: ClusterId::new(7), store: StoreId::new(8), group: 0 };
     let heartbeat = Message::new(
         before.term + 5,
         Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO },
     );
-    let mut heard = Vec::new();
-    while heard.len() < 20 {
+    let mut responses = Vec::new();
+    while responses.len() < 20 {
         network.send(2, Some(&"b2".to_owned()), vec![Message { recipient, ..heartbeat.clone() }]);
-        // Each write needs answers of the members to the leader.
-        nodes[0].write(put("k", format!("{}", heard.len()))).await.unwrap();
-        // The leader may have spoken in between, and was answered in its place: whoever hears nothing asks again.
-        while let Ok((from, _, messages)) = answers.try_recv() {
+        // Each write proves that the members' responses still reach the real leader.
+        nodes[0].write(put("k", format!("{}", responses.len()))).await.unwrap();
+        // A message from the leader can restore its address before node 2 responds, so some responses never arrive
+        // here. The loop sends again.
+        while let Ok((from, _, messages)) = inbox.try_recv() {
             assert_eq!(from, 2);
-            heard.extend(messages);
+            responses.extend(messages);
         }
     }
-    for message in heard {
+    for message in responses {
         let Body::IdentityResponse { who, .. } = message.body else {
-            panic!("this was for the leader: {message:?}")
+            panic!("received a message meant for the leader: {message:?}")
         };
         assert_eq!((who.cluster, who.store), (cluster_of(&nodes[1]), before.store));
     }
     let are_counted = |metrics: &RaftMetrics<Kv>| 20 <= metrics.counters.messages_refused;
-    let after =
-        nodes[1].wait(PATIENCE).until("all that was refused to be counted", are_counted).await.unwrap();
+    let after = nodes[1].wait(TIMEOUT).until("all rejections to be counted", are_counted).await.unwrap();
     assert_eq!((after.term, after.leader), (before.term, Some(1)));
-    assert_eq!(after.stranger.expect("it is shown").recipient, recipient);
+    assert_eq!(after.stranger.expect("the metrics name the rejected sender").recipient, recipient);
 }

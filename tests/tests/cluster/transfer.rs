@@ -1,4 +1,4 @@
-//! Leadership that is handed over.
+//! Leadership transfer.
 
 use futures::future::join_all;
 use openconsensus::{ChangeMembershipError, Fatal, RoleName, TransferError};
@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use crate::{options, other_than};
 
 #[tokio::test]
-async fn leadership_goes_to_the_node_that_is_named() {
+async fn transfers_to_named_target() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for target in [1, 2, 3, 2, 1] {
         let leader = cluster.leader().await;
@@ -18,16 +18,16 @@ async fn leadership_goes_to_the_node_that_is_named() {
 }
 
 #[tokio::test]
-async fn any_node_can_be_asked_to_hand_over_to_any_voter() {
+async fn any_member_forwards_transfer_request() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.start(4).await;
     let wait = Some(std::time::Duration::from_secs(60));
     cluster.raft(cluster.leader().await).add_learner(4, Cluster::address(4), wait).await.unwrap();
-    for (asked, target) in [(4, 2), (1, 3), (3, 1), (2, 2), (4, 3), (1, 1)] {
+    for (via, target) in [(4, 2), (1, 3), (3, 1), (2, 2), (4, 3), (1, 1)] {
         assert_eq!(
-            cluster.raft(asked).transfer_leadership(Some(target)).await,
+            cluster.raft(via).transfer_leadership(Some(target)).await,
             Ok(target),
-            "asked of {asked}"
+            "requested at node {via}"
         );
         let role = cluster.raft(target).wait(std::time::Duration::from_secs(60));
         role.until("the target to lead", |metrics| metrics.role == RoleName::Leader).await.unwrap();
@@ -38,7 +38,7 @@ async fn any_node_can_be_asked_to_hand_over_to_any_voter() {
 }
 
 #[tokio::test]
-async fn leadership_goes_to_some_other_voter_when_none_is_named() {
+async fn transfer_without_target_picks_another_voter() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let old = cluster.leader().await;
     let new = cluster.raft(old).transfer_leadership(None).await.unwrap();
@@ -47,15 +47,15 @@ async fn leadership_goes_to_some_other_voter_when_none_is_named() {
 }
 
 #[tokio::test]
-async fn a_leader_that_leaves_has_a_successor_before_it_stops() {
+async fn leave_transfers_leadership_before_stopping() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let raft = cluster.raft(leader);
-    let successor = raft.leave().await.unwrap().expect("it led");
+    let successor = raft.leave().await.unwrap().expect("a leader has a successor");
     assert_eq!(raft.metrics().latest().fatal, Some(Fatal::Stopped));
     cluster.raft(successor).write(put("k", "v")).await.unwrap();
 
-    // One that does not lead leaves the leader alone.
+    // A follower's graceful shutdown does not affect the leader.
     let term = cluster.metrics(successor).term;
     let last = cluster.running().into_iter().find(|id| ![leader, successor].contains(id)).unwrap();
     assert_eq!(cluster.raft(last).leave().await, Ok(None));
@@ -64,13 +64,13 @@ async fn a_leader_that_leaves_has_a_successor_before_it_stops() {
 }
 
 #[tokio::test]
-async fn the_only_voter_leaves_without_a_successor() {
+async fn sole_voter_leaves_without_successor() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     assert_eq!(cluster.raft(1).leave().await, Ok(None));
 }
 
 #[tokio::test]
-async fn transfers_lose_nothing_under_load_and_leave_no_outcome_open() {
+async fn transfers_under_load_fail_no_write() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let load = Load::start(&cluster, "load", 8);
     for _ in 0..5 {
@@ -84,15 +84,11 @@ async fn transfers_lose_nothing_under_load_and_leave_no_outcome_open() {
     let history = load.stop().await;
     cluster.wait_equal(&[1, 2, 3]).await;
     history.check(&cluster.reader(1).view());
-    assert_eq!(
-        (history.unknown(), history.absent()),
-        (0, 0),
-        "nobody crashed, so nothing needs to be in doubt"
-    );
+    assert_eq!((history.unknown(), history.absent()), (0, 0), "without a crash, every write must succeed");
 }
 
 #[tokio::test]
-async fn a_transfer_brings_its_target_up_to_date_first() {
+async fn transfer_waits_for_target_to_catch_up() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let target = other_than(&cluster, leader);
@@ -106,8 +102,8 @@ async fn a_transfer_brings_its_target_up_to_date_first() {
     cluster.wait_equal(&[1, 2, 3]).await;
 }
 
-/// Begins a transfer to a node that is cut off, and waits until it is under way.
-async fn begin_to_a_node_that_is_cut_off(
+/// Isolates a follower, starts a transfer to it, and checks that the transfer is pending.
+async fn start_transfer_to_isolated_node(
     cluster: &Cluster,
     leader: u64,
 ) -> (u64, JoinHandle<Result<u64, TransferError<openconsensus_memstore::kv::Kv>>>) {
@@ -115,7 +111,7 @@ async fn begin_to_a_node_that_is_cut_off(
     cluster.network().isolate(target);
     let raft = cluster.raft(leader);
     let transfer = tokio::spawn(async move { raft.transfer_leadership(Some(target)).await });
-    // A second one is refused as soon as the first one is under way, and until then the target is not a learner.
+    // While the first transfer is pending, a second one to another voter is rejected.
     let second = other_than(cluster, target);
     let third = (1..=3).find(|id| *id != leader && *id != target).unwrap_or(second);
     tokio::task::yield_now().await;
@@ -125,12 +121,12 @@ async fn begin_to_a_node_that_is_cut_off(
 }
 
 #[tokio::test]
-async fn a_transfer_to_a_node_that_is_cut_off_times_out_and_the_leader_leads_on() {
+async fn transfer_to_isolated_node_times_out() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.transfer_timeout_ms = 2000)).await;
     let leader = cluster.leader().await;
     cluster.wait_equal(&[1, 2, 3]).await;
     let term = cluster.metrics(leader).term;
-    let (target, transfer) = begin_to_a_node_that_is_cut_off(&cluster, leader).await;
+    let (target, transfer) = start_transfer_to_isolated_node(&cluster, leader).await;
     let held: Vec<_> = (0..20)
         .map(|n| {
             let raft = cluster.raft(leader);
@@ -142,7 +138,7 @@ async fn a_transfer_to_a_node_that_is_cut_off_times_out_and_the_leader_leads_on(
     let error = transfer.await.unwrap().unwrap_err();
     assert_eq!(error, TransferError::TimedOut { target });
     for write in join_all(held).await {
-        write.unwrap().expect("what was held back is done");
+        write.unwrap().expect("held writes must succeed after the timeout");
     }
     let metrics = cluster.metrics(leader);
     assert_eq!((metrics.role, metrics.term), (RoleName::Leader, term));
@@ -153,7 +149,7 @@ async fn a_transfer_to_a_node_that_is_cut_off_times_out_and_the_leader_leads_on(
 }
 
 #[tokio::test]
-async fn transfers_to_nodes_that_cannot_lead_are_refused() {
+async fn transfer_to_non_voter_is_rejected() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     let raft = cluster.raft(leader);
@@ -164,27 +160,27 @@ async fn transfers_to_nodes_that_cannot_lead_are_refused() {
     raft.add_learner(4, Cluster::address(4), wait).await.unwrap();
     let error = raft.transfer_leadership(Some(4)).await.unwrap_err();
     assert!(matches!(error, TransferError::NotAVoter { target: 4, .. }), "{error}");
-    // In the same words where another node is asked.
+    // A follower returns the same error.
     let error = cluster.raft(other_than(&cluster, leader)).transfer_leadership(Some(4)).await.unwrap_err();
     assert_eq!(error, TransferError::NotAVoter { target: 4, voters: [1, 2, 3].into() });
     assert_eq!(cluster.leader().await, leader);
-    // To the leader itself there is nothing to do.
+    // A transfer to the current leader is a no-op.
     assert_eq!(raft.transfer_leadership(Some(leader)).await, Ok(leader));
 }
 
 #[tokio::test]
-async fn a_node_alone_has_nobody_to_hand_over_to() {
+async fn sole_voter_has_no_transfer_target() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     assert_eq!(cluster.raft(1).transfer_leadership(None).await, Err(TransferError::NoTarget));
 }
 
 #[tokio::test]
-async fn a_transfer_in_a_cluster_of_two_works_both_ways() {
+async fn two_voters_transfer_back_and_forth() {
     let cluster = Cluster::of_voters(2, ClusterOptions::default()).await;
     for _ in 0..4 {
         let old = cluster.leader().await;
         assert_eq!(cluster.raft(old).transfer_leadership(None).await, Ok(3 - old));
-        eventually("the other one to lead", || {
+        eventually("the other node to lead", || {
             let role = cluster.metrics(3 - old).role;
             if role == RoleName::Leader { Ok(()) } else { Err(role) }
         })

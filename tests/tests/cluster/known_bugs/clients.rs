@@ -1,10 +1,10 @@
-//! Known bugs of writes that are sent twice.
+//! Known bugs with retried writes.
 
 use openconsensus::{Config, Tuning, WriteError};
 use openconsensus_memstore::kv::{Command, Response};
 use openconsensus_tests::{Cluster, ClusterOptions, StateKind, eventually, put};
 
-/// A write that knows by the state itself whether it was carried out: the account goes from one balance to the next.
+/// A write that deduplicates itself: it changes the account's balance only if that is still `from`.
 fn transfer(from: u64, to: u64) -> Command {
     Command::CompareAndSet {
         key: "account".to_owned(),
@@ -13,7 +13,7 @@ fn transfer(from: u64, to: u64) -> Command {
     }
 }
 
-fn is_repeated(response: &Response, balance: u64) -> bool {
+fn is_duplicate(response: &Response, balance: u64) -> bool {
     *response == Response::Compared { set: false, actual: Some(balance.to_string().into_bytes()) }
 }
 
@@ -29,23 +29,23 @@ fn options(state: StateKind) -> ClusterOptions {
 
 /// curvine#676, etcd-io/etcd#18424, rabbitmq/ra#145, RedisLabs/redisraft#568 and #659, rabbitmq/rabbitmq-server#14136.
 ///
-/// What was known of requests that had been carried out was kept by the leader, and not in the replicated state or not in its
-/// snapshots. The reply to a write was lost with the leader, the client sent it again, and it was carried out twice; or a node
-/// that had been restored from a snapshot carried it out and the others did not. Sessions are the application's here: what
-/// it keeps of them in its state goes through the log in one order, and a snapshot is the whole state.
+/// The deduplication table lived on the leader, or was missing from snapshots. When a response was lost with the
+/// leader, the client's retry was applied twice; or a node restored from a snapshot applied the retry while the others
+/// skipped it. Here deduplication data is part of the replicated state: it changes in log order, and a snapshot holds
+/// the whole state.
 #[tokio::test]
-async fn a_write_that_is_sent_again_to_the_next_leader_is_carried_out_once() {
+async fn retry_at_next_leader_is_applied_once() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
         let cluster = Cluster::of_voters(3, options(state)).await;
         let first = cluster.leader().await;
-        // One node will know of it by a snapshot alone.
-        let restored = (1..=3).find(|id| *id != first).expect("there are three");
+        // One node will learn of the write only from a snapshot.
+        let restored = (1..=3).find(|id| *id != first).expect("there are three nodes");
         cluster.crash(restored).await;
-        cluster.raft(first).write(transfer(0, 10)).await.expect("two of three write");
+        cluster.raft(first).write(transfer(0, 10)).await.expect("two of three are a quorum");
         let lost = cluster.raft(first).write(transfer(10, 15)).await;
-        assert!(lost.is_ok(), "but the reply is lost with the leader: {lost:?}");
+        assert!(lost.is_ok(), "the write whose response is lost must succeed: {lost:?}");
         for id in cluster.running() {
-            let meta = cluster.raft(id).snapshot().await.expect("there is something to snapshot");
+            let meta = cluster.raft(id).snapshot().await.expect("snapshot failed");
             eventually("the log to be purged", || {
                 let metrics = cluster.metrics(id);
                 if meta.last <= metrics.purged { Ok(()) } else { Err(metrics) }
@@ -58,14 +58,17 @@ async fn a_write_that_is_sent_again_to_the_next_leader_is_carried_out_once() {
         cluster.crash(first).await;
         cluster.elect_instead_of(first).await;
         let mut client = cluster.client();
-        assert!(is_repeated(&client.must_write(transfer(10, 15)).await, 15), "at whoever leads now");
+        assert!(
+            is_duplicate(&client.must_write(transfer(10, 15)).await, 15),
+            "the new leader applied the retry"
+        );
         let others: Vec<u64> = cluster.running();
         for id in &others {
-            // Each of them decides it in the same way, the one that was restored too.
+            // Every node detects the duplicate, including the restored one.
             let raft = cluster.raft(*id);
             assert_eq!(raft.transfer_leadership(Some(*id)).await, Ok(*id));
-            let response = raft.write(transfer(10, 15)).await.expect("it leads");
-            assert!(is_repeated(&response, 15), "{response:?}");
+            let response = raft.write(transfer(10, 15)).await.expect("write at the new leader failed");
+            assert!(is_duplicate(&response, 15), "{response:?}");
         }
         cluster.start(first).await;
         cluster.wait_equal(&[1, 2, 3]).await;
@@ -75,10 +78,10 @@ async fn a_write_that_is_sent_again_to_the_next_leader_is_carried_out_once() {
 
 /// RedisLabs/redisraft#23, tikv/tikv (its rules for stale commands), fluree/db#1839.
 ///
-/// A node passed a write on, lost the reply and sent it again by itself: it was applied twice. Here nobody sends a write again
-/// but the client: one whose outcome is not known is answered with that, and stands in the log once.
+/// A node forwarded a write, lost the response and resent the write, which was applied twice. Here only the client
+/// retries. A write with an unknown outcome is reported as such, and is in the log at most once.
 #[tokio::test]
-async fn a_write_of_unknown_outcome_is_not_repeated_by_anybody() {
+async fn nodes_never_resend_write_with_unknown_outcome() {
     let mut options = ClusterOptions::default();
     options.config.tuning.write_outcome_timeout_ms = 0;
     let cluster = Cluster::of_voters(3, options).await;
@@ -89,10 +92,10 @@ async fn a_write_of_unknown_outcome_is_not_repeated_by_anybody() {
         let key = format!("round {round}");
         let written = tokio::spawn(async move { raft.write(put(key, "1")).await });
         cluster.network().isolate(leader);
-        let patience = cluster.raft(leader).config().election_timeout_ms;
+        let election_timeout_ms = cluster.raft(leader).config().election_timeout_ms;
         cluster.reconfigure(leader, |config| config.election_timeout_ms = 300);
-        let outcome = written.await.expect("the task ends");
-        cluster.reconfigure(leader, |config| config.election_timeout_ms = patience);
+        let outcome = written.await.expect("the writer panicked");
+        cluster.reconfigure(leader, |config| config.election_timeout_ms = election_timeout_ms);
         cluster.network().heal();
         cluster.elect_among(&[1, 2, 3]).await;
         let last = cluster.wait_equal(&[1, 2, 3]).await;

@@ -1,4 +1,4 @@
-//! Known bugs of building and installing snapshots, on the state machines of this workspace.
+//! Known bugs in building and installing snapshots, checked against this workspace's state machines.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{Identity, RedbStateMachine};
 use openconsensus_tests::put;
 
-/// Both keys always have the same value: the index of the entry that has set them. Keys in between make it large.
+/// Sets keys `a` and `z` to the entry's index, so a consistent state has them equal. The keys between them add bulk.
 fn command(index: u64) -> Command {
     Command::Batch(vec![
         put("a", index.to_string()),
@@ -33,12 +33,12 @@ fn apply(machine: &mut impl RaftStateMachine<Kv>, applied: &mut AppliedState<Kv>
     block_on(machine.apply(batch)).unwrap();
 }
 
-fn again(meta: &SnapshotMeta<Kv>, chunks: &[Bytes]) -> Snapshot<Kv> {
+fn snapshot_of(meta: &SnapshotMeta<Kv>, chunks: &[Bytes]) -> Snapshot<Kv> {
     let chunks: Vec<io::Result<Bytes>> = chunks.iter().cloned().map(Ok).collect();
     Snapshot { meta: meta.clone(), data: snapshot_stream(stream::iter(chunks)) }
 }
 
-/// The values of the two keys.
+/// The values of `a` and `z`.
 type Values = (Option<Vec<u8>>, Option<Vec<u8>>);
 
 fn both(index: u64) -> Values {
@@ -46,7 +46,7 @@ fn both(index: u64) -> Values {
     (value.clone(), value)
 }
 
-/// Builds snapshots while entries are applied, and installs them elsewhere.
+/// Builds snapshots on `leader` while it applies entries, and installs them on `follower`.
 fn check_consistency<S: RaftStateMachine<Kv>>(mut leader: S, mut follower: S, values: impl Fn(&S) -> Values) {
     let mut applied = AppliedState::default();
     let mut installed = AppliedState::default();
@@ -54,7 +54,7 @@ fn check_consistency<S: RaftStateMachine<Kv>>(mut leader: S, mut follower: S, va
         let upto = 600 * round;
         apply(&mut leader, &mut applied, upto);
         let mut building = leader.build_snapshot();
-        // It is asked for at one moment, written at another, and entries are applied all the time.
+        // Entries are applied between the request for the snapshot and its completion.
         let polled = futures::FutureExt::now_or_never(&mut building);
         apply(&mut leader, &mut applied, upto + 50);
         let meta = match polled {
@@ -67,45 +67,45 @@ fn check_consistency<S: RaftStateMachine<Kv>>(mut leader: S, mut follower: S, va
         assert_eq!(snapshot.meta, meta);
         let chunks: Vec<Bytes> = block_on(snapshot.data.try_collect()).unwrap();
 
-        // Half of the bytes, none of them, bytes of another snapshot in between, and bytes that are not it: the index does
-        // not move without the state. Whether the stream ends well makes no difference.
+        // A truncated stream, an empty one, one with a repeated chunk and one with a flipped bit must each leave the
+        // state and the applied index unchanged, whether or not the stream ends with an error.
         let before = (values(&follower), installed.clone());
         let half = chunks.len() / 2;
         let mixed = [&chunks[..half], &chunks[half - 1..]].concat();
         let flipped: Vec<Bytes> = chunks
             .iter()
             .enumerate()
-            .map(|(place, chunk)| {
+            .map(|(position, chunk)| {
                 let mut bytes = chunk.to_vec();
                 let middle = bytes.len() / 2;
-                bytes[middle] ^= u8::from(place == half);
+                bytes[middle] ^= u8::from(position == half);
                 Bytes::from(bytes)
             })
             .collect();
         for broken in [chunks[..half].to_vec(), vec![], mixed, flipped] {
-            for ends_well in [true, false] {
-                let died = || io::Error::new(io::ErrorKind::ConnectionReset, "the sender has died");
-                let end = if ends_well { None } else { Some(Err(died())) };
+            for ends_cleanly in [true, false] {
+                let died = || io::Error::new(io::ErrorKind::ConnectionReset, "the sender crashed");
+                let end = if ends_cleanly { None } else { Some(Err(died())) };
                 let parts = broken.iter().cloned().map(Ok).chain(end).collect::<Vec<_>>();
                 let data = snapshot_stream(stream::iter(parts));
                 block_on(follower.install_snapshot(Snapshot { meta: meta.clone(), data })).unwrap_err();
                 assert_eq!((values(&follower), block_on(follower.applied_state()).unwrap()), before);
             }
         }
-        block_on(follower.install_snapshot(again(&meta, &chunks))).unwrap();
+        block_on(follower.install_snapshot(snapshot_of(&meta, &chunks))).unwrap();
         installed = block_on(follower.applied_state()).unwrap();
         assert_eq!((values(&follower), installed.last_applied.index), (both(upto), upto));
-        assert_eq!(values(&leader), both(upto + 100), "and the leader went on");
+        assert_eq!(values(&leader), both(upto + 100), "the leader must keep applying");
     }
 }
 
 /// vesoft-inc/nebula#3710, opencurve/curve#217; databendlabs/openraft (fixes 2eccb9e1 and eee8e534), camunda/zeebe#19862.
 ///
-/// A snapshot was written in two passes over a state that went on changing, so it was that of no entry at all; or the index
-/// was moved without the data, or over chunks of two snapshots. Here a snapshot is a view of one moment, however long it takes
-/// to write it, and it is installed when all of it has proved to be whole, or not at all.
+/// A snapshot was written in two passes over a changing state, so it matched no log index. Or the applied index
+/// advanced without the data, or with chunks of two snapshots. Here a snapshot is a point-in-time view, however long it
+/// takes to write, and is installed only after all of it has been verified.
 #[test]
-fn a_snapshot_that_is_written_while_entries_are_applied_is_of_one_moment() {
+fn memstore_snapshot_is_point_in_time() {
     let machine = || MemStateMachine::persistent(&KvDisk::new());
     check_consistency(machine(), machine(), |machine| {
         let view = machine.reader().view();
@@ -113,9 +113,9 @@ fn a_snapshot_that_is_written_while_entries_are_applied_is_of_one_moment() {
     });
 }
 
-/// vesoft-inc/nebula#3710, opencurve/curve#217: the same on a disk.
+/// vesoft-inc/nebula#3710, opencurve/curve#217: the same check on disk.
 #[test]
-fn a_snapshot_file_that_is_written_while_entries_are_applied_is_of_one_moment() {
+fn redb_snapshot_is_point_in_time() {
     let dir = tempfile::tempdir().unwrap();
     let machine = |id: u64| {
         let dir = dir.path().join(id.to_string());

@@ -1,4 +1,4 @@
-//! Histories in files, and the recorder that clients share.
+//! The file format of histories, and the shared recorder.
 
 use std::io::ErrorKind;
 
@@ -7,18 +7,18 @@ use openconsensus_tests::linearizability::{Counts, Recorder};
 use super::*;
 
 #[test]
-fn a_history_is_the_same_after_writing_and_reading() {
+fn history_round_trips() {
     for seed in 0..50 {
-        let written = history(&random::right_history(&mut fastrand::Rng::with_seed(seed), 20));
+        let written = history(&random::valid_history(&mut fastrand::Rng::with_seed(seed), 20));
         let mut file = Vec::new();
         written.write(&mut file).unwrap();
-        assert_eq!(file.iter().filter(|byte| **byte == b'\n').count(), 20, "one line for each");
+        assert_eq!(file.iter().filter(|byte| **byte == b'\n').count(), 20, "one line per operation");
         assert_eq!(KvHistory::read(&file[..]).unwrap(), written);
     }
 }
 
 #[test]
-fn what_is_no_history_is_refused_with_its_line() {
+fn malformed_history_is_rejected_with_line_number() {
     let mut file = Vec::new();
     history(&[done(0, 1, put(1)), read(2, 3, Some(1))]).write(&mut file).unwrap();
     let text = String::from_utf8(file).unwrap();
@@ -40,7 +40,7 @@ fn what_is_no_history_is_refused_with_its_line() {
 }
 
 #[test]
-fn a_recorder_keeps_the_order_of_what_many_clients_do() {
+fn recorder_orders_operations_across_clients() {
     let recorder: Recorder<KvRequest<u32>, KvResponse<u32>> = Recorder::with_clock(|| Duration::ZERO);
     let write = recorder.call(1, put(1));
     let late = recorder.clone().call(2, get());
@@ -57,7 +57,7 @@ fn a_recorder_keeps_the_order_of_what_many_clients_do() {
     assert_eq!(
         orders,
         [(0, 2), (1, 9), (3, 4), (5, 6), (7, 8)],
-        "the clock stands still, the order does not"
+        "the order must advance even if the clock does not"
     );
     check_kv(&history).assert_linearizable();
 }

@@ -1,4 +1,4 @@
-//! Histories as large as those of a long run, and what happens when one is too much.
+//! Histories of soak-test size, and the checker's resource limits.
 
 use std::time::Instant;
 
@@ -6,8 +6,8 @@ use openconsensus_tests::linearizability::{KvAction, Model};
 
 use super::*;
 
-/// A right history of `clients` clients that each do one thing after the other on one of `keys` keys. Each value is
-/// written once. One of `unknown_one_in` operations has an unknown outcome, and took effect at once, late or never.
+/// Generates a linearizable history of `clients` sequential clients over `keys` keys. Each value is written once. One
+/// operation in `unknown_one_in` has an unknown outcome, and takes effect at once, late or never.
 fn large(seed: u64, operations: usize, clients: usize, keys: usize, unknown_one_in: u32) -> Vec<Line> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut free_at = vec![0; clients];
@@ -21,7 +21,7 @@ fn large(seed: u64, operations: usize, clients: usize, keys: usize, unknown_one_
         free_at[client] = ended;
         let scale = operations as u64 * 3;
         let key = format!("key {}", rng.usize(0..keys));
-        // Values of compare-and-set are filled in when it takes effect.
+        // The expected value of a compare-and-set is filled in below, when it takes effect.
         let action = match rng.u32(0..10) {
             0..4 => KvAction::Get,
             4..8 => KvAction::Put(at as u32),
@@ -60,12 +60,12 @@ fn large(seed: u64, operations: usize, clients: usize, keys: usize, unknown_one_
                 KvAction::CompareAndSet { .. } => KvResponse::Compared { set: false, actual: *state },
             };
         }
-        *state = KvModel::new().step(state, request, None).expect("there always is a state");
+        *state = KvModel::new().step(state, request, None).expect("a step without a response cannot fail");
     }
     lines
 }
 
-/// Makes a read late in the history see a value that was overwritten long before.
+/// Makes a late read return a value that was overwritten long before.
 fn make_stale(lines: &mut [Line]) -> KvRequest<u32> {
     let reads: Vec<usize> = (0..lines.len())
         .filter(|at| matches!(lines[*at].3, Outcome::Returned(KvResponse::Value(Some(_)))))
@@ -79,30 +79,30 @@ fn make_stale(lines: &mut [Line]) -> KvRequest<u32> {
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_hundred_thousand_operations_are_checked_in_seconds() {
+fn checks_100_000_operations() {
     let mut lines = large(1, 100_000, 16, 50, 10);
-    let right = history(&lines);
+    let valid = history(&lines);
     let begin = Instant::now();
-    let report = check_kv(&right);
+    let report = check_kv(&valid);
     report.assert_linearizable();
-    println!("right: {report}, {:?}", begin.elapsed());
+    println!("valid: {report}, {:?}", begin.elapsed());
     let stale = make_stale(&mut lines);
     let begin = Instant::now();
     let report = check_kv(&history(&lines));
     println!("stale: {report}, {:?}", begin.elapsed());
-    let [violation] = &report.violations[..] else { panic!("one key is wrong: {report}") };
+    let [violation] = &report.violations[..] else { panic!("expected one violation: {report}") };
     assert_eq!(violation.key, stale.key);
     assert!(violation.is_minimal && violation.shown.len() <= 4, "{violation}");
 }
 
 #[test]
 #[ignore = "needs a long run"]
-fn one_key_that_everybody_uses_is_checked_in_seconds() {
+fn checks_one_contended_key() {
     let mut lines = large(2, 1_000, 8, 1, 20);
     let begin = Instant::now();
     let report = check_kv(&history(&lines));
     report.assert_linearizable();
-    println!("right: {report}, {:?}", begin.elapsed());
+    println!("valid: {report}, {:?}", begin.elapsed());
     make_stale(&mut lines);
     let begin = Instant::now();
     let report = check_kv(&history(&lines));
@@ -111,15 +111,15 @@ fn one_key_that_everybody_uses_is_checked_in_seconds() {
 }
 
 #[test]
-fn what_is_too_much_work_is_undecided_and_not_passed() {
-    // Many writes at once and then a comparison that none of them explains: every order must be tried.
+fn exceeded_limit_is_undecided() {
+    // Many concurrent writes, then a compare-and-set that none of them explains, force the search to try every order.
     let mut lines: Vec<Line> = (0..24).map(|at| done(at, 100 + at, put(at as u32))).collect();
     lines.extend(
         (0..24).map(|at| {
-            answered(200 + 2 * at, 201 + 2 * at, cas(Some(at as u32), Some(999)), KvResponse::NotSet)
+            returned(200 + 2 * at, 201 + 2 * at, cas(Some(at as u32), Some(999)), KvResponse::NotSet)
         }),
     );
-    lines.push(answered(300, 301, cas(Some(1_000), Some(999)), KvResponse::Done));
+    lines.push(returned(300, 301, cas(Some(1_000), Some(999)), KvResponse::Done));
     let history = history(&lines);
     let few = Limits { steps_max: 10_000, ..Limits::default() };
     let little = Limits { configurations_max: 1_000, ..Limits::default() };

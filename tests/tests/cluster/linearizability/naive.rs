@@ -1,17 +1,17 @@
-//! A search that tries everything: slow, short, and nothing in it is clever.
+//! A brute-force reference checker.
 
 use openconsensus_tests::linearizability::{KvModel, Model, Operation, Outcome};
 
 use super::*;
 
-/// Whether an order explains the operations, which are all on one key.
+/// Whether some order explains the operations, which must all be on one key.
 pub(super) fn is_linearizable(history: &KvHistory) -> bool {
     let operations: Vec<_> = history.operations().iter().collect();
     let mut used = vec![false; operations.len()];
-    goes_on(&operations, &mut used, &None)
+    can_complete(&operations, &mut used, &None)
 }
 
-fn goes_on(
+fn can_complete(
     operations: &[&Operation<KvRequest<u32>, KvResponse<u32>>],
     used: &mut [bool],
     state: &Option<u32>,
@@ -35,7 +35,7 @@ fn goes_on(
         }
         if let Some(after) = KvModel::new().step(state, &operation.request, response) {
             used[at] = true;
-            if goes_on(operations, used, &after) {
+            if can_complete(operations, used, &after) {
                 return true;
             }
             used[at] = false;

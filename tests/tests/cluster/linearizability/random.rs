@@ -1,10 +1,10 @@
-//! Thousands of small random histories, right ones and spoilt ones, against the naive search.
+//! Compares the checker with the naive search on thousands of small random histories, valid and mutated.
 
 use openconsensus_tests::linearizability::{KvAction, Marks, Model};
 
 use super::*;
 
-/// The model without its promises of who sees what: the checker must come to the same results.
+/// `KvModel` without its marks. They only prune the search, so the verdicts must be the same.
 struct WithoutMarks;
 
 impl Model for WithoutMarks {
@@ -32,7 +32,7 @@ impl Model for WithoutMarks {
     }
 }
 
-/// A request with few different values, so that one value is often written twice.
+/// A random request over few values, so that values often repeat.
 fn request(rng: &mut fastrand::Rng) -> KvRequest<u32> {
     let value = |rng: &mut fastrand::Rng| rng.u32(1..4);
     let maybe = |rng: &mut fastrand::Rng| if rng.u32(0..4) == 0 { None } else { Some(rng.u32(1..4)) };
@@ -44,7 +44,7 @@ fn request(rng: &mut fastrand::Rng) -> KvRequest<u32> {
     }
 }
 
-/// One of the forms in which a response can be given.
+/// A correct response, randomly in its terse or its detailed form.
 fn response(rng: &mut fastrand::Rng, request: &KvRequest<u32>, state: Option<u32>) -> KvResponse<u32> {
     let is_terse = rng.bool();
     match &request.action {
@@ -59,13 +59,13 @@ fn response(rng: &mut fastrand::Rng, request: &KvRequest<u32>, state: Option<u32
     }
 }
 
-/// A history of a right store: each operation takes effect at a moment within its bounds.
-pub(super) fn right_history(rng: &mut fastrand::Rng, operations: usize) -> Vec<Line> {
+/// Generates a linearizable history: each operation takes effect between its call and its end.
+pub(super) fn valid_history(rng: &mut fastrand::Rng, operations: usize) -> Vec<Line> {
     let span = rng.u64(1..40) + operations as u64;
     let mut effects = Vec::new();
     let mut lines = Vec::new();
     for at in 0..operations {
-        // Different for all: the operation is in the low bits.
+        // The operation's index in the low bits makes all times distinct.
         let time = |time: u64, kind: u64| (time * 3 + kind) * 64 + at as u64;
         let called = rng.u64(0..span);
         let ended = called + rng.u64(0..12);
@@ -74,7 +74,7 @@ pub(super) fn right_history(rng: &mut fastrand::Rng, operations: usize) -> Vec<L
         let outcome = match rng.u32(0..10) {
             0 => Outcome::Absent,
             1 | 2 => {
-                // At once, late or never.
+                // An unknown operation takes effect at once, late or never.
                 if rng.bool() {
                     effects.push((time(effect + rng.u64(0..20), 1), at));
                 }
@@ -94,13 +94,13 @@ pub(super) fn right_history(rng: &mut fastrand::Rng, operations: usize) -> Vec<L
         if let Outcome::Returned(to_give) = &mut line.3 {
             *to_give = response(rng, &line.2, state);
         }
-        state = KvModel::new().step(&state, &line.2, None).expect("there always is a state");
+        state = KvModel::new().step(&state, &line.2, None).expect("a step without a response cannot fail");
     }
     lines
 }
 
-/// Changes one thing. The history may be right still.
-fn spoil(rng: &mut fastrand::Rng, lines: &mut [Line]) {
+/// Mutates one operation. The history may remain linearizable.
+fn mutate(rng: &mut fastrand::Rng, lines: &mut [Line]) {
     let at = rng.usize(0..lines.len());
     match rng.u32(0..4) {
         0 => lines[at].3 = Outcome::Absent,
@@ -117,8 +117,9 @@ fn spoil(rng: &mut fastrand::Rng, lines: &mut [Line]) {
     }
 }
 
-/// Checks with and without marks, and that what is shown of a violation is one on its own. Returns whether it is right.
-fn agreed(history: &KvHistory, seed: u64) -> bool {
+/// Asserts that the checker agrees with the naive search, with and without marks, and that each witness is itself a
+/// violation. Returns whether the history is linearizable.
+fn cross_check(history: &KvHistory, seed: u64) -> bool {
     let expected = naive::is_linearizable(history);
     let with_marks = check_kv(history);
     let without_marks = check(&WithoutMarks, history, &Limits::default());
@@ -135,7 +136,7 @@ fn agreed(history: &KvHistory, seed: u64) -> bool {
                     true => Outcome::Unknown,
                     false => operation.outcome.clone(),
                 };
-                let ended = operation.ended.expect("all of them end").order;
+                let ended = operation.ended.expect("every operation ends").order;
                 moments.push((operation.called.order, true, operation, outcome.clone()));
                 moments.push((ended, false, operation, outcome));
             }
@@ -149,38 +150,41 @@ fn agreed(history: &KvHistory, seed: u64) -> bool {
                     shown.end(ids[&client], Duration::ZERO, outcome);
                 }
             }
-            assert!(!naive::is_linearizable(&shown), "seed {seed}: it shows nothing:\n{violation}");
+            assert!(
+                !naive::is_linearizable(&shown),
+                "seed {seed}: the witness is linearizable:\n{violation}"
+            );
         }
     }
     expected
 }
 
 #[test]
-fn random_histories_are_judged_as_by_trying_everything() {
+fn checker_agrees_with_naive_search() {
     let rounds: u64 = std::env::var("ROUNDS").ok().map_or(3_000, |rounds| rounds.parse().expect("ROUNDS"));
-    let (mut right, mut spoilt_right, mut wrong) = (0, 0, 0);
+    let (mut valid, mut mutated_valid, mut invalid) = (0, 0, 0);
     for seed in 0..rounds {
         let mut rng = fastrand::Rng::with_seed(seed);
         let operations = rng.usize(1..9);
-        let mut lines = right_history(&mut rng, operations);
-        assert!(agreed(&history(&lines), seed), "seed {seed}: the history of a right store");
-        right += 1;
+        let mut lines = valid_history(&mut rng, operations);
+        assert!(cross_check(&history(&lines), seed), "seed {seed}: a valid history was rejected");
+        valid += 1;
         for _ in 0..rng.u32(1..3) {
-            spoil(&mut rng, &mut lines);
+            mutate(&mut rng, &mut lines);
         }
-        match agreed(&history(&lines), seed) {
-            true => spoilt_right += 1,
-            false => wrong += 1,
+        match cross_check(&history(&lines), seed) {
+            true => mutated_valid += 1,
+            false => invalid += 1,
         }
     }
-    println!("{right} right, {spoilt_right} spoilt and right still, {wrong} wrong");
-    // Otherwise the test looks at nothing.
-    assert!(rounds / 5 < wrong && rounds / 5 < spoilt_right, "{wrong} wrong, {spoilt_right} right still");
+    println!("{valid} valid, {mutated_valid} mutated but valid, {invalid} invalid");
+    // Both verdicts must be common, or the test is vacuous.
+    assert!(rounds / 5 < invalid && rounds / 5 < mutated_valid, "{invalid} invalid, {mutated_valid} valid");
 }
 
 #[test]
-fn marks_are_a_promise_that_the_model_keeps() {
-    // Whatever leaves a mark that the next one does not see makes no difference to the next one.
+fn kv_model_marks_are_sound() {
+    // If the second operation sees no mark that the first leaves, the first must not affect its result.
     let model = KvModel::<u32>::new();
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..20_000 {
@@ -189,7 +193,7 @@ fn marks_are_a_promise_that_the_model_keeps() {
         let seen = [None, Some(1), Some(2), Some(3)][rng.usize(0..4)];
         let given = response(&mut rng, &second, seen);
         let given = if rng.bool() { Some(&given) } else { None };
-        let after = model.step(&state, &first, None).expect("there always is a state");
+        let after = model.step(&state, &first, None).expect("a step without a response cannot fail");
         let is_seen = match (model.leaves(&first, None), model.sees(&second, given)) {
             (Marks::These(left), Marks::These(seen)) => left.iter().any(|mark| seen.contains(mark)),
             (Marks::Any, _) | (_, Marks::Any) => true,

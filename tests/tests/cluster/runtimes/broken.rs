@@ -1,4 +1,4 @@
-//! Runtimes that are broken on purpose, each in one way: the suite must say which sentence they do not keep.
+//! Runtimes with one deliberate defect each. The suite must name the check that the defect violates.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use openconsensus::{AsyncRuntime, MaybeSend};
 use openconsensus_tests::conformance::{RuntimeLimits, check_runtime_within};
 use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime};
 
-/// What is wrong with a runtime.
+/// The defect of a runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Nothing,
@@ -17,29 +17,29 @@ enum Fault {
     DropsTasks,
     /// Every hundredth task is dropped.
     DropsSomeTasks,
-    /// Now and then the clock goes back by a millisecond.
+    /// The clock occasionally goes back by a millisecond.
     ClockGoesBack,
-    /// The clock always shows the same time.
-    ClockStands,
-    /// Every clone has a clock of its own, which is ahead of that of the original.
+    /// The clock never advances.
+    ClockIsFrozen,
+    /// Each clone's clock is ahead of its original's.
     ClonesHaveOtherClocks,
-    /// Timers never resolve.
+    /// Timers never fire.
     TimersNeverResolve,
-    /// Timers resolve an hour too late.
+    /// Timers fire an hour late.
     TimersAreLate,
-    /// Timers resolve at once, whatever their deadline.
+    /// Timers fire immediately, whatever their deadline.
     TimersResolveAtOnce,
-    /// Only the timers whose deadline has passed never resolve.
+    /// Timers whose deadline has already passed never fire.
     PastTimersNeverResolve,
-    /// Only the first of two timers that run at the same time resolves.
+    /// Of concurrent timers, only the first fires.
     OneTimerAtATime,
-    /// A timer begins to run when it is made, and wakes only who polled it first.
+    /// A timer wakes only the waker of its first poll.
     TimersForgetLaterWakers,
     /// All nodes have the same seed.
     SameSeed,
 }
 
-/// A simulated runtime with something wrong.
+/// A simulated runtime with a defect.
 struct BrokenRuntime {
     fault: Fault,
     inner: SimRuntime,
@@ -80,7 +80,7 @@ impl AsyncRuntime for BrokenRuntime {
             Fault::ClockGoesBack if self.count().is_multiple_of(1000) => {
                 self.inner.now() - Duration::from_millis(1)
             }
-            Fault::ClockStands => self.inner.now() - self.inner.elapsed(),
+            Fault::ClockIsFrozen => self.inner.now() - self.inner.elapsed(),
             _ => self.inner.now() + self.ahead,
         }
     }
@@ -111,7 +111,7 @@ impl AsyncRuntime for BrokenRuntime {
     }
 }
 
-/// A timer that is not over.
+/// Decrements the count of live timers when dropped.
 struct Count(Arc<AtomicU64>);
 
 impl Drop for Count {
@@ -120,7 +120,7 @@ impl Drop for Count {
     }
 }
 
-/// Polls `timer` with the waker of the first poll for ever.
+/// Always polls `timer` with the waker of the first poll.
 async fn first_waker_only(timer: impl Future<Output = ()>) {
     let mut timer = std::pin::pin!(timer);
     let mut first = None;
@@ -131,7 +131,7 @@ async fn first_waker_only(timer: impl Future<Output = ()>) {
     .await;
 }
 
-/// The checks that a runtime with `fault` does not pass.
+/// The names of the checks that a runtime with `fault` fails.
 fn failed(fault: Fault) -> Vec<&'static str> {
     let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
     let world = sim.world();
@@ -139,65 +139,65 @@ fn failed(fault: Fault) -> Vec<&'static str> {
         let inner = world.process("node", NodeClock::exact());
         BrokenRuntime { fault, inner, ahead: Duration::ZERO, calls: Arc::default(), timers: Arc::default() }
     };
-    // Short, because it is waited for where nothing can happen any more. Nothing else takes real time here.
+    // Short, because a check that hangs waits this long in real time. Nothing else here takes real time.
     let limits = RuntimeLimits { patience: Duration::from_millis(200), ..RuntimeLimits::default() };
     let patient = RuntimeLimits { patience: Duration::from_secs(30), ..limits };
     let limits = if fault == Fault::Nothing { patient } else { limits };
     sim.run(check_runtime_within(factory, limits)).failed()
 }
 
-/// Insists that a fault is caught by the check that is there for it.
-fn is_caught(fault: Fault, check: &str) {
+/// Asserts that `check` detects `fault`.
+fn assert_detected(fault: Fault, check: &str) {
     let failed = failed(fault);
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}");
 }
 
 #[test]
-fn a_runtime_without_a_fault_passes() {
+fn correct_runtime_passes() {
     assert_eq!(failed(Fault::Nothing), Vec::<&str>::new());
 }
 
 #[test]
-fn tasks_that_are_dropped_are_noticed() {
-    is_caught(Fault::DropsTasks, "a_task_runs_beside_its_caller");
-    is_caught(Fault::DropsSomeTasks, "every_task_runs_to_its_end");
+fn detects_dropped_tasks() {
+    assert_detected(Fault::DropsTasks, "a_task_runs_beside_its_caller");
+    assert_detected(Fault::DropsSomeTasks, "every_task_runs_to_its_end");
 }
 
 #[test]
-fn a_clock_that_goes_back_is_noticed() {
-    is_caught(Fault::ClockGoesBack, "the_clock_never_goes_back");
+fn detects_non_monotonic_clock() {
+    assert_detected(Fault::ClockGoesBack, "the_clock_never_goes_back");
 }
 
 #[test]
-fn a_clock_that_stands_is_noticed() {
-    is_caught(Fault::ClockStands, "the_clock_goes_on");
+fn detects_frozen_clock() {
+    assert_detected(Fault::ClockIsFrozen, "the_clock_goes_on");
 }
 
 #[test]
-fn clones_with_clocks_of_their_own_are_noticed() {
-    is_caught(Fault::ClonesHaveOtherClocks, "clones_share_one_clock");
+fn detects_clones_with_different_clocks() {
+    assert_detected(Fault::ClonesHaveOtherClocks, "clones_share_one_clock");
 }
 
 #[test]
-fn timers_that_never_resolve_are_noticed() {
-    is_caught(Fault::TimersNeverResolve, "a_timer_resolves_at_its_deadline");
-    is_caught(Fault::PastTimersNeverResolve, "a_deadline_that_has_passed_is_no_delay");
-    is_caught(Fault::OneTimerAtATime, "many_timers_resolve_each_at_its_own_deadline");
+fn detects_timers_that_never_fire() {
+    assert_detected(Fault::TimersNeverResolve, "a_timer_resolves_at_its_deadline");
+    assert_detected(Fault::PastTimersNeverResolve, "a_deadline_that_has_passed_is_no_delay");
+    assert_detected(Fault::OneTimerAtATime, "many_timers_resolve_each_at_its_own_deadline");
 }
 
 #[test]
-fn timers_that_resolve_at_another_time_are_noticed() {
-    is_caught(Fault::TimersAreLate, "a_timer_resolves_at_its_deadline");
-    is_caught(Fault::TimersResolveAtOnce, "a_timer_resolves_at_its_deadline");
-    is_caught(Fault::TimersResolveAtOnce, "a_timer_that_is_far_away_waits");
+fn detects_early_and_late_timers() {
+    assert_detected(Fault::TimersAreLate, "a_timer_resolves_at_its_deadline");
+    assert_detected(Fault::TimersResolveAtOnce, "a_timer_resolves_at_its_deadline");
+    assert_detected(Fault::TimersResolveAtOnce, "a_timer_that_is_far_away_waits");
 }
 
 #[test]
-fn timers_that_wake_the_wrong_task_are_noticed() {
-    is_caught(Fault::TimersForgetLaterWakers, "a_timer_wakes_whoever_polled_it_last");
+fn detects_stale_wakers() {
+    assert_detected(Fault::TimersForgetLaterWakers, "a_timer_wakes_whoever_polled_it_last");
 }
 
 #[test]
-fn seeds_that_are_all_the_same_are_noticed() {
-    is_caught(Fault::SameSeed, "seeds_differ");
+fn detects_constant_seed() {
+    assert_detected(Fault::SameSeed, "seeds_differ");
 }
