@@ -7,8 +7,8 @@ mod nodes;
 mod outcomes;
 mod process;
 mod shared;
+mod steps;
 mod stores;
-mod story;
 
 use openconsensus::AsyncRuntime;
 
@@ -19,5 +19,5 @@ use openconsensus::AsyncRuntime;
 ///
 /// If a check fails or a step times out.
 pub async fn check_cluster<R: AsyncRuntime>(factory: impl Fn() -> R) {
-    story::run(nodes::Nodes::new(factory)).await;
+    steps::run(nodes::Nodes::new(factory)).await;
 }
