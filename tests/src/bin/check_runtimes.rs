@@ -1,6 +1,9 @@
 //! Runs the runtime conformance suite and the cluster test with the feature `single-threaded`: on a `LocalSet`, on smol
 //! and in the simulator. It is a program because the test targets depend on the gRPC transport, which needs `Send`.
 
+#[path = "check_runtimes/real_time.rs"]
+mod real_time;
+
 use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, SmolRuntime, TokioRuntime};
@@ -18,9 +21,7 @@ fn main() {
 async fn check<R: AsyncRuntime>(name: &str, factory: impl Fn() -> R) -> Report {
     check_cluster(&factory).await;
     println!("the cluster test passed {name}");
-    // A busy machine can stall a process for longer than the default limit.
-    let limits = RuntimeLimits { lateness_max: Duration::from_secs(20), ..RuntimeLimits::default() };
-    check_runtime_within(factory, limits).await
+    real_time::check_in_real_time(factory).await
 }
 
 fn on_one_thread() -> Report {
@@ -37,5 +38,11 @@ fn on_smol() -> Report {
 fn simulated() -> Report {
     let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
     let world = sim.world();
-    sim.run(check("in a simulation", || world.process("node", NodeClock::exact())))
+    let factory = || world.process("node", NodeClock::exact());
+    sim.run(async {
+        check_cluster(&factory).await;
+        println!("the cluster test passed in the simulator");
+        let exact = RuntimeLimits { lateness_max: Duration::ZERO, ..RuntimeLimits::default() };
+        check_runtime_within(factory, exact).await
+    })
 }

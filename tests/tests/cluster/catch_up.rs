@@ -7,7 +7,7 @@ use openconsensus::{ChangeMembershipError, MembershipChange, MetricsWatch};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually_within};
 
-use crate::{options, other_than, write_bulk};
+use crate::{options, other_than, run_clock, write_bulk};
 
 /// The number of entries that the follower misses.
 const MISSED: u64 = 100_000;
@@ -46,6 +46,7 @@ async fn miss_and_return(cluster: Cluster) -> (Cluster, u64, u64) {
     let lagging = other_than(&cluster, leader);
     cluster.crash(lagging).await;
     write_bulk(&cluster, leader, "missed", MISSED).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(10).await;
     cluster.start(lagging).await;
@@ -67,7 +68,7 @@ async fn miss_and_return(cluster: Cluster) -> (Cluster, u64, u64) {
     (cluster, leader, lagging)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn follower_catches_up_from_log_under_load() {
     let cluster = Cluster::of_voters(
         3,
@@ -82,7 +83,7 @@ async fn follower_catches_up_from_log_under_load() {
     assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs a long run"]
 async fn follower_catches_up_from_snapshot_under_load() {
     let cluster = Cluster::of_voters(
@@ -100,7 +101,7 @@ async fn follower_catches_up_from_snapshot_under_load() {
     assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_learner_reports_progress_until_promotable() {
     let cluster = Cluster::of_voters(1, options(|config| config.tuning.promotion_lag_entries_max = 5)).await;
     write_bulk(&cluster, 1, "k", 500).await;
@@ -136,7 +137,7 @@ async fn watch_learner_reports_progress_until_promotable() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wait_for_learner_fails_when_learner_is_removed() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     let raft = cluster.raft(1);

@@ -14,6 +14,8 @@ use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, Register, S
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::run_clock;
+
 /// The number of nodes. The first three are the initial voters.
 const NODES: u64 = 5;
 
@@ -52,17 +54,20 @@ impl Drop for Report {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs a long run"]
 async fn volatile_state_survives_random_faults() {
+    let _clock = run_clock();
     churn(StateKind::Volatile).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn persistent_state_survives_random_faults() {
+    let _clock = run_clock();
     churn(StateKind::Persistent).await;
 }
 
+/// In real time, to find races between threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a long run"]
 async fn lagging_state_survives_random_faults_multi_threaded() {

@@ -6,10 +6,11 @@ use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, Load, Outcome, StateKind, Writes, eventually, put};
 use tokio::task::JoinHandle;
 
-use crate::options;
+use crate::{options, run_clock};
 
 async fn check_leader_crashes(state: StateKind, seed: u64) {
     let cluster = Cluster::of_voters(3, ClusterOptions { state, seed, ..ClusterOptions::default() }).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 8);
     for _ in 0..3 {
         load.acknowledged(50).await;
@@ -26,17 +27,17 @@ async fn check_leader_crashes(state: StateKind, seed: u64) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_crash_loses_no_write_with_volatile_state() {
     check_leader_crashes(StateKind::Volatile, 11).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_crash_loses_no_write_with_persistent_state() {
     check_leader_crashes(StateKind::Persistent, 12).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_crash_loses_no_write_with_lagging_state() {
     check_leader_crashes(StateKind::Lagging(70), 13).await;
 }
@@ -67,7 +68,7 @@ async fn appended(cluster: &Cluster, id: u64, before: u64, count: u64) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn overwritten_writes_of_isolated_leader_are_dropped() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.write_outcome_timeout_ms = 30_000)).await;
@@ -88,7 +89,7 @@ async fn overwritten_writes_of_isolated_leader_are_dropped() {
     assert!(1 <= cluster.metrics(old).counters.truncations);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_of_isolated_leader_time_out_as_unknown() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.write_outcome_timeout_ms = 50)).await;
     let old = cluster.leader().await;
@@ -104,7 +105,7 @@ async fn writes_of_isolated_leader_time_out_as_unknown() {
     assert_ne!(cluster.metrics(old).role, RoleName::Leader, "a leader without a quorum must step down");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_committed_by_next_leader_is_acknowledged() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.write_outcome_timeout_ms = 30_000)).await;
@@ -134,6 +135,7 @@ async fn check_restart_of_all(state: StateKind, is_crash: bool) {
         config.log_keep_entries = 20;
     });
     let cluster = Cluster::of_voters(3, ClusterOptions { state, ..options }).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(300).await;
     for id in 1..=3 {
@@ -151,23 +153,24 @@ async fn check_restart_of_all(state: StateKind, is_crash: bool) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn crash_of_all_nodes_loses_no_write() {
     for state in [StateKind::Volatile, StateKind::Persistent, StateKind::Lagging(70)] {
         check_restart_of_all(state, true).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restart_of_all_nodes_loses_no_write() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
         check_restart_of_all(state, false).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn single_node_crash_loses_no_write() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     for _ in 0..5 {
         load.acknowledged(20).await;
@@ -180,7 +183,7 @@ async fn single_node_crash_loses_no_write() {
     history.check(&cluster.reader(1).view());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_voters_need_both_to_commit() {
     let cluster = Cluster::of_voters(2, options(|config| config.tuning.write_outcome_timeout_ms = 100)).await;
     let mut client = cluster.client();

@@ -109,7 +109,7 @@ fn cluster_of(node: &Raft<Kv>) -> ClusterId {
 
 /// The response must go to the sender's address. Routed by id, it would reach the responder's own peer with that id,
 /// and the operator would see only that node 2 is unreachable.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_node_reports_its_cluster() {
     let router = Router::default();
     let (ours, other) = (router.start_cluster("a", 1).await, router.start_cluster("b", 3).await);
@@ -119,7 +119,7 @@ async fn foreign_node_reports_its_cluster() {
     assert_eq!(error, ChangeMembershipError::Join(expected));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_sender_gets_only_identity_responses() {
     let router = Router::default();
     let nodes = router.start_cluster("b", 3).await;

@@ -323,7 +323,7 @@ async fn known_bug_node_joins_only_one_cluster() {
         addresses: [(3, address.clone())].into(),
         running: Mutex::default(),
     };
-    other.start_on(3, "begun by mistake", server).await;
+    other.start_on(3, "second cluster", server).await;
     let first = nodes.node(1, |node| node.raft.clone()).await.unwrap();
     let third = other.node(3, |node| node.raft.clone()).await.unwrap();
     first.initialize([(1, nodes.addresses[&1].clone())].into()).await.unwrap();

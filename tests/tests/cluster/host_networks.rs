@@ -86,8 +86,7 @@ impl RequestTransport<Kv> for Json {
     }
 }
 
-#[tokio::test]
-#[ignore = "needs a long run"]
+#[tokio::test(start_paused = true)]
 async fn request_network_carries_identities_and_digests() {
     let table = Arc::<Mutex<Hosts>>::default();
     let addresses: BTreeMap<_, _> = (1..=3).map(|id: u64| (id, id.to_string())).collect();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
@@ -15,9 +15,10 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{MemGroups, MemLog, MemStateMachine};
-use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
-use openconsensus_tests::{AnyRuntime, FaultyLog, MemNetwork, SnapshotFaults, StoreFaults, eventually, put};
+use openconsensus_tests::{FaultyLog, MemNetwork, SnapshotFaults, StoreFaults, eventually, put};
 use tokio::sync::Semaphore;
+
+use crate::run_for_ms;
 
 const GROUPS: GroupId = 100;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,11 +33,7 @@ struct Hosts {
 
 impl Hosts {
     async fn start() -> Self {
-        // A busy machine must not elect anybody for nothing, and the tests wait for rest, which takes an election timeout.
-        Self::start_with(Config { election_timeout_ms: 1000, ..Config::default() }).await
-    }
-
-    async fn start_with(config: Config) -> Self {
+        let config = Config { election_timeout_ms: 1000, ..Config::default() };
         let mut hosts =
             Self { config, network: MemNetwork::new(1), stores: BTreeMap::new(), hosts: BTreeMap::new() };
         for id in 1..=3 {
@@ -115,8 +112,7 @@ impl Hosts {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a long run"]
+#[tokio::test(start_paused = true)]
 async fn idle_groups_quiesce_and_survive_host_failure() {
     let mut hosts = Hosts::start().await;
     hosts.bootstrap_groups().await;
@@ -124,17 +120,10 @@ async fn idle_groups_quiesce_and_survive_host_failure() {
     hosts.wait_for("first").await;
     hosts.wait_for_quiescence().await;
 
-    // Each host says to two others that it lives, five times in a second, and nodes say nothing. So 60 messages take two seconds.
-    // A stall of the process wakes the groups, so the count starts again after a burst.
-    let (mut before, mut begun) = (hosts.network.traffic().sent, Instant::now());
-    eventually("60 messages that take over a second", || {
-        let (sent, took) = (hosts.network.traffic().sent - before, begun.elapsed());
-        if 60 <= sent {
-            (before, begun) = (before + sent, Instant::now());
-        }
-        if (60..120).contains(&sent) && Duration::from_secs(1) < took { Ok(()) } else { Err((sent, took)) }
-    })
-    .await;
+    // Quiesced groups send nothing. Each of the 3 hosts sends its 2 peers 5 host heartbeats per second.
+    let before = hosts.network.traffic().sent;
+    run_for_ms(2000).await;
+    assert_eq!(hosts.network.traffic().sent - before, 2 * 3 * 2 * 5);
 
     hosts.stop(2).await;
     hosts.write_everywhere("second").await;
@@ -143,7 +132,7 @@ async fn idle_groups_quiesce_and_survive_host_failure() {
     hosts.wait_for_quiescence().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn host_creates_invited_node_and_removes_it_permanently() {
     let mut hosts = Hosts::start().await;
     let raft = hosts.hosts[&1].open(7, 1).await.unwrap();
@@ -166,7 +155,7 @@ async fn host_creates_invited_node_and_removes_it_permanently() {
     assert!(hosts.hosts[&2].nodes().is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn stopped_node_reopens_without_affecting_other_groups() {
     let hosts = Hosts::start().await;
     hosts.bootstrap_groups().await;
@@ -180,22 +169,16 @@ async fn stopped_node_reopens_without_affecting_other_groups() {
 
 /// The limit on concurrent snapshots is per host. With a limit per group, an empty host would receive all snapshots at
 /// once.
-#[test]
-fn concurrent_snapshots_are_limited_per_peer() {
-    // In virtual time, because a busy machine can exceed the short progress timeout.
-    let sim = Sim::new(1);
-    sim.run(send_many_snapshots(sim.world()));
-}
-
-async fn send_many_snapshots(runtime: SimRuntime) {
+#[tokio::test(start_paused = true)]
+async fn concurrent_snapshots_are_limited_per_peer() {
     const NEEDED: GroupId = 30;
     let tuning = Tuning { snapshots_max: 5, snapshots_per_peer_max: 2, ..Tuning::default() };
     let tuning = Tuning { log_hold_entries_max: 0, snapshot_progress_timeout_ms: 1000, ..tuning };
     let config = Config { election_timeout_ms: 1000, log_keep_entries: 0, tuning, ..Config::default() };
-    let network = MemNetwork::on(AnyRuntime::new(runtime.clone()), 1);
+    let network = MemNetwork::new(1);
     let mut hosts = Vec::new();
     for id in 1..=2 {
-        let host = Host::start(id, config.clone(), runtime.clone(), network.node(id), MemGroups::new()).await;
+        let host = Host::start(id, config.clone(), TokioRuntime, network.node(id), MemGroups::new()).await;
         hosts.push(host.unwrap());
         network.connect_receiver(id, Arc::new(hosts[hosts.len() - 1].clone()));
     }
@@ -218,7 +201,7 @@ async fn send_many_snapshots(runtime: SimRuntime) {
 
 /// A node that opens during shutdown must stop too. Otherwise it would keep its stores open while the next host uses
 /// them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_stops_node_that_is_opening() {
     let network = MemNetwork::new(1);
     let host = Host::start(1, Config::default(), TokioRuntime, network.node(1), MemGroups::new());
@@ -231,12 +214,9 @@ async fn shutdown_stops_node_that_is_opening() {
 }
 
 /// Decommissions a host under load.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn drain_moves_all_groups_and_loses_no_write() {
-    // An election would interrupt replacements, so a busy machine must not cause one.
-    let tuning = Tuning { heartbeat_interval_ms: Some(200), ..Tuning::default() };
-    let mut hosts =
-        Hosts::start_with(Config { election_timeout_ms: 10_000, tuning, ..Config::default() }).await;
+    let mut hosts = Hosts::start().await;
     hosts.bootstrap_groups().await;
     let mut changes = hosts.hosts[&1].changes();
     assert_eq!(changes.next().await, (1..=GROUPS).collect());
@@ -427,7 +407,7 @@ async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
 }
 
 /// One stalled write must move every leadership, including those of quiesced groups, which do not write.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn disk_stall_moves_all_leaderships() {
     let tuning = Tuning { write_stall_timeout_ms: 500, ..Tuning::default() };
     let config = Config { election_timeout_ms: 1000, tuning, ..Config::default() };
@@ -438,16 +418,8 @@ async fn disk_stall_moves_all_leaderships() {
     let bootstrap = async |group| {
         let raft = hosts[2].open(group, 3).await.unwrap();
         raft.initialize(members.clone()).await.unwrap();
-        loop {
-            let metrics = raft.wait(TIMEOUT).until("rest", |metrics| metrics.is_resting).await.unwrap();
-            let leader = metrics.leader.expect("a group at rest has a leader");
-            if leader == 3 {
-                return;
-            }
-            // Where other programs keep the processors busy, this node may have lost its leadership.
-            let leader = hosts[leader as usize - 1].get(group).unwrap();
-            let _tried_again = leader.transfer_leadership(Some(3)).await;
-        }
+        let metrics = raft.wait(TIMEOUT).until("quiescence", |metrics| metrics.is_resting).await.unwrap();
+        assert_eq!(metrics.leader, Some(3));
     };
     join_all((1..=GROUPS).map(bootstrap)).await;
     faults.stall();
@@ -464,7 +436,7 @@ async fn disk_stall_moves_all_leaderships() {
 }
 
 /// An invitation can arrive during a removal. It must not reopen the node on stores that are about to be deleted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invitation_does_not_reopen_node_during_removal() {
     let faulty = FaultyGroups::new();
     let (removals, opened) = (faulty.removals.clone(), faulty.opened.clone());

@@ -9,7 +9,7 @@ use openconsensus_tests::{Cluster, ClusterOptions, eventually, put};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::options;
+use crate::{options, run_for_ms};
 
 /// A timeout that only a hung operation reaches.
 const LONG: Duration = Duration::from_secs(60);
@@ -33,7 +33,7 @@ fn writers(cluster: &Cluster, id: u64, count: u64) -> Vec<JoinHandle<Result<(), 
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn admission_limit_applies_backpressure() {
     const LIMIT: u64 = 20_000;
     let cluster = Cluster::of_voters(
@@ -51,11 +51,9 @@ async fn admission_limit_applies_backpressure() {
     // Each command counts as about 1070 bytes.
     let appended = || cluster.metrics(leader).last.index - before;
     eventually("the limit to be reached", || if 15 <= appended() { Ok(()) } else { Err(appended()) }).await;
-    // All 200 writers are queued by now. Give them the chance to exceed the limit.
-    for _ in 0..1000 {
-        tokio::task::yield_now().await;
-        assert!(appended() * 1000 <= LIMIT, "{} commands were admitted", appended());
-    }
+    // The other writers must stay queued.
+    run_for_ms(1000).await;
+    assert!(appended() * 1000 <= LIMIT, "{} commands were admitted", appended());
     assert_eq!(cluster.metrics(leader).role, RoleName::Leader);
     release_all(&cluster);
     for result in join_all(writers).await {
@@ -65,7 +63,7 @@ async fn admission_limit_applies_backpressure() {
     assert_eq!(cluster.reader(leader).len(), 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn raising_limits_admits_queued_writes() {
     let narrow = |config: &mut Config| {
         config.uncommitted_bytes_max = 20_000;
@@ -108,7 +106,7 @@ async fn raising_limits_admits_queued_writes() {
     raft.wait(LONG).snapshot(before + 100).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_writes_free_their_capacity() {
     let cluster = Cluster::of_voters(
         3,
@@ -135,7 +133,7 @@ async fn cancelled_writes_free_their_capacity() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_fails_all_pending_requests() {
     let cluster = Cluster::of_voters(
         3,
@@ -186,7 +184,7 @@ async fn shutdown_fails_all_pending_requests() {
     release_all(&cluster);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_fails_reads_awaiting_quorum() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 60_000)).await;
     let leader = cluster.leader().await;
@@ -206,7 +204,7 @@ async fn shutdown_fails_reads_awaiting_quorum() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_stops_when_last_handle_is_dropped() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -224,7 +222,7 @@ async fn node_stops_when_last_handle_is_dropped() {
     cluster.elect_instead_of(leader).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wait_timeout_reports_last_state() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     let wait = cluster.raft(1).wait(Duration::from_millis(30));

@@ -1,4 +1,7 @@
 //! In-process clusters with injected network and storage faults.
+//!
+//! Tests run on tokio's paused clock, so the machine's speed cannot affect their timeouts. Real time is only for tests
+//! that need sockets or several threads. A test with clients that never wait for a timer must call [`run_clock`].
 
 mod catch_up;
 mod churn;
@@ -24,9 +27,32 @@ mod snapshot;
 mod storage;
 mod transfer;
 
+use std::time::Duration;
+
 use openconsensus::{Config, LogId, WriteError};
 use openconsensus_memstore::kv::Command;
-use openconsensus_tests::{Cluster, ClusterOptions, put};
+use openconsensus_tests::{AnyRuntime, Cluster, ClusterOptions, put};
+use tokio::task::JoinSet;
+
+/// Advances the paused clock by 4 ms per scheduler round, about the speed of a debug build, until the result is dropped.
+///
+/// Tokio advances it only when all tasks are idle, which never happens under a closed-loop load. Pacing the load
+/// instead would let every fault hit an idle cluster, with no write in flight.
+#[must_use]
+fn run_clock() -> JoinSet<()> {
+    let mut ticker = JoinSet::new();
+    ticker.spawn(async {
+        loop {
+            tokio::time::advance(Duration::from_millis(4)).await;
+        }
+    });
+    ticker
+}
+
+/// Lets the cluster run for `ms` milliseconds of virtual time.
+async fn run_for_ms(ms: u64) {
+    AnyRuntime::tokio().let_pass(Duration::from_millis(ms)).await;
+}
 
 /// The default options, with `change` applied to the configuration.
 fn options(change: impl FnOnce(&mut Config)) -> ClusterOptions {

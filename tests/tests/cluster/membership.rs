@@ -8,7 +8,7 @@ use openconsensus::{
 };
 use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually, put};
 
-use crate::{membership_entry, options, other_than, write_bulk};
+use crate::{membership_entry, options, other_than, run_clock, run_for_ms, write_bulk};
 
 /// The timeout for a learner to catch up.
 const LONG: Option<Duration> = Some(Duration::from_secs(60));
@@ -35,7 +35,7 @@ async fn change(cluster: &Cluster, change: MembershipChange<openconsensus_memsto
                 | ChangeMembershipError::NotReady
                 | ChangeMembershipError::NotCaughtUp { .. }
                 | ChangeMembershipError::Transferring,
-            ) => tokio::task::yield_now().await,
+            ) => run_for_ms(1).await,
             Err(error) => panic!("{error}: {cluster:?}"),
         }
     }
@@ -51,7 +51,7 @@ async fn wait_for_voters(cluster: &Cluster, id: u64, voters: &[u64]) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn learner_catches_up_and_is_promoted() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -76,7 +76,7 @@ async fn learner_catches_up_and_is_promoted() {
 
 /// During bootstrap the first node is briefly the only voter. A write acknowledged then would be lost with that node's
 /// disk.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_wait_for_bootstrap_to_complete() {
     let cluster = Cluster::new(ClusterOptions::default());
     for id in 1..=3 {
@@ -104,8 +104,7 @@ async fn writes_wait_for_bootstrap_to_complete() {
 }
 
 /// Node 2 reports its identity, and then its disk stalls.
-#[tokio::test]
-#[ignore = "needs a long run"]
+#[tokio::test(start_paused = true)]
 async fn incomplete_bootstrap_names_missing_node() {
     let cluster = Cluster::new(ClusterOptions::default());
     for id in [1, 2] {
@@ -120,7 +119,7 @@ async fn incomplete_bootstrap_names_missing_node() {
     wait_for_voters(&cluster, 2, &[1, 2]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn learner_neither_counts_for_quorum_nor_campaigns() {
     let cluster = Cluster::of_voters(1, options(|config| config.tuning.write_outcome_timeout_ms = 100)).await;
     add_learner(&cluster, 2).await;
@@ -134,9 +133,10 @@ async fn learner_neither_counts_for_quorum_nor_campaigns() {
     wait.until("a campaign", |metrics| metrics.role != RoleName::Follower).await.unwrap_err();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_voters_are_replaced_under_load() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
     for id in 4..=6 {
@@ -167,7 +167,7 @@ async fn all_voters_are_replaced_under_load() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn removed_follower_does_not_disrupt_cluster() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -186,9 +186,10 @@ async fn removed_follower_does_not_disrupt_cluster() {
     assert_eq!((cluster.metrics(leader).term, cluster.metrics(leader).role), (term, RoleName::Leader));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_removes_itself_and_transfers_leadership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(20).await;
     let old = cluster.leader().await;
@@ -211,7 +212,7 @@ async fn leader_removes_itself_and_transfers_leadership() {
     history.check(&cluster.reader(new).view());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn voter_is_demoted_and_promoted_again() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -225,7 +226,7 @@ async fn voter_is_demoted_and_promoted_again() {
     wait_for_voters(&cluster, leader, &[1, 2, 3]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn joint_consensus_changes_several_voters() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     add_learner(&cluster, 4).await;
@@ -241,7 +242,7 @@ async fn joint_consensus_changes_several_voters() {
     cluster.wait_equal(&remaining).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn next_leader_completes_joint_change() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for id in 4..=6 {
@@ -275,7 +276,7 @@ async fn next_leader_completes_joint_change() {
     change.await.unwrap().expect_err("the change must fail on the crashed leader");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn uncommitted_change_is_rolled_back() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 30_000)).await;
     let old = cluster.leader().await;
@@ -299,7 +300,7 @@ async fn uncommitted_change_is_rolled_back() {
     assert_eq!(moving.await.unwrap(), Err(ChangeMembershipError::Dropped));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_address_is_updated() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let moved = BTreeMap::from([(2, "elsewhere".to_string())]);
@@ -312,7 +313,7 @@ async fn node_address_is_updated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memberships_survive_restarts_and_snapshots() {
     let cluster = Cluster::of_voters(
         1,
@@ -342,7 +343,7 @@ async fn memberships_survive_restarts_and_snapshots() {
     cluster.wait_equal(&[1, 2, 3]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_removed_while_down_learns_it_and_cannot_rejoin() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -363,7 +364,7 @@ async fn node_removed_while_down_learns_it_and_cannot_rejoin() {
     cluster.wait_equal(&[1, 2, 3, 4].into_iter().filter(|id| *id != offline).collect::<Vec<_>>()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn set_applies_any_change_to_expected_membership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -386,7 +387,7 @@ async fn set_applies_any_change_to_expected_membership() {
 }
 
 /// Followers forward changes, so an operator need not find the leader, even to replace it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followers_forward_membership_changes() {
     let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
     let leader = cluster.leader().await;

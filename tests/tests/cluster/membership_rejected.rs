@@ -20,7 +20,7 @@ async fn expect_rejection(cluster: &Cluster, change: MembershipChange<Kv>) -> Ch
     error
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_unknown_nodes() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for change in [
@@ -38,7 +38,7 @@ async fn rejects_unknown_nodes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_removal_of_last_voter() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     for change in [
@@ -57,7 +57,7 @@ async fn rejects_removal_of_last_voter() {
     assert_eq!(expect_rejection(&cluster, all).await, ChangeMembershipError::NoVoters);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_empty_change() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for change in [
@@ -76,7 +76,7 @@ async fn rejects_empty_change() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_change_for_wrong_member_role() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let learners = MembershipChange::AddLearners(BTreeMap::from([(2, Cluster::address(2))]));
@@ -91,7 +91,7 @@ async fn rejects_change_for_wrong_member_role() {
     assert_eq!(error.to_string(), "node 4 is a learner; this change needs a voter");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_change_to_unexpected_membership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.raft(cluster.leader().await);
@@ -107,7 +107,7 @@ async fn rejects_change_to_unexpected_membership() {
     assert_eq!(error, ChangeMembershipError::Mismatch { expected: actual, actual: changed });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_promotion_of_lagging_learner() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.promotion_lag_entries_max = 100)).await;
@@ -134,7 +134,7 @@ async fn rejects_promotion_of_lagging_learner() {
     cluster.raft(leader).change_membership(voters, None).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_promotion_of_inactive_learner() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -154,7 +154,7 @@ async fn rejects_promotion_of_inactive_learner() {
 
 /// A learner restarts with empty stores. Adding it again must fail, because the leader will not replicate to it.
 /// Promoting it must name the same cause, and not ask the operator to start the node.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_learner_that_lost_its_data() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -177,7 +177,7 @@ async fn rejects_learner_that_lost_its_data() {
     assert_eq!(expect_rejection(&cluster, MembershipChange::Promote([4].into())).await, used);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn catch_up_timeout_keeps_learner() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -192,7 +192,7 @@ async fn catch_up_timeout_keeps_learner() {
     cluster.wait_equal(&[1, 2, 3, 4]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_change_while_another_is_pending() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -216,7 +216,7 @@ async fn rejects_change_while_another_is_pending() {
     cluster.raft(leader).add_learner(9, Cluster::address(9), None).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_rejects_change_without_forwarding() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;

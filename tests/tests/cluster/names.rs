@@ -291,7 +291,7 @@ async fn exercise_cluster() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn emitted_spans_and_events_match_guide() {
     let collector = Collector::default();
     // With only one dispatcher, `tracing` caches the interest of the first thread that reaches a callsite. Another

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openconsensus::{Config, RoleName, Tuning, WriteError};
 use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, eventually, put};
 
-use crate::options;
+use crate::{options, run_clock};
 
 async fn check_history(cluster: &Cluster, ids: &[u64], load: Load) {
     let history = load.stop().await;
@@ -15,7 +15,7 @@ async fn check_history(cluster: &Cluster, ids: &[u64], load: Load) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_majority_partition_commits() {
     let cluster =
         Cluster::of_voters(5, options(|config| config.tuning.write_outcome_timeout_ms = 30_000)).await;
@@ -44,7 +44,7 @@ async fn only_majority_partition_commits() {
     assert_eq!(cluster.reader(old).scan(.., 9).len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejoining_node_does_not_disrupt_leader() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -63,7 +63,7 @@ async fn rejoining_node_does_not_disrupt_leader() {
     assert_eq!((cluster.metrics(leader).role, cluster.metrics(leader).term), (RoleName::Leader, term));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_partitioned_from_leader_does_not_disrupt_it() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -71,6 +71,7 @@ async fn follower_partitioned_from_leader_does_not_disrupt_it() {
     let partitioned = crate::other_than(&cluster, leader);
     cluster.network().cut(leader, partitioned);
     cluster.reconfigure(partitioned, |config| config.election_timeout_ms = 300);
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 2);
     eventually("the partitioned follower to start a pre-vote", || {
         let metrics = cluster.metrics(partitioned);
@@ -83,9 +84,10 @@ async fn follower_partitioned_from_leader_does_not_disrupt_it() {
     check_history(&cluster, &[1, 2, 3], load).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_that_cannot_send_is_replaced() {
     let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
     let old = cluster.leader().await;
@@ -97,9 +99,10 @@ async fn leader_that_cannot_send_is_replaced() {
     check_history(&cluster, &[1, 2, 3], load).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_that_cannot_receive_is_replaced() {
     let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
     let old = cluster.leader().await;
@@ -114,38 +117,39 @@ async fn leader_that_cannot_receive_is_replaced() {
 async fn check_faults(seed: u64, faults: LinkFaults, config: Config) {
     let cluster = Cluster::of_voters(3, ClusterOptions { seed, config, ..ClusterOptions::default() }).await;
     cluster.network().set_faults(faults);
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 16);
     load.acknowledged(400).await;
     cluster.network().calm();
     check_history(&cluster, &[1, 2, 3], load).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tolerates_delayed_messages() {
     let delay = Duration::from_millis(1)..Duration::from_millis(20);
     check_faults(21, LinkFaults { delay, ..LinkFaults::default() }, ClusterOptions::config()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tolerates_duplicated_messages() {
     let hold = Duration::from_millis(50);
     let faults = LinkFaults { duplicate: 0.5, hold, ..LinkFaults::default() };
     check_faults(22, faults, ClusterOptions::config()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tolerates_reordered_messages() {
     let hold = Duration::from_millis(30);
     let faults = LinkFaults { reorder: 0.3, hold, ..LinkFaults::default() };
     check_faults(23, faults, ClusterOptions::config()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tolerates_dropped_messages() {
     check_faults(24, LinkFaults { drop: 0.2, ..LinkFaults::default() }, ClusterOptions::config()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tolerates_all_link_faults_with_small_limits() {
     let config = Config {
         snapshot_after_entries: Some(60),

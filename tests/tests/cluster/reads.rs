@@ -7,9 +7,9 @@ use openconsensus::ReadError;
 use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Register, eventually, put};
 use tokio::task::JoinSet;
 
-use crate::{options, other_than};
+use crate::{options, other_than, run_clock};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_node_reads_acknowledged_writes() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
@@ -22,7 +22,7 @@ async fn every_node_reads_acknowledged_writes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn learner_serves_linearizable_reads() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     cluster.start(2).await;
@@ -36,7 +36,7 @@ async fn learner_serves_linearizable_reads() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_rejects_reads() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
@@ -59,7 +59,7 @@ async fn isolated_leader_rejects_reads() {
     assert_eq!(client.read_at(old, "k").await.unwrap(), Some(b"2".to_vec()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn isolated_follower_rejects_reads() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 300)).await;
     let leader = cluster.leader().await;
@@ -71,7 +71,7 @@ async fn isolated_follower_rejects_reads() {
 
 /// A node may never apply the read index that it got from the leader, for example if it is removed first. The read must
 /// time out instead of hanging.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_times_out_if_read_index_is_never_applied() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 2000)).await;
     let leader = cluster.leader().await;
@@ -86,7 +86,7 @@ async fn read_times_out_if_read_index_is_never_applied() {
     assert_eq!(cluster.client().read_at(follower, "k").await.unwrap(), Some(b"1".to_vec()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_leader_reads_writes_of_previous_term() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
@@ -163,9 +163,10 @@ impl RegisterLoad {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_are_linearizable_across_leader_changes() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 300)).await;
+    let _clock = run_clock();
     let load = RegisterLoad::start(&cluster);
     for _ in 0..3 {
         load.reads(100).await;
@@ -179,10 +180,11 @@ async fn reads_are_linearizable_across_leader_changes() {
     load.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_are_linearizable_under_link_faults() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 300)).await;
     cluster.network().set_faults(LinkFaults::rough());
+    let _clock = run_clock();
     let load = RegisterLoad::start(&cluster);
     load.reads(300).await;
     cluster.network().calm();

@@ -34,7 +34,7 @@ async fn recover(cluster: &Cluster, id: u64) {
 }
 
 /// Two of three nodes are lost. The survivor forms a new cluster, whose new nodes reuse the lost ids.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn survivor_recovers_cluster_with_its_data() {
     for takes_snapshot in [false, true] {
         let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
@@ -68,7 +68,7 @@ async fn survivor_recovers_cluster_with_its_data() {
 }
 
 /// An intact state machine is enough to recover, even if the log is lost.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recovers_from_state_without_log() {
     for state in [StateKind::Persistent, StateKind::Volatile] {
         let cluster = Cluster::of_voters(1, ClusterOptions { state, ..ClusterOptions::default() }).await;
@@ -95,7 +95,7 @@ async fn recovers_from_state_without_log() {
 
 /// The recovered log starts with the old cluster's membership, so a new node at first addresses its responses to the
 /// leader's old store id. If the leader rejected those, replication would stop once the in-flight window was full.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_node_replicates_log_from_before_recovery() {
     let one_by_one = options(|config| {
         (config.tuning.append_bytes_max, config.tuning.inflight_appends_max) = (1024, 1);
@@ -112,7 +112,7 @@ async fn new_node_replicates_log_from_before_recovery() {
 }
 
 /// Two of five nodes survive, and one of them missed the last write.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn latest_log_finds_most_up_to_date_survivor() {
     let cluster = Cluster::of_voters(5, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -156,7 +156,7 @@ fn latest_log_prefers_higher_term_to_longer_log() {
 }
 
 /// The nodes that were presumed lost restart with their old data.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_cluster_cannot_disrupt_recovered_one() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.client().must_write(put("k", "old")).await;
@@ -185,7 +185,7 @@ async fn old_cluster_cannot_disrupt_recovered_one() {
     assert_eq!(cluster.reader(old).view().get("k").as_deref(), Some(&b"older"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backup_restores_to_cluster_with_other_members() {
     let old = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = old.leader().await;
@@ -225,7 +225,7 @@ async fn backup_restores_to_cluster_with_other_members() {
 
 /// Log ids serve as fencing tokens. The old cluster issued some in later terms than the backup or the survivor has
 /// seen.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn log_ids_increase_across_restore_and_recovery() {
     for is_restore in [true, false] {
         let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
@@ -265,7 +265,7 @@ async fn log_ids_increase_across_restore_and_recovery() {
 
 /// A snapshot that is already being built when a backup is requested may lack acknowledged writes. It must not become
 /// the backup.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backup_includes_acknowledged_writes() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     cluster.client().must_write(put("before", "1")).await;
@@ -290,7 +290,7 @@ async fn backup_includes_acknowledged_writes() {
     assert!(error.to_string().contains("has been applied"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recovery_rejects_empty_stores() {
     let cluster = Cluster::new(ClusterOptions::default());
     cluster.start(1).await;

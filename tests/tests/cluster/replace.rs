@@ -6,7 +6,7 @@ use openconsensus::{ChangeMembershipError, LogId};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, put};
 
-use crate::other_than;
+use crate::{other_than, run_for_ms};
 
 /// A timeout that only a hung operation reaches.
 const LONG: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ async fn replace(
                 | ChangeMembershipError::InProgress { .. }
                 | ChangeMembershipError::Mismatch { .. }
                 | ChangeMembershipError::Transferring,
-            ) => tokio::task::yield_now().await,
+            ) => run_for_ms(1).await,
             outcome => return outcome,
         }
     }
@@ -52,7 +52,7 @@ async fn voters(cluster: &Cluster) -> Vec<u64> {
 
 /// Node 4 crashes while it replaces a lost node. Repeating the command with node 5 must work, and not report that the
 /// lost node is no member.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn crashed_successor_can_be_replaced() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -69,7 +69,7 @@ async fn crashed_successor_can_be_replaced() {
 }
 
 /// Two operators replace the same node with different successors. Only one of them may be told that it succeeded.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn superseded_replacement_fails() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let lost = other_than(&cluster, cluster.leader().await);
@@ -80,7 +80,7 @@ async fn superseded_replacement_fails() {
     assert!(matches!(first, Err(ChangeMembershipError::UnknownNode { id: 4, .. })), "{first:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ambiguous_replacement_must_name_successor() {
     let cluster = Cluster::of_voters(5, ClusterOptions::default()).await;
     for (old, new) in [(2, 6), (3, 7)] {
@@ -97,7 +97,7 @@ async fn ambiguous_replacement_must_name_successor() {
     assert_eq!(voters(&cluster).await, [1, 4, 5, 7, 8]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn next_leader_completes_replacement() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -117,7 +117,7 @@ async fn next_leader_completes_replacement() {
 
 /// An operator's command may first reach the node that lost its data. It must report `NotLeader`, not an empty
 /// membership.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn non_leader_rejects_replacement() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -130,7 +130,7 @@ async fn non_leader_rejects_replacement() {
 }
 
 /// Naming an existing voter as the successor by mistake would shrink the cluster by one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn voter_cannot_be_successor() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.start(4).await;

@@ -28,17 +28,17 @@ async fn check_replication(voters: u64) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn single_node_commits() {
     check_replication(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_replicate() {
     check_replication(2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn three_nodes_replicate() {
     check_replication(3).await;
 }
@@ -48,7 +48,7 @@ async fn five_nodes_replicate_multi_threaded() {
     check_replication(5).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_returns_state_machine_response() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let mut client = cluster.client();
@@ -68,7 +68,7 @@ async fn write_returns_state_machine_response() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_many_returns_responses_in_order() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.raft(cluster.leader().await);
@@ -80,7 +80,7 @@ async fn write_many_returns_responses_in_order() {
     assert_eq!(leader.write_many(vec![]).await.unwrap(), vec![]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_writes_all_complete() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.raft(cluster.leader().await);
@@ -92,7 +92,7 @@ async fn concurrent_writes_all_complete() {
     assert_eq!(cluster.reader(1).len(), 1000);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_command_is_rejected() {
     let cluster = Cluster::of_voters(3, options(|config| config.command_bytes_max = 1000)).await;
     let leader = cluster.raft(cluster.leader().await);
@@ -111,7 +111,7 @@ async fn oversized_command_is_rejected() {
     assert_eq!(cluster.reader(1).get("small"), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_rejects_write_with_leader_hint() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -122,7 +122,7 @@ async fn follower_rejects_write_with_leader_hint() {
     assert_eq!(error.to_string(), format!("not the leader; the leader is node {leader}"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn initialize_succeeds_once_and_only_on_voter() {
     let cluster = Cluster::new(ClusterOptions::default());
     let raft = cluster.start(1).await;
@@ -136,7 +136,7 @@ async fn initialize_succeeds_once_and_only_on_voter() {
     assert!(matches!(again, Err(InitializeError::AlreadyInitialized { .. })), "{again:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn initialize_may_be_called_on_every_node() {
     let cluster = Cluster::new(ClusterOptions::default());
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, Cluster::address(id))).collect();
@@ -153,7 +153,7 @@ async fn initialize_may_be_called_on_every_node() {
     cluster.wait_equal(&[1, 2, 3]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn start_rejects_invalid_config() {
     let cluster = Cluster::new(options(|config| config.tuning.heartbeat_interval_ms = Some(10_000)));
     let error = cluster.try_start(1).await.expect_err("the heartbeat interval is too long");
@@ -162,7 +162,7 @@ async fn start_rejects_invalid_config() {
     assert!(error.to_string().contains("allowed: 1 to 2500"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn non_member_stays_idle() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let non_member = cluster.start(9).await;
@@ -173,7 +173,7 @@ async fn non_member_stays_idle() {
     assert!(matches!(non_member.write(put("k", "v")).await, Err(WriteError::NotLeader { leader: None })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_reflect_replication() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;

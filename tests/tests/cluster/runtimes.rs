@@ -3,18 +3,22 @@
 
 mod broken;
 mod cluster;
+#[path = "../../src/bin/check_runtimes/real_time.rs"]
+mod real_time;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, SmolRuntime, TokioRuntime};
+use openconsensus::{SmolRuntime, TokioRuntime};
 use openconsensus_tests::CrashRuntime;
-use openconsensus_tests::conformance::{Report, RuntimeLimits, check_runtime, check_runtime_within};
+use openconsensus_tests::conformance::{RuntimeLimits, check_runtime, check_runtime_within};
 use openconsensus_tests::sim_runtime::{NodeClock, Sim};
 
-/// A busy machine can stall a process for longer than the default limit.
-async fn check_in_real_time<R: AsyncRuntime>(factory: impl Fn() -> R) -> Report {
-    let limits = RuntimeLimits { lateness_max: Duration::from_secs(20), ..RuntimeLimits::default() };
-    check_runtime_within(factory, limits).await
+use real_time::check_in_real_time;
+
+/// In virtual time a timer is never late.
+fn exact() -> RuntimeLimits {
+    RuntimeLimits { lateness_max: Duration::ZERO, ..RuntimeLimits::default() }
 }
 
 #[test]
@@ -26,18 +30,16 @@ fn multi_thread_tokio_conforms() {
     report.assert_passed_except(&[]);
 }
 
-#[test]
-fn current_thread_tokio_conforms() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    runtime.block_on(check_in_real_time(|| TokioRuntime)).assert_passed_except(&[]);
+#[tokio::test(start_paused = true)]
+async fn current_thread_tokio_conforms() {
+    check_runtime_within(|| TokioRuntime, exact()).await.assert_passed_except(&[]);
 }
 
-#[test]
-fn crash_runtime_conforms() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let starts = std::sync::atomic::AtomicU64::new(1);
-    let start = || CrashRuntime::new(starts.fetch_add(1, std::sync::atomic::Ordering::SeqCst));
-    runtime.block_on(check_in_real_time(start)).assert_passed_except(&[]);
+#[tokio::test(start_paused = true)]
+async fn crash_runtime_conforms() {
+    let starts = AtomicU64::new(1);
+    let start = || CrashRuntime::new(starts.fetch_add(1, Ordering::SeqCst));
+    check_runtime_within(start, exact()).await.assert_passed_except(&[]);
 }
 
 #[test]
@@ -51,7 +53,8 @@ fn simulator_conforms_with_exact_and_skewed_clocks() {
         let sim = Sim::new(seed).with_deadlock_timeout(Duration::from_secs(60));
         let world = sim.world();
         let skewed = || NodeClock { early_share: 0.0, ..NodeClock::skewed(&mut world.generator()) };
-        sim.run(check_runtime(|| world.process("node", NodeClock::exact()))).assert_passed_except(&[]);
+        sim.run(check_runtime_within(|| world.process("node", NodeClock::exact()), exact()))
+            .assert_passed_except(&[]);
         sim.run(check_runtime(|| world.process("node", skewed()))).assert_passed_except(&[]);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openconsensus::{Config, ProgressName, PurgeError, SnapshotError, Tuning};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, SnapshotFaults, StateKind, eventually, put};
 
-use crate::{options, other_than, shorten_leader_timeout, write_bulk};
+use crate::{options, other_than, run_clock, run_for_ms, shorten_leader_timeout, write_bulk};
 
 /// A lower bound on the size of the snapshots in these tests.
 const SNAPSHOT_BYTES_MIN: u64 = 10_000;
@@ -47,7 +47,7 @@ async fn check_converged(cluster: &Cluster, lagging: u64) {
     assert_eq!(cluster.reader(lagging).len(), 201);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requested_snapshot_covers_applied_entries() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     write_bulk(&cluster, 1, "k", 100).await;
@@ -66,13 +66,13 @@ async fn requested_snapshot_covers_applied_entries() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_node_rejects_snapshot_request() {
     let cluster = Cluster::new(ClusterOptions::default());
     assert_eq!(cluster.start(1).await.snapshot().await, Err(SnapshotError::Empty));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn log_is_compacted_automatically() {
     let cluster = Cluster::of_voters(
         3,
@@ -98,7 +98,7 @@ async fn log_is_compacted_automatically() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_gets_snapshot_for_purged_entries() {
     for state in [StateKind::Volatile, StateKind::Persistent, StateKind::Lagging(50)] {
         let (cluster, leader, lagging) = with_lagging_follower(state).await;
@@ -119,7 +119,7 @@ async fn follower_gets_snapshot_for_purged_entries() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broken_transfer_is_retried() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     shorten_leader_timeout(&cluster, leader);
@@ -135,7 +135,7 @@ async fn broken_transfer_is_retried() {
     check_converged(&cluster, lagging).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_transfer_times_out_and_is_retried() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     shorten_leader_timeout(&cluster, leader);
@@ -156,7 +156,7 @@ async fn stalled_transfer_times_out_and_is_retried() {
     check_converged(&cluster, lagging).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_is_retried_after_receiver_crash() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     shorten_leader_timeout(&cluster, leader);
@@ -170,7 +170,7 @@ async fn transfer_is_retried_after_receiver_crash() {
     check_converged(&cluster, lagging).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn next_leader_resends_snapshot_after_sender_crash() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     slow_snapshots(&cluster);
@@ -183,7 +183,7 @@ async fn next_leader_resends_snapshot_after_sender_crash() {
     check_converged(&cluster, lagging).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_is_retried_after_partition() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     shorten_leader_timeout(&cluster, leader);
@@ -197,7 +197,7 @@ async fn transfer_is_retried_after_partition() {
     check_converged(&cluster, lagging).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn purge_keeps_entries_after_snapshot_in_flight() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     slow_snapshots(&cluster);
@@ -218,12 +218,13 @@ async fn purge_keeps_entries_after_snapshot_in_flight() {
     assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_continue_during_snapshot_transfer_and_build() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
     slow_snapshots(&cluster);
     cluster.machine_faults(leader).slow_down(Duration::from_millis(1));
     cluster.start(lagging).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     wait_for_snapshot_bytes(&cluster, 1).await;
     load.acknowledged(20).await;
@@ -239,7 +240,7 @@ async fn writes_continue_during_snapshot_transfer_and_build() {
 
 /// A failed snapshot build, for example on a full disk, must not stop the node: the cluster would lose a voter over a
 /// file that it does not need yet.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_snapshot_build_is_not_fatal() {
     let cluster =
         Cluster::of_voters(1, ClusterOptions { config: config(), ..ClusterOptions::default() }).await;
@@ -266,7 +267,7 @@ async fn failed_snapshot_build_is_not_fatal() {
     assert!(first.last.index < second.last.index, "{second:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_rebuilds_corrupt_snapshot() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
         let (cluster, leader, lagging) = with_lagging_follower(state).await;
@@ -274,18 +275,20 @@ async fn leader_rebuilds_corrupt_snapshot() {
         for id in cluster.running() {
             cluster.machine_disk(id).damage_snapshot();
         }
+        // Let the transfer to the crashed follower fail first.
+        run_for_ms(10).await;
+        let unsent_before = cluster.metrics(leader).counters.snapshots_unsent;
         cluster.start(lagging).await;
         check_converged(&cluster, lagging).await;
         let leader = cluster.metrics(leader);
         let counters = leader.counters;
         assert_eq!((counters.snapshots_damaged, counters.snapshots_built), (1, 2), "{counters:?}");
-        // On a busy machine, a transfer of the good one may have to be begun again.
-        assert!(1 <= counters.snapshots_unsent, "{counters:?}");
+        assert_eq!(counters.snapshots_unsent, unsent_before + 1, "{counters:?}");
         assert_eq!(leader.fatal, None);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snapshot_corrupted_in_transit_is_rejected_and_resent() {
     let (cluster, leader, lagging) = with_lagging_follower(StateKind::Persistent).await;
     shorten_leader_timeout(&cluster, leader);
@@ -309,7 +312,7 @@ async fn snapshot_corrupted_in_transit_is_rejected_and_resent() {
 
 /// A persistent state machine does not need its snapshot, and builds a new one for its peers. A volatile one has lost
 /// the purged prefix of the log.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn corrupt_snapshot_prevents_start_unless_state_is_persistent() {
     for (state, starts) in [(StateKind::Persistent, true), (StateKind::Volatile, false)] {
         let (cluster, leader, lagging) = with_lagging_follower(state).await;
@@ -329,7 +332,7 @@ async fn corrupt_snapshot_prevents_start_unless_state_is_persistent() {
 }
 
 /// An operator purges to free disk space. A lagging follower then needs a snapshot.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn manual_purge_is_durable_and_forces_snapshot_transfer() {
     let config = Config { log_keep_entries: 100_000, ..config() };
     let cluster = Cluster::of_voters(3, ClusterOptions { config, ..ClusterOptions::default() }).await;

@@ -3,7 +3,7 @@
 use openconsensus::{Fatal, ReadError, WriteError};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, StateKind, StoreFaults, eventually, put};
 
-use crate::other_than;
+use crate::{other_than, run_clock, run_for_ms};
 
 /// Waits until `id` has stopped, and returns the reason.
 async fn fatal(cluster: &Cluster, id: u64) -> Fatal {
@@ -22,6 +22,7 @@ async fn check_failure(
     repair: impl FnOnce(&Cluster, u64),
 ) -> Fatal {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
     let leader = cluster.leader().await;
@@ -59,7 +60,7 @@ fn is_full(fatal: &Fatal) -> bool {
     matches!(fatal, Fatal::LogStorage(error) if error.to_string().contains("no space left"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_disk_stops_leader_without_data_loss() {
     let fill = |cluster: &Cluster, id| cluster.log_faults(id).fill();
     let free = |cluster: &Cluster, id| cluster.log_faults(id).free();
@@ -67,7 +68,7 @@ async fn full_disk_stops_leader_without_data_loss() {
     assert!(is_full(&reason), "{reason}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_disk_stops_follower_without_data_loss() {
     let fill = |cluster: &Cluster, id| cluster.log_faults(id).fill();
     let free = |cluster: &Cluster, id| cluster.log_faults(id).free();
@@ -75,7 +76,7 @@ async fn full_disk_stops_follower_without_data_loss() {
     assert!(is_full(&reason), "{reason}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transient_write_failure_is_fatal() {
     for nth in [1, 2, 5] {
         let reason =
@@ -87,7 +88,7 @@ async fn transient_write_failure_is_fatal() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn state_machine_failure_is_fatal() {
     for is_leader in [true, false] {
         let fail = |cluster: &Cluster, id| cluster.machine_faults(id).fail_write(3);
@@ -96,9 +97,10 @@ async fn state_machine_failure_is_fatal() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_disk_stops_single_node_without_data_loss() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
     cluster.log_faults(1).fill();
@@ -116,6 +118,7 @@ async fn full_disk_stops_single_node_without_data_loss() {
 /// Stalls one node's store under load. The others must continue, and the node must catch up afterwards.
 async fn check_stall(is_leader: bool, faults: impl Fn(&Cluster, u64) -> StoreFaults) {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 4);
     load.acknowledged(50).await;
     let leader = cluster.leader().await;
@@ -131,7 +134,7 @@ async fn check_stall(is_leader: bool, faults: impl Fn(&Cluster, u64) -> StoreFau
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_is_acknowledged_only_when_durable_on_quorum() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -149,6 +152,7 @@ async fn write_is_acknowledged_only_when_durable_on_quorum() {
     }
     // A read takes a heartbeat round, so any earlier acknowledgement has reached the leader by then.
     cluster.raft(leader).read().await.unwrap();
+    run_for_ms(100).await;
     assert_eq!(cluster.metrics(leader).committed, before, "the entry is durable only on the leader");
     assert!(!write.is_finished());
     cluster.log_faults(followers[0]).release();
@@ -157,22 +161,22 @@ async fn write_is_acknowledged_only_when_durable_on_quorum() {
     cluster.wait_equal(&[1, 2, 3]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_leader_log_does_not_block_cluster() {
     check_stall(true, Cluster::log_faults).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_follower_log_does_not_block_cluster() {
     check_stall(false, Cluster::log_faults).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_follower_state_machine_does_not_block_cluster() {
     check_stall(false, Cluster::machine_faults).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_disks_cause_no_election() {
     let cluster =
         Cluster::of_voters(3, ClusterOptions { state: StateKind::Persistent, ..ClusterOptions::default() })
@@ -182,6 +186,7 @@ async fn slow_disks_cause_no_election() {
     for id in 1..=3 {
         cluster.log_faults(id).slow_down(std::time::Duration::from_millis(30));
     }
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 16);
     load.acknowledged(200).await;
     let history = load.stop().await;

@@ -5,9 +5,9 @@ use openconsensus::{ChangeMembershipError, Fatal, RoleName, TransferError};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually, put};
 use tokio::task::JoinHandle;
 
-use crate::{options, other_than};
+use crate::{options, other_than, run_clock};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfers_to_named_target() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for target in [1, 2, 3, 2, 1] {
@@ -17,7 +17,7 @@ async fn transfers_to_named_target() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn any_member_forwards_transfer_request() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.start(4).await;
@@ -37,7 +37,7 @@ async fn any_member_forwards_transfer_request() {
     assert_ne!(new, old);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_without_target_picks_another_voter() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let old = cluster.leader().await;
@@ -46,7 +46,7 @@ async fn transfer_without_target_picks_another_voter() {
     assert_eq!(cluster.leader().await, new);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leave_transfers_leadership_before_stopping() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -63,23 +63,21 @@ async fn leave_transfers_leadership_before_stopping() {
     assert_eq!((metrics.role, metrics.term, metrics.transfer_to), (RoleName::Leader, term, None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sole_voter_leaves_without_successor() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     assert_eq!(cluster.raft(1).leave().await, Ok(None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfers_under_load_fail_no_write() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    let _clock = run_clock();
     let load = Load::start(&cluster, "load", 8);
     for _ in 0..5 {
         load.acknowledged(30).await;
         let leader = cluster.leader().await;
-        match cluster.raft(leader).transfer_leadership(None).await {
-            Ok(_) | Err(TransferError::NotLeader { .. } | TransferError::TimedOut { .. }) => {}
-            Err(error) => panic!("{error}"),
-        }
+        cluster.raft(leader).transfer_leadership(None).await.unwrap();
     }
     let history = load.stop().await;
     cluster.wait_equal(&[1, 2, 3]).await;
@@ -87,7 +85,7 @@ async fn transfers_under_load_fail_no_write() {
     assert_eq!((history.unknown(), history.absent()), (0, 0), "without a crash, every write must succeed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_waits_for_target_to_catch_up() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -120,7 +118,7 @@ async fn start_transfer_to_isolated_node(
     (target, transfer)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_to_isolated_node_times_out() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.transfer_timeout_ms = 2000)).await;
     let leader = cluster.leader().await;
@@ -148,7 +146,7 @@ async fn transfer_to_isolated_node_times_out() {
     assert_eq!(cluster.metrics(leader).role, RoleName::Leader);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_to_non_voter_is_rejected() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -168,13 +166,13 @@ async fn transfer_to_non_voter_is_rejected() {
     assert_eq!(raft.transfer_leadership(Some(leader)).await, Ok(leader));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sole_voter_has_no_transfer_target() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     assert_eq!(cluster.raft(1).transfer_leadership(None).await, Err(TransferError::NoTarget));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_voters_transfer_back_and_forth() {
     let cluster = Cluster::of_voters(2, ClusterOptions::default()).await;
     for _ in 0..4 {

@@ -33,7 +33,7 @@ fn options(state: StateKind) -> ClusterOptions {
 /// leader, the client's retry was applied twice; or a node restored from a snapshot applied the retry while the others
 /// skipped it. Here deduplication data is part of the replicated state: it changes in log order, and a snapshot holds
 /// the whole state.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retry_at_next_leader_is_applied_once() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
         let cluster = Cluster::of_voters(3, options(state)).await;
@@ -80,7 +80,7 @@ async fn retry_at_next_leader_is_applied_once() {
 ///
 /// A node forwarded a write, lost the response and resent the write, which was applied twice. Here only the client
 /// retries. A write with an unknown outcome is reported as such, and is in the log at most once.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_never_resend_write_with_unknown_outcome() {
     let mut options = ClusterOptions::default();
     options.config.tuning.write_outcome_timeout_ms = 0;

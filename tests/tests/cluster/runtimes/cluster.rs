@@ -13,10 +13,9 @@ fn cluster_runs_on_multi_thread_tokio() {
     runtime.block_on(async { tokio::spawn(check_cluster(|| TokioRuntime)).await.unwrap() });
 }
 
-#[test]
-fn cluster_runs_on_current_thread_tokio() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    runtime.block_on(check_cluster(|| TokioRuntime));
+#[tokio::test(start_paused = true)]
+async fn cluster_runs_on_current_thread_tokio() {
+    check_cluster(|| TokioRuntime).await;
 }
 
 #[test]
