@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Status};
 
@@ -238,10 +239,20 @@ struct RunResult {
     tally: Tally,
     faults: Vec<FaultKind>,
     contents: Findings,
+    /// Attempts that were retried because their outcome was unknown.
+    unknown_retried: u64,
 }
 
 /// Runs the clients and an import for at least 1500 requests, then checks the server's contents.
 async fn run(fault: Fault) -> RunResult {
+    // Client and server share this thread, so time is measured in scheduler rounds, and a busy machine causes no
+    // timeout. Left to itself, the paused clock would jump to the next timeout whenever all tasks wait for a socket.
+    let mut clock = JoinSet::new();
+    clock.spawn(async {
+        loop {
+            tokio::time::advance(Duration::from_micros(100)).await;
+        }
+    });
     let server = Server { fault, state: Arc::default() };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -263,57 +274,57 @@ async fn run(fault: Fault) -> RunResult {
         }
     };
     tokio::time::timeout(Duration::from_secs(60), enough).await.expect("too few requests");
+    let batches_resent = figures.batches_resent;
     let figures = load.stop().await.unwrap();
 
     let (model, imported) = (model.lock(), imported.lock());
     let contents = server.state.lock().unwrap().values.clone();
     RunResult {
         tally: figures.tally,
+        unknown_retried: client.unknown_attempts() + batches_resent,
         faults: model.faults().iter().map(|fault| fault.kind).collect(),
         contents: Promises { imported: &imported, model: &model }.check_contents(&contents),
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn correct_server_passes() {
     let result = run(Fault::Nothing).await;
     assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
-    assert_eq!(result.tally.unknown, 0);
-    // On a busy machine, a few reads exceed their short timeout.
-    assert!(result.tally.reads_failed < result.tally.reads / 10, "{result:?}");
+    assert_eq!((result.tally.unknown, result.tally.reads_failed, result.unknown_retried), (0, 0, 0));
     assert!(200 < result.tally.acknowledged && 200 < result.tally.reads, "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_retries_unknown_outcomes_and_rejections() {
     let result = run(Fault::Unknown).await;
     assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
-    assert_eq!(result.tally.unknown, 0, "{result:?}");
+    assert!(result.tally.unknown == 0 && 0 < result.unknown_retried, "{result:?}");
     let result = run(Fault::Rejects).await;
     assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn detects_lost_writes() {
     let result = run(Fault::LosesWrite).await;
     assert!(result.faults.contains(&FaultKind::Outdated), "{result:?}");
     assert!(0 < result.contents.lost, "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn detects_applied_rejected_writes() {
     // The client retries, so the write is applied twice.
     let result = run(Fault::AppliesRejected).await;
     assert!(result.faults.contains(&FaultKind::Twice), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn detects_duplicate_writes() {
     let result = run(Fault::AppliesTwice).await;
     assert!(result.faults.contains(&FaultKind::Twice), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn detects_stale_reads() {
     let result = run(Fault::StaleRead).await;
     assert!(result.faults.contains(&FaultKind::Outdated), "{result:?}");
