@@ -53,8 +53,12 @@ fn old_json_keys_and_batch_sizes_still_work() {
     let queues = &cluster.status_of(1)["status"]["queues"];
     assert_eq!((&queues["readers_waiting"], &queues["received_urgent_bytes"]), (&0.into(), &0.into()));
     let lines: String = (0..10_001).map(|number| format!("{number}\tv\n")).collect();
+    let started = std::time::Instant::now();
     let summary = cluster.kv_with_input(&["import", "--batch", "20000", "--json"], lines.as_bytes()).json();
     assert_eq!(summary["imported"], 10_001);
-    // On a busy machine, an attempt can time out.
-    assert!(summary["unknown_retried"].is_u64(), "{summary}");
+    // Only a timed-out attempt is retried, so an import that ends within the attempt timeout retries nothing.
+    let timeouts =
+        started.elapsed().div_duration_f64(kv::client::ClientOptions::default().attempt_timeout) as u64;
+    let retried_max = summary["batches"].as_u64().unwrap() * timeouts;
+    assert!(summary["unknown_retried"].as_u64().unwrap() <= retried_max, "{summary}");
 }
