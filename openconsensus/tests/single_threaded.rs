@@ -20,7 +20,8 @@ impl<T: Send> NotSend<IfSend> for T {}
 fn cluster_runs_with_stores_that_are_not_send() {
     const { assert!(<small_cluster::Log as NotSend<_>>::HOLDS) };
     const { assert!(<small_cluster::Adder as NotSend<_>>::HOLDS) };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
         for cluster in [Cluster::of_three().await, Cluster::of_three_by_requests().await] {
             let leader = cluster.leader().await;

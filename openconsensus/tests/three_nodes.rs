@@ -17,7 +17,8 @@ use small_cluster::{Cluster, TIMEOUT, config};
 
 /// Runs a test on one thread, where tasks need not be `Send`.
 fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, test);
 }
 
