@@ -1,43 +1,113 @@
-//! Waiting for a condition, with a deadline.
+//! Polls a condition until it holds or a timeout expires.
+//!
+//! The async functions use tokio's clock. Under a paused clock their timeouts are virtual, and can expire before another thread or
+//! process has had time to act. The blocking functions always use real time.
+
+// `tests/tools/harness` compiles this file too, so it may use only `std` and `tokio::time`.
 
 use std::fmt::Debug;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-/// How long [`eventually`] waits: longer than anything that works takes, however busy the machine is.
-const DEADLINE: Duration = Duration::from_secs(60);
+/// Long enough for any working operation on a busy machine.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often a condition is looked at.
-const PAUSE: Duration = Duration::from_millis(2);
+/// The first interval between two checks, and the only one that the `eventually` functions use.
+const INTERVAL_MIN: Duration = Duration::from_millis(2);
 
-/// Waits until `look` returns `Ok`, for a minute at most, and returns what it holds.
+/// Calls `check` until it returns `Ok`, for at most a minute, and returns the value.
 ///
 /// # Panics
 ///
-/// At the deadline, with `what` and the last `Err`.
-pub async fn eventually<T, E: Debug>(what: &str, look: impl FnMut() -> Result<T, E>) -> T {
-    eventually_within(DEADLINE, what, look).await
+/// On timeout, with `what` and the last `Err`.
+pub async fn eventually<T, E: Debug>(what: &str, check: impl FnMut() -> Result<T, E>) -> T {
+    eventually_within(DEFAULT_TIMEOUT, what, check).await
 }
 
-/// As [`eventually`], for `limit` at most.
+/// Like [`eventually`], but waits for at most `limit`.
 ///
 /// # Panics
 ///
-/// At the deadline, with `what` and the last `Err`.
+/// On timeout, with `what` and the last `Err`.
 pub async fn eventually_within<T, E: Debug>(
     limit: Duration,
     what: &str,
-    mut look: impl FnMut() -> Result<T, E>,
+    mut check: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let deadline = Instant::now() + limit;
+    // Does not call `poll`: the compiler cannot always prove that a future which awaits an `AsyncFnMut` is `Send`.
+    let start = Instant::now();
     loop {
-        match look() {
-            Ok(found) => return found,
-            Err(seen) if deadline <= Instant::now() => {
-                panic!("still waiting for {what} after {limit:?}; last seen: {seen:#?}")
-            }
-            Err(_) => sleep(PAUSE).await, // paces the looks
-        }
+        let interval = match check() {
+            Ok(value) => return value,
+            Err(last) => next_interval(start.elapsed(), limit, INTERVAL_MIN)
+                .unwrap_or_else(|| timed_out(what, limit, &last)),
+        };
+        tokio::time::sleep(interval).await; // paces the checks
     }
+}
+
+/// Like [`eventually`], but blocks the thread.
+///
+/// # Panics
+///
+/// On timeout, with `what` and the last `Err`.
+#[track_caller]
+pub fn eventually_blocking<T, E: Debug>(what: &str, check: impl FnMut() -> Result<T, E>) -> T {
+    match poll_blocking(DEFAULT_TIMEOUT, INTERVAL_MIN, check) {
+        Ok(value) => value,
+        Err(last) => timed_out(what, DEFAULT_TIMEOUT, &last),
+    }
+}
+
+/// Calls `check` until it returns `Ok`, or `timeout` has passed. A check in progress is never cancelled.
+///
+/// The interval between checks grows from 2 ms to `interval_max`, so that short waits end promptly and long ones stay cheap.
+///
+/// # Errors
+///
+/// The last `Err`, on timeout.
+pub async fn poll<T, E>(
+    timeout: Duration,
+    interval_max: Duration,
+    mut check: impl AsyncFnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    let start = Instant::now();
+    loop {
+        let interval = match check().await {
+            Ok(value) => return Ok(value),
+            Err(last) => next_interval(start.elapsed(), timeout, interval_max).ok_or(last)?,
+        };
+        tokio::time::sleep(interval).await; // paces the checks
+    }
+}
+
+/// Like [`poll`], but blocks the thread.
+///
+/// # Errors
+///
+/// The last `Err`, on timeout.
+pub fn poll_blocking<T, E>(
+    timeout: Duration,
+    interval_max: Duration,
+    mut check: impl FnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    let start = std::time::Instant::now();
+    loop {
+        let interval = match check() {
+            Ok(value) => return Ok(value),
+            Err(last) => next_interval(start.elapsed(), timeout, interval_max).ok_or(last)?,
+        };
+        std::thread::sleep(interval); // paces the checks
+    }
+}
+
+/// `None` once the timeout has expired.
+fn next_interval(elapsed: Duration, timeout: Duration, interval_max: Duration) -> Option<Duration> {
+    (elapsed < timeout).then(|| (elapsed / 4).max(INTERVAL_MIN).min(interval_max))
+}
+
+#[track_caller]
+fn timed_out(what: &str, timeout: Duration, last: &dyn Debug) -> ! {
+    panic!("still waiting for {what} after {timeout:?}; last seen: {last:#?}")
 }
