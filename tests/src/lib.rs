@@ -46,7 +46,7 @@ mod writes;
 pub use any_runtime::{AnyRuntime, Notes};
 pub use client::{Client, Outcome, put};
 pub use cluster::{Cluster, ClusterOptions, StateKind};
-pub use eventually::{eventually, eventually_within};
+pub use eventually::{eventually, eventually_blocking, eventually_within, poll, poll_blocking};
 pub use faulty_log::{FaultyLog, FaultyLogReader};
 pub use faulty_state_machine::FaultyStateMachine;
 pub use load::Load;
