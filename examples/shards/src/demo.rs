@@ -1,14 +1,14 @@
 //! `shards demo`: hosts as processes of this machine, which import, split, move, die and come back, while money moves between accounts in all regions.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use kv::outcome::{Exit, Failure, Result, write_line};
-use kv::process::{Process, free_addresses, tail};
 use openconsensus::TokioRuntime;
+use openconsensus_harness::{Cluster, poll};
 use tokio::task::JoinSet;
 
 use crate::cli::status;
@@ -26,8 +26,9 @@ const TELLERS: u64 = 8;
 const IMPORTERS: u64 = 8;
 const PAIRS_AT_ONCE: u64 = 500;
 
-/// So long may the store need to become as it should be.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the demo waits for each condition.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `shards demo`.
 #[derive(Clone, Debug, Args)]
@@ -41,19 +42,6 @@ pub struct DemoArgs {
     /// Keep the hosts' data and logs in this directory, which must be empty
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-}
-
-/// A host of the demonstration.
-struct Member {
-    id: usize,
-    process: Process,
-    args: Vec<OsString>,
-}
-
-impl Member {
-    fn start(&mut self) -> Result<()> {
-        Ok(self.process.start(&self.args)?)
-    }
 }
 
 /// What was seen.
@@ -88,46 +76,33 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
     let temporary = tempfile::tempdir()?;
     let folder = args.keep.clone().unwrap_or_else(|| temporary.path().to_owned());
     kv::process::claim_empty_folder(&folder)?;
-    let addresses: Vec<String> = free_addresses(HOSTS + 1)?.iter().map(ToString::to_string).collect();
-    let mut members = Vec::new();
-    for id in 1..=HOSTS + 1 {
-        members.push(member(id, &addresses, &folder, &args)?);
-    }
-    let result = show(&args, &addresses, &mut members).await;
-    if result.is_err() {
-        for member in &members {
-            let log = tail(member.process.log(), 10).unwrap_or_default();
-            cli_common::stderr::line(format_args!("--- end of the log of host {}\n{log}", member.id));
-        }
-    }
-    let exit = result?;
-    join_all(members.iter_mut().map(|member| member.process.kill())).await;
-    Ok(exit)
+    let mut hosts = Cluster::new(&std::env::current_exe()?, &folder, "host", HOSTS as u64 + 1)?;
+    show(&args, &mut hosts).await.map_err(|mut failure| {
+        failure.text += &hosts.log_tails();
+        failure
+    })
 }
 
-fn member(id: usize, addresses: &[String], folder: &Path, args: &DemoArgs) -> Result<Member> {
-    let data = folder.join(format!("host{id}"));
-    std::fs::create_dir_all(&data)?;
-    let mut serve: Vec<OsString> = ["serve", &id.to_string(), "--listen", &addresses[id - 1], "--region-mib"]
-        .map(Into::into)
-        .into_iter()
-        .chain([args.region_mib.to_string().into(), "--data-dir".into(), data.clone().into()])
-        .collect();
+fn start(hosts: &mut Cluster, id: u64, args: &DemoArgs) -> Result<()> {
+    let first = hosts[1].address.clone();
+    let host = hosts.get_mut(id)?;
+    std::fs::create_dir_all(&host.data_dir)?;
+    let (id_text, region_mib) = (id.to_string(), args.region_mib.to_string());
+    let mut serve: Vec<OsString> =
+        ["serve", &id_text, "--listen", &host.address, "--region-mib", &region_mib].map(Into::into).to_vec();
+    serve.extend(["--data-dir".into(), host.data_dir.clone().into()]);
     if 1 < id {
-        serve.extend(["--join".into(), OsString::from(&addresses[0])]);
+        serve.extend(["--join".into(), first.into()]);
     }
-    let process = Process::new(&std::env::current_exe()?, folder.join(format!("host{id}.log")));
-    Ok(Member { id, process, args: serve })
+    Ok(host.start(&serve)?)
 }
 
-async fn show(args: &DemoArgs, addresses: &[String], members: &mut [Member]) -> Result<Exit> {
+async fn show(args: &DemoArgs, hosts: &mut Cluster) -> Result<Exit> {
     let (begun, mut report) = (Instant::now(), Report::default());
-    members[0].start()?;
-    let client = Grpc::default().client(addresses[..HOSTS].to_vec());
+    start(hosts, 1, args)?;
+    let client = Grpc::default().client(hosts.addresses()[..HOSTS].to_vec());
     until("the first host", async || Ok(client.get(b"").await.is_ok())).await?;
-    for member in &mut members[1..HOSTS] {
-        member.start()?;
-    }
+    (2..=HOSTS as u64).try_for_each(|id| start(hosts, id, args))?;
     until("all hosts to join", async || Ok(status(&client).await?.hosts.len() == HOSTS)).await?;
     say(begun, format_args!("{HOSTS} hosts run, and one region has all keys"))?;
 
@@ -141,7 +116,7 @@ async fn show(args: &DemoArgs, addresses: &[String], members: &mut [Member]) -> 
 
     tokio::time::sleep(Duration::from_secs(3)).await; // lets the import get on
     report.audit(&bank, "while keys are imported").await?;
-    members[1].process.kill().await?;
+    hosts.get_mut(2)?.kill().await?;
     say(begun, "host 2 is killed")?;
     report.audit(&bank, "without host 2").await?;
     import.await.map_err(Failure::negative)??;
@@ -153,16 +128,16 @@ async fn show(args: &DemoArgs, addresses: &[String], members: &mut [Member]) -> 
             status(&client).await?.regions.len()
         ),
     )?;
-    members[1].start()?;
+    start(hosts, 2, args)?;
     say(begun, "host 2 is back")?;
 
-    members[2].process.pause()?;
+    hosts.get_mut(3)?.pause()?;
     say(begun, "host 3 is paused for 3 seconds")?;
     tokio::time::sleep(Duration::from_secs(3)).await; // so long it stands still
     report.audit(&bank, "while host 3 is paused").await?;
-    members[2].process.resume()?;
+    hosts.get_mut(3)?.resume()?;
 
-    members[HOSTS].start()?;
+    start(hosts, HOSTS as u64 + 1, args)?;
     until("host 6 to join", async || Ok(status(&client).await?.hosts.len() == HOSTS + 1)).await?;
     client.ask_directory(|| Request::Wish(Wish::Leave(1, true))).await?;
     say(begun, "host 6 joins, and host 1 is draining")?;
@@ -172,7 +147,7 @@ async fn show(args: &DemoArgs, addresses: &[String], members: &mut [Member]) -> 
     };
     until("host 1 to lose all regions", has_left).await?;
     report.audit(&bank, "without host 1").await?;
-    members[0].process.kill().await?;
+    hosts.get_mut(1)?.kill().await?;
     say(begun, "host 1 is drained and stopped")?;
 
     bank.close();
@@ -234,16 +209,6 @@ async fn count(client: &Client<TokioRuntime, Grpc>, keys: u64) -> Result<u64> {
 }
 
 async fn until(what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
-    loop {
-        let result = condition().await;
-        if matches!(result, Ok(true)) {
-            return Ok(());
-        }
-        if PATIENCE < begun.elapsed() {
-            result?;
-            return Err(Failure::negative(format!("still waiting for {what}")));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await; // paces the questions
-    }
+    let still_waiting = || Failure::negative(format!("still waiting for {what}"));
+    poll(TIMEOUT, POLL_INTERVAL, async || condition().await?.then_some(()).ok_or_else(still_waiting)).await
 }

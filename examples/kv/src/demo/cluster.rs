@@ -1,30 +1,22 @@
-//! The nodes as child processes: started, killed, stopped, and waited for.
+//! The demo's `kv serve` processes: their arguments, and the conditions that the demo waits for.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
+
+use openconsensus_harness::{self as harness, poll};
 
 use super::load::Serving;
 use crate::client::{Client, ClientOptions, NodeStatus};
 use crate::outcome::{Failure, Result};
-use crate::process::{Process, free_addresses, tail};
 
-/// How often a condition is looked at again.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a node may take to tell its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a node may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How often a cluster is begun with other ports, when one of them was taken before the node could listen.
-const START_ATTEMPTS: usize = 5;
-
-/// Lines of each log that an error shows.
-const TAIL_LINES: usize = 15;
 
 /// What each node says of itself; nodes that do not answer are missing.
 pub(super) type Statuses = BTreeMap<u64, NodeStatus>;
@@ -42,30 +34,21 @@ const LIMITS: [&str; 8] = [
     "0",
 ];
 
-#[derive(Debug)]
-struct Node {
-    address: String,
-    data: PathBuf,
-    process: Process,
-}
-
-/// All nodes that were ever started. Their processes end with this value.
+/// The nodes, which are killed on drop.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    program: PathBuf,
-    folder: PathBuf,
+    nodes: harness::Cluster,
     name: String,
     election_timeout_ms: u64,
-    nodes: BTreeMap<u64, Node>,
     serving: Serving,
     status_client: Client,
 }
 
 impl Cluster {
-    /// Starts nodes 1 to `count` as a new cluster, with data and logs in `folder`, and waits until it serves.
+    /// Starts nodes 1 to `count` as a new cluster, with data and logs in `dir`, and waits until it serves.
     pub(super) async fn start(
         program: &Path,
-        folder: &Path,
+        dir: &Path,
         count: u64,
         election_timeout_ms: u64,
         timeout: Duration,
@@ -76,90 +59,52 @@ impl Cluster {
             ..ClientOptions::default()
         };
         let mut cluster = Self {
-            program: program.to_owned(),
-            folder: folder.to_owned(),
-            // Of another demonstration on this machine nothing must be heard, whatever ports it had before.
+            nodes: harness::Cluster::new(program, dir, "node-", count)?,
+            // Unique, so that the nodes reject messages from another demo that used the same ports.
             name: format!("demo-{:08x}", fastrand::u32(..)),
             election_timeout_ms,
-            nodes: BTreeMap::new(),
             serving: Serving::default(),
             status_client: Client::new(Vec::new(), options),
         };
-        for attempt in 1.. {
-            cluster.begin(count, attempt)?;
-            match cluster.wait_healthy("the new cluster to serve", timeout).await {
-                Ok(_) => break,
-                Err(_) if attempt < START_ATTEMPTS && cluster.a_port_was_taken() => cluster.nodes.clear(),
-                Err(failure) => return Err(cluster.explain(failure)),
-            }
+        loop {
+            let members = cluster.nodes.member_list();
+            (1..=count).try_for_each(|id| cluster.spawn(id, &["--init", &members]))?;
+            let Err(failure) = cluster.wait_healthy("the new cluster to serve", timeout).await else { break };
+            cluster.nodes =
+                cluster.nodes.retry_on_port_conflict()?.ok_or_else(|| cluster.explain(failure))?;
         }
-        for node in cluster.nodes.values() {
-            cluster.serving.add(&node.address);
-        }
+        (1..=count).try_for_each(|id| cluster.serve_reads(id))?;
         Ok(cluster)
     }
 
-    /// Starts all processes of a new cluster. Data of an earlier attempt is not used again.
-    fn begin(&mut self, count: u64, attempt: usize) -> Result<()> {
-        let addresses = free_addresses(usize::try_from(count).unwrap_or(usize::MAX))?;
-        for (id, address) in (1..=count).zip(&addresses) {
-            let name = if attempt == 1 { format!("node-{id}") } else { format!("node-{id}.{attempt}") };
-            self.define(id, &name, address.to_string());
-        }
-        let members: Vec<_> = self.nodes.iter().map(|(id, node)| format!("{id}={}", node.address)).collect();
-        let members = members.join(",");
-        for id in 1..=count {
-            self.spawn(id, &["--init".into(), members.clone().into()])?;
-        }
-        Ok(())
+    fn spawn(&mut self, id: u64, more: &[&str]) -> Result<()> {
+        let node = self.nodes.get_mut(id)?;
+        let (id, timeout) = (id.to_string(), self.election_timeout_ms.to_string());
+        let mut args: Vec<OsString> =
+            ["--log", "info", "serve", "--id", &id, "--listen", &node.address].map(OsString::from).to_vec();
+        args.extend(["--data-dir".into(), node.data_dir.clone().into()]);
+        args.extend(["--cluster", &self.name, "--election-timeout-ms", &timeout].map(OsString::from));
+        args.extend(LIMITS.iter().chain(more).map(OsString::from));
+        Ok(node.start(&args)?)
     }
 
-    fn define(&mut self, id: u64, name: &str, address: String) {
-        let process = Process::new(&self.program, self.folder.join(format!("{name}.log")));
-        self.nodes.insert(id, Node { address, data: self.folder.join(name), process });
-    }
-
-    fn spawn(&mut self, id: u64, more: &[OsString]) -> Result<()> {
-        let node = self.nodes.get_mut(&id).ok_or_else(|| no_node(id))?;
-        let mut args: Vec<OsString> = ["--log", "info", "serve", "--id"].map(OsString::from).to_vec();
-        args.extend([id.to_string().into(), "--listen".into(), node.address.clone().into()]);
-        args.extend([
-            "--data-dir".into(),
-            node.data.clone().into(),
-            "--cluster".into(),
-            self.name.clone().into(),
-        ]);
-        args.extend(["--election-timeout-ms".into(), self.election_timeout_ms.to_string().into()]);
-        args.extend(LIMITS.map(OsString::from));
-        args.extend_from_slice(more);
-        node.process
-            .start(&args)
-            .map_err(|error| Failure::negative(format!("node {id} cannot be started: {error}")))
-    }
-
-    fn a_port_was_taken(&self) -> bool {
-        self.nodes
-            .values()
-            .any(|node| tail(node.process.log(), TAIL_LINES).is_ok_and(|log| log.contains("in use")))
-    }
-
-    /// The addresses of all nodes.
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.nodes.values().map(|node| node.address.clone()).collect()
+        self.nodes.addresses()
     }
 
-    /// The addresses of the nodes that run.
+    pub(super) fn running(&self) -> Vec<u64> {
+        self.nodes.running()
+    }
+
     pub(super) fn running_addresses(&self) -> Vec<String> {
-        let running = self.nodes.values().filter(|node| node.process.is_started());
-        running.map(|node| node.address.clone()).collect()
+        self.running().into_iter().map(|id| self.nodes[id].address.clone()).collect()
     }
 
-    /// The address of one node.
     pub(super) fn address(&self, id: u64) -> Result<&str> {
-        self.nodes.get(&id).map(|node| node.address.as_str()).ok_or_else(|| no_node(id))
+        Ok(&self.nodes.get(id)?.address)
     }
 
-    /// The nodes that run, as readers see them.
+    /// The nodes that clients may read from.
     pub(super) fn serving(&self) -> &Serving {
         &self.serving
     }
@@ -171,123 +116,83 @@ impl Cluster {
 
     /// Starts a new node that waits to be added to the cluster.
     pub(super) fn add_node(&mut self, id: u64) -> Result<()> {
-        let address = free_addresses(1)?[0].to_string();
-        self.define(id, &format!("node-{id}"), address);
-        self.spawn(id, &["--join".into()])
+        self.nodes.add(id)?;
+        self.spawn(id, &["--join"])
     }
 
-    /// Lets clients read through the node.
+    /// Lets clients read from the node.
     pub(super) fn serve_reads(&self, id: u64) -> Result<()> {
         self.serving.add(self.address(id)?);
         Ok(())
     }
 
-    /// Kills a node with SIGKILL. Returns when the signal was sent; the process is gone a moment later.
+    /// Kills a node with SIGKILL, and returns the time of the signal.
     pub(super) async fn kill(&mut self, id: u64) -> Result<Instant> {
-        let node = self.nodes.get_mut(&id).ok_or_else(|| no_node(id))?;
+        let node = self.nodes.get_mut(id)?;
         let killed = Instant::now();
-        node.process.kill().await?;
+        node.kill().await?;
         self.serving.remove(&node.address);
         Ok(killed)
     }
 
-    /// Starts a node again with the data it has.
+    /// Restarts a node on its data directory.
     pub(super) fn restart(&mut self, id: u64) -> Result<()> {
         self.spawn(id, &[])
     }
 
-    /// Stops a node with SIGTERM and waits until it has ended well.
-    pub(super) async fn stop(&mut self, id: u64) -> Result<()> {
-        let node = self.nodes.get_mut(&id).ok_or_else(|| no_node(id))?;
-        self.serving.remove(&node.address);
-        let status = node
-            .process
-            .terminate(STOP_TIMEOUT)
-            .await
-            .map_err(|error| Failure::negative(format!("node {id} did not stop: {error}")))?;
-        if !status.success() {
-            return Err(Failure::negative(format!("node {id} was asked to stop and ended with {status}")));
-        }
-        Ok(())
-    }
-
-    /// Stops a node that is no longer a member, for good.
+    /// Stops and forgets a node that is no longer a member.
     pub(super) async fn retire(&mut self, id: u64) -> Result<()> {
-        self.stop(id).await?;
-        self.nodes.remove(&id);
+        let node = self.nodes.get_mut(id)?;
+        self.serving.remove(&node.address);
+        node.stop(STOP_TIMEOUT).await?;
+        self.nodes.remove(id);
         Ok(())
     }
 
-    /// Stops all nodes at once.
+    /// Stops all nodes concurrently.
     pub(super) async fn stop_all(&mut self) -> Result<()> {
-        let serving = &self.serving;
-        let stops = self.nodes.iter_mut().map(async |(id, node)| {
-            serving.remove(&node.address);
-            (*id, node.process.terminate(STOP_TIMEOUT).await)
+        let stops = self.nodes.nodes_mut().map(|node| {
+            self.serving.remove(&node.address);
+            node.stop(STOP_TIMEOUT)
         });
-        for (id, ended) in futures::future::join_all(stops).await {
-            match ended {
-                Ok(status) if status.success() => {}
-                Ok(status) => {
-                    let message = format!("node {id} was asked to stop and ended with {status}");
-                    return Err(Failure::negative(message));
-                }
-                Err(error) => return Err(Failure::negative(format!("node {id} did not stop: {error}"))),
-            }
-        }
-        Ok(())
+        Ok(futures::future::join_all(stops).await.into_iter().collect::<std::io::Result<()>>()?)
     }
 
-    /// Starts all nodes again.
     pub(super) fn restart_all(&mut self) -> Result<()> {
-        let ids: Vec<u64> = self.nodes.keys().copied().collect();
-        for id in ids {
+        for id in self.nodes.ids() {
             self.restart(id)?;
             self.serve_reads(id)?;
         }
         Ok(())
     }
 
-    /// The nodes that run.
-    pub(super) fn running(&self) -> Vec<u64> {
-        self.nodes.iter().filter(|(_, node)| node.process.is_started()).map(|(id, _)| *id).collect()
-    }
-
-    /// Asks all nodes that run, at once.
+    /// Queries all running nodes concurrently.
     pub(super) async fn statuses(&self) -> Statuses {
-        let asked =
-            self.nodes.iter().filter(|(_, node)| node.process.is_started()).map(async |(id, node)| {
-                self.status_client.status(&node.address).await.ok().map(|status| (*id, status))
-            });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        let queries = self.running().into_iter().map(async |id| {
+            self.status_client.status(&self.nodes[id].address).await.ok().map(|status| (id, status))
+        });
+        futures::future::join_all(queries).await.into_iter().flatten().collect()
     }
 
-    /// Looks at the nodes again and again until `condition` says `Ok`; its errors say what is missing still.
+    /// Polls the nodes' statuses until `condition` returns `Ok`. Its errors say what is still missing.
     ///
     /// # Errors
     ///
-    /// The time is over, or a node has ended by itself.
+    /// The timeout expires, or a node exits.
     pub(super) async fn wait_until<T>(
         &mut self,
         what: &str,
         timeout: Duration,
         mut condition: impl FnMut(&Statuses) -> Result<T, String>,
     ) -> Result<T> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            self.check_running()?;
-            let missing = match condition(&self.statuses().await) {
-                Ok(value) => return Ok(value),
-                Err(missing) => missing,
-            };
-            if Instant::now() >= deadline {
-                let seconds = timeout.as_secs_f32();
-                return Err(Failure::negative(format!(
-                    "still waiting for {what} after {seconds} s: {missing}"
-                )));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let check = async || match self.nodes.check_running() {
+            Ok(()) => condition(&self.statuses().await).map(Ok),
+            Err(exited) => Ok(Err(exited.into())),
+        };
+        poll(timeout, POLL_INTERVAL, check).await.unwrap_or_else(|missing| {
+            let seconds = timeout.as_secs_f32();
+            Err(Failure::negative(format!("still waiting for {what} after {seconds} s: {missing}")))
+        })
     }
 
     /// Waits until all nodes that run agree on a leader, and it reaches all of its peers. Returns the leader.
@@ -304,7 +209,7 @@ impl Cluster {
     pub(super) async fn while_running<T>(&mut self, request: impl Future<Output = Result<T>>) -> Result<T> {
         let watch = async {
             loop {
-                self.check_running()?;
+                self.nodes.check_running()?;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -315,33 +220,11 @@ impl Cluster {
         }
     }
 
-    fn check_running(&mut self) -> Result<()> {
-        for (id, node) in &mut self.nodes {
-            if let Some(status) = node.process.ended()? {
-                return Err(Failure::negative(format!("node {id} has ended by itself with {status}")));
-            }
-        }
-        Ok(())
-    }
-
-    /// The failure, with the ends of all logs.
+    /// Appends the end of every log to `failure`.
     pub(super) fn explain(&self, mut failure: Failure) -> Failure {
-        for (id, node) in &self.nodes {
-            let log =
-                tail(node.process.log(), TAIL_LINES).unwrap_or_else(|error| format!("(unreadable: {error})"));
-            // Writing to a string does not fail.
-            let _ = write!(
-                failure.text,
-                "\n\nThe log of node {id}, {}, ends with:\n{log}",
-                node.process.log().display()
-            );
-        }
+        failure.text += &self.nodes.log_tails();
         failure
     }
-}
-
-fn no_node(id: u64) -> Failure {
-    Failure::negative(format!("there is no node {id}"))
 }
 
 /// The leader in the highest term, if all of `running` follow it and it hears from all of them.

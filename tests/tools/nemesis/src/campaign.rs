@@ -106,7 +106,7 @@ impl Campaign {
         target.processes().delay_clients(delay);
         let mut result = self.run_with(&mut target, &mut progress).await;
         if let Err(failed) = &mut result
-            && let Err(error) = target.processes().keep_disk().await
+            && let Err(error) = target.processes().save_disk().await
         {
             failed.error += &format!("\n\nand: {error}");
         }
@@ -120,7 +120,7 @@ impl Campaign {
     ) -> Result<Summary, Failed> {
         let early = |error| Failed { error, history: None, report: None };
         let clients = target.clients(self.clients, self.reads, self.seed).await;
-        let (writers, readers) = clients.map_err(|error| early(target.processes().explain(error)))?;
+        let (writers, readers) = clients.map_err(|error| early(target.processes().with_logs(error)))?;
         let mut load = Load::start(writers, readers, self.seed);
         let mut log = Log::default();
         let ended = self.disturb(target, &mut load, &mut log, progress).await;
@@ -141,7 +141,7 @@ impl Campaign {
         let keys = ended.map_err(|error| {
             // That may be the reason for all else.
             let also = target.processes().check_running().err().map(|also| format!("\n\nand: {also}"));
-            failed(target.processes().explain(error + &also.unwrap_or_default()))
+            failed(target.processes().with_logs(error + &also.unwrap_or_default()))
         })?;
         self.judge(target, &history).await.map_err(failed)?;
         Ok(log.summary(self.seed, &history, keys, target.seen(), report))
@@ -156,7 +156,7 @@ impl Campaign {
         for id in target.processes().ids() {
             target.processes().stop(id).await?;
         }
-        if target.processes().has_logged("panicked at") {
+        if target.processes().nodes.has_logged("panicked at") {
             return Err("a node has panicked, or its log cannot be read: see the logs".into());
         }
         let missing = target.missing();

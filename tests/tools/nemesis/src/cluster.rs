@@ -6,13 +6,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kv::client::{Checksum, Client, ClientError, ClientOptions, NodeStatus};
-use tokio::time::Instant;
 
 use crate::Error;
 use crate::load::Reads;
 use crate::processes::Processes;
 use crate::seen::Seen;
-use crate::target::{POLL_INTERVAL, Target};
+use crate::target::Target;
 use client::KvClient;
 
 mod client;
@@ -53,7 +52,7 @@ impl Cluster {
         let via: Vec<_> = self.processes.links_from(id).map(|(to, at)| format!("{to}={at}")).collect();
         let mut args: Vec<OsString> =
             ["kv", "--log", "info", "serve", "--cluster", &self.name].map(OsString::from).to_vec();
-        args.extend(["--data-dir".into(), self.processes.data(id).as_os_str().to_owned()]);
+        args.extend(["--data-dir".into(), self.processes.data_dir(id).as_os_str().to_owned()]);
         let (id_text, address, via) = (id.to_string(), self.processes.address(id), via.join(","));
         args.extend(["--id", &id_text, "--listen", &address, "--peer-via", &via].map(OsString::from));
         args.extend(SETTINGS.iter().chain(more).map(OsString::from));
@@ -85,7 +84,7 @@ impl Cluster {
     }
 
     async fn statuses(&self) -> BTreeMap<u64, NodeStatus> {
-        let awake = self.processes.awake().into_iter().map(|id| self.processes.address(id));
+        let awake = self.processes.nodes.running().into_iter().map(|id| self.processes.address(id));
         let asked = awake.map(async |address| self.client.status(&address).await.ok());
         let statuses = futures::future::join_all(asked).await;
         statuses.into_iter().flatten().map(|status| (status.id, status)).collect()
@@ -97,34 +96,31 @@ impl Cluster {
     ///
     /// They have applied the same and hold different things, or do not come to the same entry within `timeout`.
     async fn wait_equal(&mut self, timeout: Duration) -> Result<Checksum, Error> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            self.processes.check_running()?;
-            let asked = self
-                .processes
-                .addresses()
-                .into_iter()
-                .map(async |address| self.client.checksum(&address).await.map_err(|e| e.to_string()));
-            let checksums = futures::future::join_all(asked).await;
-            let known: Vec<_> = checksums.iter().filter_map(|checksum| checksum.as_ref().ok()).collect();
+        // The inner result is final: divergence must not be retried.
+        let compare = async |this: &mut Self| {
+            let addresses = this.processes.addresses();
+            let queries = addresses.iter().map(|address| this.client.checksum(address));
+            let checksums = futures::future::join_all(queries).await;
+            let known: Vec<_> = checksums.iter().flatten().collect();
             for (at, one) in known.iter().enumerate() {
                 if let Some(other) =
                     known[..at].iter().find(|other| other.applied_index == one.applied_index && other != &one)
                 {
-                    return Err(format!("two nodes have applied the same and differ: {other:?} and {one:?}"));
+                    return Ok(Err(format!(
+                        "two nodes differ at the same applied index: {other:?} and {one:?}"
+                    )));
                 }
             }
-            if let [first, rest @ ..] = &known[..]
-                && known.len() == self.processes.ids().len()
-                && rest.iter().all(|other| other == first)
-            {
-                return Ok(**first);
+            match &known[..] {
+                [first, rest @ ..]
+                    if known.len() == addresses.len() && rest.iter().all(|other| other == first) =>
+                {
+                    Ok(Ok(**first))
+                }
+                _ => Err(format!("{checksums:?}")),
             }
-            if deadline <= Instant::now() {
-                return Err(format!("the nodes do not come to the same entry: {checksums:?}"));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await; // paces the polling
-        }
+        };
+        self.wait_until("all nodes to reach the same applied index", timeout, compare).await?
     }
 }
 
@@ -142,8 +138,7 @@ impl Target for Cluster {
             connect_timeout: STATUS_TIMEOUT,
             ..ClientOptions::default()
         };
-        let members: Vec<_> =
-            processes.ids().iter().map(|id| format!("{id}={}", processes.address(*id))).collect();
+        let members = processes.nodes.member_list();
         let mut cluster = Self {
             // Of another campaign on this machine nothing must be heard, whatever ports it had before.
             name: format!("nemesis-{:08x}", fastrand::u32(..)),
@@ -153,7 +148,7 @@ impl Target for Cluster {
             seen: Seen::default(),
         };
         for id in cluster.processes.ids() {
-            cluster.spawn(id, &["--init", &members.join(",")])?;
+            cluster.spawn(id, &["--init", &members])?;
         }
         Ok(cluster)
     }
@@ -223,23 +218,16 @@ impl Target for Cluster {
         if !self.are_members_changed {
             return Ok(());
         }
-        let deadline = Instant::now() + timeout;
-        let options = ClientOptions { timeout: STATUS_TIMEOUT, ..ClientOptions::default() };
-        let client = Client::new(self.processes.addresses(), options);
-        let mut last = String::new();
-        while Instant::now() < deadline {
-            self.processes.check_running()?;
-            match self.restore_some(&client).await {
-                Ok(None) => {
-                    self.are_members_changed = false;
-                    return Ok(());
-                }
-                Ok(Some(promoted)) => self.seen.members_restored += promoted,
-                Err(error) => last = error.to_string(),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await; // paces the attempts
-        }
-        Err(format!("the nodes were not made voters again within {timeout:?}: {last}"))
+        let client = self.operator();
+        let promote = async |this: &mut Self| {
+            let step = this.restore_some(&client).await.map_err(|error| error.to_string())?;
+            let Some(promoted) = step else { return Ok(()) };
+            this.seen.members_restored += promoted;
+            Err("a membership change is in progress".to_owned())
+        };
+        self.wait_until("all nodes to be voters again", timeout, promote).await?;
+        self.are_members_changed = false;
+        Ok(())
     }
 
     async fn look(&mut self) {

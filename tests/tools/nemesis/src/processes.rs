@@ -1,16 +1,15 @@
-//! `Processes`: the nodes of a store as processes, and a link for each direction between two of them.
+//! The nodes under test, and the proxies and disk through which faults reach them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use kv::disk::SmallDisk;
-use kv::process::{Process, free_addresses, tail};
+use openconsensus_harness::{Cluster, Node, SmallDisk};
 
 use crate::Error;
 use crate::link::{Link, LinkState};
@@ -18,209 +17,160 @@ use crate::link::{Link, LinkState};
 /// How long a node may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The room of a small disk. Much more than a node needs, so that it is full only when a filler takes the rest.
+/// The size of the small disk. Far more than a node needs, so that only the filler can fill it.
 const DISK_MIB: u32 = 512;
 
-/// Stands for the clients as the sender on a link.
+/// The sender id of the links from clients to nodes.
 pub(crate) const CLIENTS: u64 = 0;
 
-/// The name of the filler.
+/// The name of the file that fills the small disk.
 const FILLER: &str = "filler";
 
-/// Lines of each log that an error shows.
-const TAIL_LINES: usize = 10;
-
-#[derive(Debug)]
-struct Node {
-    address: SocketAddr,
-    data: PathBuf,
-    process: Process,
-    is_paused: bool,
-}
-
-/// Processes, and a link for each direction between two of them. They end with this value.
+/// The node processes, with a link for each ordered pair of nodes and from the clients to each node. Dropping it ends them all.
 #[derive(Debug)]
 pub(crate) struct Processes {
-    nodes: BTreeMap<u64, Node>,
+    pub(crate) nodes: Cluster,
     links: BTreeMap<(u64, u64), Link>,
-    small: Option<Small>,
+    small_disk: Option<NodeDisk>,
     /// The state of the clients' links when there is no fault.
     client_links: LinkState,
 }
 
-/// A node that has a small disk for itself.
+/// The small disk that holds the data directory of node `id`.
 #[derive(Debug)]
-struct Small {
+struct NodeDisk {
     id: u64,
     _disk: SmallDisk,
     is_full: bool,
 }
 
+/// Converts an error of the process harness, which already names the node.
+pub(crate) fn message(error: io::Error) -> Error {
+    error.to_string()
+}
+
 impl Processes {
-    /// Nodes 1 to `count`, which do not run yet, with data and logs in `folder`. Data of an earlier attempt is not used again.
-    pub(crate) async fn new(
-        program: &Path,
-        folder: &Path,
-        count: u64,
-        attempt: usize,
-    ) -> Result<Self, Error> {
-        let io = |error: std::io::Error| error.to_string();
-        let addresses = free_addresses(usize::try_from(count).unwrap_or(usize::MAX)).map_err(io)?;
-        let mut nodes = BTreeMap::new();
-        for (id, address) in (1..=count).zip(addresses) {
-            let name = if attempt == 1 { format!("node-{id}") } else { format!("node-{id}.{attempt}") };
-            let process = Process::new(program, folder.join(format!("{name}.log")));
-            nodes.insert(id, Node { address, data: folder.join(name), process, is_paused: false });
-        }
+    /// Opens the links between `nodes`, which need not run yet.
+    pub(crate) async fn new(nodes: Cluster) -> Result<Self, Error> {
         let mut links = BTreeMap::new();
-        for from in CLIENTS..=count {
-            for to in (1..=count).filter(|to| *to != from) {
-                links.insert((from, to), Link::new(nodes[&to].address).await.map_err(io)?);
+        for to in nodes.ids() {
+            let target = nodes[to].address.parse().expect("the harness allocates socket addresses");
+            for from in nodes.ids().into_iter().chain([CLIENTS]).filter(|from| *from != to) {
+                links.insert((from, to), Link::new(target).await.map_err(message)?);
             }
         }
-        Ok(Self { nodes, links, small: None, client_links: LinkState::Open })
+        Ok(Self { nodes, links, small_disk: None, client_links: LinkState::Open })
     }
 
-    /// Gives the last node, which has no folder yet, a small disk for itself. Where the system does not allow that, it has none, unless
-    /// `MUST_MOUNT` is in the environment: that makes it an error.
+    /// Mounts a small disk as the data directory of the last node, before its first start. Without permission to mount, it prints a
+    /// warning, or fails if `MUST_MOUNT` is set.
     pub(crate) fn mount_small_disk(&mut self) -> Result<(), Error> {
-        let Some((id, node)) = self.nodes.last_key_value() else { return Ok(()) };
-        let mounted = SmallDisk::mount(&node.data, DISK_MIB).map_err(|error| error.to_string())?;
+        let Some(id) = self.ids().pop() else { return Ok(()) };
+        let mounted = SmallDisk::mount(self.data_dir(id), DISK_MIB).map_err(message)?;
         if mounted.is_none() {
             if std::env::var_os("MUST_MOUNT").is_some() {
                 return Err("no permission to mount a small disk".into());
             }
             eprintln!("warning: no permission to mount a small disk; skipping the full-disk fault");
         }
-        self.small = mounted.map(|disk| Small { id: *id, _disk: disk, is_full: false });
+        self.small_disk = mounted.map(|disk| NodeDisk { id, _disk: disk, is_full: false });
         Ok(())
     }
 
-    /// Whether a disk can be filled.
     pub(crate) fn has_small_disk(&self) -> bool {
-        self.small.is_some()
+        self.small_disk.is_some()
     }
 
-    fn is_full(&self, id: u64) -> bool {
-        self.small.as_ref().is_some_and(|small| small.is_full && small.id == id)
+    fn is_disk_full(&self, id: u64) -> bool {
+        self.small_disk.as_ref().is_some_and(|disk| disk.is_full && disk.id == id)
     }
 
-    /// Fills the small disk until [`heal`](Self::heal). Its node may end because of that.
+    /// Fills the small disk until [`heal`](Self::heal). Its node may exit as a result.
     pub(crate) fn fill_disk(&mut self) -> Result<(), Error> {
-        let Some(small) = &mut self.small else { return Ok(()) };
-        small.is_full = true;
-        let unable = |error: std::io::Error| format!("the filler cannot be made: {error}");
-        let mut filler = File::create(self.nodes[&small.id].data.join(FILLER)).map_err(unable)?;
-        // The last bytes are taken by small pieces.
-        for piece in [1 << 20, 1 << 12] {
-            while filler.write_all(&vec![0; piece]).is_ok() {}
+        let Some(disk) = &mut self.small_disk else { return Ok(()) };
+        disk.is_full = true;
+        let filler = File::create(self.nodes[disk.id].data_dir.join(FILLER));
+        let mut filler = filler.map_err(|error| format!("cannot create the filler file: {error}"))?;
+        // Small writes take the space that is left after the large ones.
+        for bytes in [1 << 20, 1 << 12] {
+            while filler.write_all(&vec![0; bytes]).is_ok() {}
         }
         Ok(())
     }
 
-    /// Makes room on the small disk, and ends its node, which may have given up.
-    async fn empty_disk(&mut self) -> Result<(), Error> {
-        let Some(small) = self.small.as_mut().filter(|small| small.is_full) else { return Ok(()) };
-        let id = small.id;
-        std::fs::remove_file(self.nodes[&id].data.join(FILLER)).map_err(|error| error.to_string())?;
+    /// Removes the filler, and kills the disk's node, which may have stopped serving.
+    async fn free_disk(&mut self) -> Result<(), Error> {
+        let Some(disk) = self.small_disk.as_ref().filter(|disk| disk.is_full) else { return Ok(()) };
+        let id = disk.id;
+        std::fs::remove_file(self.data_dir(id).join(FILLER)).map_err(message)?;
         self.kill(id).await?;
-        self.small.iter_mut().for_each(|small| small.is_full = false);
+        self.small_disk.iter_mut().for_each(|disk| disk.is_full = false);
         Ok(())
     }
 
-    /// Copies what is on the small disk to a folder beside it, because the disk goes with this value.
-    pub(crate) async fn keep_disk(&mut self) -> Result<(), Error> {
-        let Some(id) = self.small.as_ref().map(|small| small.id) else { return Ok(()) };
+    /// Copies the small disk to a sibling directory for diagnosis, because dropping `self` discards the disk.
+    pub(crate) async fn save_disk(&mut self) -> Result<(), Error> {
+        let Some(id) = self.small_disk.as_ref().map(|disk| disk.id) else { return Ok(()) };
         self.kill(id).await?;
-        let data = &self.nodes[&id].data;
+        let data = self.data_dir(id);
         let copied =
             Command::new("cp").arg("-r").arg(data.join(".")).arg(data.with_extension("disk")).status();
-        copied.map(drop).map_err(|error| format!("the data of node {id} is lost: {error}"))
+        copied.map(drop).map_err(|error| format!("cannot save the data of node {id}: {error}"))
     }
 
     fn node(&mut self, id: u64) -> &mut Node {
-        self.nodes.get_mut(&id).expect("a node of the store")
+        self.nodes.get_mut(id).expect("faults choose among the existing nodes")
     }
 
-    /// Starts a node.
-    pub(crate) fn start(&mut self, id: u64, args: &[OsString]) -> Result<(), Error> {
-        let started = self.node(id).process.start(args);
-        started.map_err(|error| format!("node {id} cannot be started: {error}"))
-    }
-
-    /// The ids of all nodes.
     pub(crate) fn ids(&self) -> Vec<u64> {
-        self.nodes.keys().copied().collect()
+        self.nodes.ids()
     }
 
-    /// Those that run and are not paused.
-    pub(crate) fn awake(&self) -> Vec<u64> {
-        let awake = self.nodes.iter().filter(|(_, node)| node.process.is_started() && !node.is_paused);
-        awake.map(|(id, _)| *id).collect()
-    }
-
-    /// Where a node listens.
     pub(crate) fn address(&self, id: u64) -> String {
-        self.nodes[&id].address.to_string()
+        self.nodes[id].address.clone()
     }
 
-    /// Where all nodes listen.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.nodes.keys().map(|id| self.address(*id)).collect()
+        self.nodes.addresses()
     }
 
-    /// Where a node keeps its data.
-    pub(crate) fn data(&self, id: u64) -> &Path {
-        &self.nodes[&id].data
+    pub(crate) fn data_dir(&self, id: u64) -> &Path {
+        &self.nodes[id].data_dir
     }
 
-    /// The links that begin at a node: to whom, and where.
-    pub(crate) fn links_from(&self, id: u64) -> impl Iterator<Item = (u64, SocketAddr)> {
-        let from = self.links.iter().filter(move |((from, _), _)| *from == id);
-        from.map(|((_, to), link)| (*to, link.address()))
+    pub(crate) fn start(&mut self, id: u64, args: &[OsString]) -> Result<(), Error> {
+        self.node(id).start(args).map_err(message)
     }
 
-    /// Kills a node with SIGKILL and returns when it is gone.
+    /// Sends SIGKILL, and returns when the process is gone.
     pub(crate) async fn kill(&mut self, id: u64) -> Result<(), Error> {
-        let node = self.node(id);
-        node.is_paused = false;
-        node.process.kill().await.map_err(|error| format!("node {id} cannot be killed: {error}"))
+        self.node(id).kill().await.map_err(message)
     }
 
     /// Pauses a node with SIGSTOP, until [`heal`](Self::heal).
     pub(crate) fn pause(&mut self, id: u64) -> Result<(), Error> {
-        let node = self.node(id);
-        node.is_paused = true;
-        node.process.pause().map_err(|error| format!("node {id} cannot be paused: {error}"))
+        self.node(id).pause().map_err(message)
     }
 
-    fn resume(&mut self, id: u64) -> Result<(), Error> {
-        let node = self.node(id);
-        if std::mem::replace(&mut node.is_paused, false) {
-            node.process.resume().map_err(|error| format!("node {id} cannot be resumed: {error}"))?;
-        }
-        Ok(())
-    }
-
-    /// Stops a node with SIGTERM and waits until it has ended well. Nothing happens if it does not run.
+    /// Sends SIGTERM, and waits for a successful exit. Does nothing if the node is not running.
     pub(crate) async fn stop(&mut self, id: u64) -> Result<(), Error> {
-        if self.is_full(id) {
-            // It need not end well.
+        if self.is_disk_full(id) {
+            // A graceful shutdown may fail on a full disk.
             return self.kill(id).await;
         }
-        if !self.node(id).process.is_started() {
+        if !self.nodes[id].process.is_started() {
             return Ok(());
         }
-        self.resume(id)?;
-        let ended = self.node(id).process.terminate(STOP_TIMEOUT).await;
-        let status = ended.map_err(|error| format!("node {id} did not stop: {error}"))?;
-        if !status.success() {
-            return Err(format!("node {id} was asked to stop and ended with {status}"));
-        }
-        Ok(())
+        self.node(id).stop(STOP_TIMEOUT).await.map_err(message)
     }
 
-    /// What the links do from nodes to nodes, in this direction.
+    /// The receiver and the proxy address of each link from `sender`.
+    pub(crate) fn links_from(&self, sender: u64) -> impl Iterator<Item = (u64, SocketAddr)> {
+        let links = self.links.iter().filter(move |((from, _), _)| *from == sender);
+        links.map(|((_, to), link)| (*to, link.address()))
+    }
+
+    /// Sets the state of the links from each of `from` to each of `to`. The reverse links are unaffected.
     pub(crate) fn set_links(&self, from: &[u64], to: &[u64], state: LinkState) {
         for ((sender, receiver), link) in &self.links {
             if from.contains(sender) && to.contains(receiver) {
@@ -235,50 +185,33 @@ impl Processes {
         self.set_links(&[CLIENTS], &self.ids(), self.client_links);
     }
 
-    /// Ends all connections between nodes. New ones can be made at once.
+    /// Closes all connections on all links. New ones are accepted at once.
     pub(crate) fn reset_links(&self) {
         self.links.values().for_each(Link::reset);
     }
 
-    /// All links open, nobody is paused, and there is room on all disks. Returns those that do not run.
+    /// Frees the disk, restores all links and resumes all nodes. Returns the nodes that need a restart.
     pub(crate) async fn heal(&mut self) -> Result<Vec<u64>, Error> {
-        self.empty_disk().await?;
+        self.free_disk().await?;
         for ((from, _), link) in &self.links {
             link.set(if *from == CLIENTS { self.client_links } else { LinkState::Open });
         }
-        for id in self.ids() {
-            self.resume(id)?;
-        }
-        Ok(self.ids().into_iter().filter(|id| !self.nodes[id].process.is_started()).collect())
+        self.nodes.nodes_mut().try_for_each(Node::resume).map_err(message)?;
+        Ok(self.ids().into_iter().filter(|id| !self.nodes[*id].process.is_started()).collect())
     }
 
-    /// Insists that nobody has ended by itself, unless its disk is full. The error says who it is.
+    /// Fails if a node has exited by itself, unless its disk is full.
     pub(crate) fn check_running(&mut self) -> Result<(), Error> {
-        for id in self.ids().into_iter().filter(|id| !self.is_full(*id)).collect::<Vec<_>>() {
-            match self.node(id).process.ended() {
-                Ok(None) => {}
-                Ok(Some(status)) => return Err(format!("node {id} has ended by itself with {status}")),
-                Err(error) => return Err(format!("node {id}: {error}")),
+        for id in self.ids() {
+            if !self.is_disk_full(id) {
+                self.node(id).check_running().map_err(message)?;
             }
         }
         Ok(())
     }
 
-    /// Whether one of the logs has `text`, or cannot be read.
-    pub(crate) fn has_logged(&self, text: &str) -> bool {
-        self.nodes.values().any(|node| match std::fs::read(node.process.log()) {
-            Ok(log) => String::from_utf8_lossy(&log).contains(text),
-            Err(_) => true,
-        })
-    }
-
-    /// The error, with the ends of all logs.
-    pub(crate) fn explain(&self, error: Error) -> Error {
-        let logs = self.nodes.iter().map(|(id, node)| {
-            let log =
-                tail(node.process.log(), TAIL_LINES).unwrap_or_else(|error| format!("(unreadable: {error})"));
-            format!("\n\nThe log of node {id}, {}, ends with:\n{log}", node.process.log().display())
-        });
-        error + &logs.collect::<String>()
+    /// Appends the end of every log to `error`.
+    pub(crate) fn with_logs(&self, error: Error) -> Error {
+        error + &self.nodes.log_tails()
     }
 }

@@ -112,7 +112,7 @@ impl Sharded {
             ["shards", "serve", &id.to_string(), "--listen", &address, "--peer-via", &via]
                 .map(OsString::from)
                 .to_vec();
-        args.extend(["--data-dir".into(), self.processes.data(id).as_os_str().to_owned()]);
+        args.extend(["--data-dir".into(), self.processes.data_dir(id).as_os_str().to_owned()]);
         args.extend(SETTINGS.map(OsString::from));
         if id != 1 || self.mishaps.contains_key(&Mishap::LoseDisk) {
             args.extend(["--join", &self.processes.addresses().join(",")].map(OsString::from));

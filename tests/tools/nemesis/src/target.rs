@@ -4,14 +4,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use openconsensus_harness::{Cluster, poll};
 
 use crate::Error;
 use crate::load::{Client, Reads};
-use crate::processes::Processes;
-
-/// How often a store is begun with other ports, when one of them was taken before the node could listen.
-const START_ATTEMPTS: usize = 5;
+use crate::processes::{Processes, message};
 
 /// How often a condition is looked at again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -77,29 +74,34 @@ pub(crate) trait Target: Sized {
     /// Starts `count` nodes with data and logs in `folder`, and waits until they serve. `program` runs a node when it is called with
     /// the name of the store, `serve` and its arguments.
     async fn start(program: &Path, folder: &Path, count: u64, timeout: Duration) -> Result<Self, Error> {
-        let mut attempt = 1;
+        let mut nodes = Cluster::new(program, folder, "node-", count).map_err(message)?;
         loop {
-            let mut target = Self::begin(Processes::new(program, folder, count, attempt).await?)?;
-            match target.wait_healthy("the new nodes to serve", timeout).await {
-                Ok(()) => return Ok(target),
-                Err(_) if attempt < START_ATTEMPTS && target.processes().has_logged("in use") => attempt += 1,
-                Err(error) => return Err(target.processes().explain(error)),
-            }
+            let mut target = Self::begin(Processes::new(nodes).await?)?;
+            let Err(error) = target.wait_healthy("the new nodes to serve", timeout).await else {
+                return Ok(target);
+            };
+            let retry = target.processes().nodes.retry_on_port_conflict().map_err(message)?;
+            nodes = retry.ok_or_else(|| target.processes().with_logs(error))?;
         }
     }
 
-    /// Waits until all is well. The error says what is not, or which node has ended by itself.
+    /// Polls `check` until it succeeds. Fails at once if a node exits, and on timeout with the last error of `check`.
+    async fn wait_until<T>(
+        &mut self,
+        what: &str,
+        timeout: Duration,
+        mut check: impl AsyncFnMut(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let check = async || match self.processes().check_running() {
+            Ok(()) => check(self).await.map(Ok),
+            Err(exited) => Ok(Err(exited)),
+        };
+        let result = poll(timeout, POLL_INTERVAL, check).await;
+        result.unwrap_or_else(|last| Err(format!("still waiting for {what} after {timeout:?}: {last}")))
+    }
+
     async fn wait_healthy(&mut self, what: &str, timeout: Duration) -> Result<(), Error> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            self.processes().check_running()?;
-            let Err(trouble) = self.is_well().await else { return Ok(()) };
-            if deadline <= Instant::now() {
-                let seconds = timeout.as_secs_f32();
-                return Err(format!("still waiting for {what} after {seconds} s: {trouble}"));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await; // paces the polling
-        }
+        self.wait_until(what, timeout, async |target| target.is_well().await).await
     }
 
     /// Injects a fault that is specific to this store, if it has one for this round, and returns its name. No other fault joins it.

@@ -17,7 +17,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_openconsensus-nemesis");
 fn campaign(against: Against, folder: &Path, reads: Reads, seconds: u64) -> Campaign {
     if matches!(against, Against::Shards) {
         let probe = tempfile::tempdir().unwrap();
-        let disk = kv::disk::SmallDisk::mount(&probe.path().join("disk"), 1).unwrap();
+        let disk = openconsensus_harness::SmallDisk::mount(&probe.path().join("disk"), 1).unwrap();
         assert!(disk.is_some(), "the full-disk fault needs permission to mount");
     }
     let seed = std::env::var("SEED").ok().map_or(1, |seed| seed.parse().expect("SEED is a number"));

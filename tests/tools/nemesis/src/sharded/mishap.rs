@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use shards::grpc::Grpc;
 use shards::protocol::Wish;
@@ -12,7 +12,7 @@ use super::{Sharded, map, wish};
 use crate::Error;
 use crate::link::LinkState;
 use crate::processes::CLIENTS;
-use crate::target::POLL_INTERVAL;
+use crate::target::{POLL_INTERVAL, Target as _};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mishap {
@@ -54,7 +54,7 @@ impl Sharded {
             Mishap::LoseDisk => {
                 self.wait_removable(victim, timeout).await?;
                 self.processes.kill(victim).await?;
-                wipe(self.processes.data(victim))
+                wipe(self.processes.data_dir(victim))
                     .map_err(|error| format!("cannot wipe host {victim}: {error}"))?;
             }
             Mishap::CrossDeployments => {
@@ -71,22 +71,17 @@ impl Sharded {
 
     /// Waits as an operator does before rebuilding a host.
     async fn wait_removable(&mut self, host: u64, timeout: Duration) -> Result<(), Error> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            self.processes.check_running()?;
-            match self.client.removal_blockers(host).await {
-                Ok(blockers) if blockers.is_empty() => return Ok(()),
-                other if deadline <= Instant::now() => {
-                    return Err(format!("host {host} is not removable: {other:?}"));
-                }
-                _ => tokio::time::sleep(POLL_INTERVAL).await, // paces the polling
-            }
-        }
+        let check = async |this: &mut Self| match this.client.removal_blockers(host).await {
+            Ok(blockers) if blockers.is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        };
+        self.wait_until(&format!("host {host} to be removable"), timeout, check).await
     }
 
     /// Creates a deployment whose region and replica ids collide with those under test.
     async fn create_stranger(&mut self, id: u64) -> Result<(), Error> {
-        let address = kv::process::free_addresses(1).map_err(|error| error.to_string())?[0].to_string();
+        let address =
+            openconsensus_harness::free_addresses(1).map_err(|error| error.to_string())?[0].to_string();
         self.start_stranger(id, &["--listen", &address])?;
         let client = Grpc::default().client(vec![address]);
         for key in [b"4", b"8"].map(Vec::from) {
@@ -102,7 +97,7 @@ impl Sharded {
     fn start_stranger(&mut self, id: u64, flags: &[&str]) -> Result<(), Error> {
         let mut args: Vec<OsString> =
             ["shards", "serve", &id.to_string()].iter().chain(flags).map(OsString::from).collect();
-        args.extend(["--data-dir".into(), self.processes.data(id).with_extension("stranger").into()]);
+        args.extend(["--data-dir".into(), self.processes.data_dir(id).with_extension("stranger").into()]);
         self.processes.start(id, &args)
     }
 }

@@ -1,0 +1,43 @@
+//! Allocates loopback ports for child processes to listen on.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+
+/// Below the ephemeral range, so that no outgoing connection takes the port of a killed node before it restarts.
+const PORTS: Range<u16> = 10_240..32_000;
+
+/// Ports are never returned twice, because a node that is down or not yet started does not hold its port.
+static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+
+/// Returns the first of `count` consecutive ports that are free now. Another process may still take one before it is bound.
+///
+/// # Errors
+///
+/// No such ports were found.
+pub fn free_ports(count: u16) -> io::Result<u16> {
+    let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_free = |port| {
+        PORTS.contains(&port)
+            && !allocated.contains(&port)
+            && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+    };
+    let mut candidates = std::iter::repeat_with(|| fastrand::u16(PORTS)).take(PORTS.len());
+    let Some(first) = candidates.find(|first| (*first..first.saturating_add(count)).all(is_free)) else {
+        let message = format!("found no {count} free ports from {} to {}", PORTS.start, PORTS.end - 1);
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, message));
+    };
+    allocated.extend(first..first + count);
+    Ok(first)
+}
+
+/// Returns `count` distinct loopback addresses that are free now.
+///
+/// # Errors
+///
+/// Too few ports are free.
+pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
+    (0..count).map(|_| Ok((Ipv4Addr::LOCALHOST, free_ports(1)?).into())).collect()
+}
