@@ -1,34 +1,20 @@
 //! The example does what it says, in a real process, and is as short as it says.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use openconsensus_harness::{Child, free_ports};
 use tempfile::TempDir;
 
 fn run(dir: &Path, counters: u64) -> Output {
-    static RUNS: AtomicU16 = AtomicU16::new(0);
-    // Below the ports that the system hands out by itself, and apart from those of concurrent runs.
-    let first = 20_000 + std::process::id() as u16 % 100 * 100 + RUNS.fetch_add(1, Ordering::Relaxed) * 4;
-    let port = (first..32_000)
-        .step_by(100)
-        .find(|port| (1..4).all(|i| TcpListener::bind(("127.0.0.1", port + i)).is_ok()))
-        .expect("there are free ports");
-    let arguments = [port.to_string(), counters.to_string()];
-    let mut program = Command::new(env!("CARGO_BIN_EXE_groups"));
-    let mut program =
-        program.arg(dir).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while program.try_wait().unwrap().is_none() {
-        if deadline < Instant::now() {
-            program.kill().unwrap();
-        }
-        std::thread::sleep(Duration::from_millis(10)); // paces the looks
-    }
-    program.wait_with_output().unwrap()
+    // Hosts 1 to 3 listen on this port plus their id.
+    let port = free_ports(4).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_groups"));
+    command.arg(dir).args([port.to_string(), counters.to_string()]);
+    let child = Child::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
+    child.output(Duration::from_secs(120)).unwrap()
 }
 
 #[track_caller]

@@ -3,12 +3,15 @@
 mod serde_types;
 mod upgrade;
 
-use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use openconsensus_harness::{Child, eventually_blocking};
+
+/// How long a node may take to respond or exit on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Lines of code: neither blank nor a comment.
 fn lines_of_code(file: &str) -> usize {
@@ -41,15 +44,9 @@ fn a_durable_key_value_store_needs_less_than_150_lines() {
     assert!(lines < 150, "{lines} lines");
 }
 
-/// The first of four ports of which the last three are free, as far as can be known.
+/// A base port. Nodes 1 to 3 listen on the base plus their id.
 fn free_ports() -> u16 {
-    // Below the ports that the system hands out by itself, and another place for each test and each run.
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = 10_000 + (std::process::id() % 1000) as u16 * 16 + NEXT.fetch_add(8, Ordering::Relaxed);
-    (start..32_000)
-        .step_by(4)
-        .find(|port| (1..4).all(|i| TcpListener::bind(("127.0.0.1", port + i)).is_ok()))
-        .expect("there are free ports")
+    openconsensus_harness::free_ports(4).unwrap()
 }
 
 /// The length of all files below `path`, in MiB.
@@ -110,67 +107,37 @@ fn the_ledger_keeps_its_balance_between_runs() {
     }
 }
 
-/// A running `minimal_kv` or `upgrade`.
-struct Node {
-    child: Child,
-    input: Option<ChildStdin>,
-    output: Lines<BufReader<ChildStdout>>,
-}
+/// A running `minimal_kv` or `upgrade`, which responds to each line of input with one line.
+struct Node(Child);
 
 impl Node {
-    fn start(cluster: &Cluster, id: u16) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_minimal_kv"));
-        Self::spawn(command.arg(id.to_string()).arg(cluster.dir.join(id.to_string())).arg(&cluster.nodes), id)
-    }
-
     fn spawn(command: &mut Command, id: u16) -> Self {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let input = child.stdin.take();
-        let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
-        assert_eq!(output.next().unwrap().unwrap(), format!("node {id} is ready"));
-        Self { child, input, output }
+        let mut child = Child::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
+        assert_eq!(child.read_line(TIMEOUT).unwrap(), Some(format!("node {id} is ready")));
+        Self(child)
     }
 
     fn ask(&mut self, line: &str) -> String {
-        writeln!(self.input.as_mut().unwrap(), "{line}").unwrap();
-        self.output.next().unwrap().unwrap()
+        self.0.write_line(line).unwrap();
+        self.0.read_line(TIMEOUT).unwrap().expect("the node responds")
     }
 
-    /// No goodbye, as a power failure would do it.
     fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.0.kill().unwrap();
     }
 
-    /// The end of its input.
+    /// Stops the node gracefully, by closing its input.
     fn stop(mut self) {
-        drop(self.input.take());
-        assert!(self.child.wait().unwrap().success());
+        self.0.close_stdin();
+        assert!(self.0.wait(TIMEOUT).unwrap().success());
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Nothing is left behind when a test fails.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-struct Cluster {
-    dir: PathBuf,
-    nodes: String,
-}
-
-/// The place of the leader.
+/// The index of the leader.
 fn leader(nodes: &mut [Node]) -> usize {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(leader) = nodes.iter_mut().position(|node| node.ask("status").starts_with("leader")) {
-            return leader;
-        }
-        assert!(Instant::now() < deadline, "no node leads");
-    }
+    eventually_blocking("a leader", || {
+        nodes.iter_mut().position(|node| node.ask("status").starts_with("leader")).ok_or(())
+    })
 }
 
 #[test]
@@ -178,8 +145,12 @@ fn the_key_value_store_survives_its_leader() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports();
     let nodes: Vec<_> = (1..=3).map(|id| format!("{id}=127.0.0.1:{}", port + id)).collect();
-    let cluster = Cluster { dir: dir.path().into(), nodes: nodes.join(",") };
-    let mut nodes: Vec<_> = (1..=3).map(|id| Node::start(&cluster, id)).collect();
+    let members = nodes.join(",");
+    let start = |id: u16| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_minimal_kv"));
+        Node::spawn(command.arg(id.to_string()).arg(dir.path().join(id.to_string())).arg(&members), id)
+    };
+    let mut nodes: Vec<_> = (1..=3).map(start).collect();
     assert_eq!(nodes[0].ask("put a 1"), "(none)");
     assert_eq!(nodes[0].ask("put a 2"), "1");
     assert_eq!(nodes[0].ask("put b 3"), "(none)");
@@ -192,14 +163,14 @@ fn the_key_value_store_survives_its_leader() {
     let killed = leader(&mut nodes);
     nodes.remove(killed).kill();
     assert_eq!(nodes[0].ask("delete a"), "2");
-    nodes.insert(killed, Node::start(&cluster, killed as u16 + 1));
+    nodes.insert(killed, start(killed as u16 + 1));
     for node in &mut nodes {
         assert_eq!(node.ask("list"), "b=3");
     }
     // All at once, and again from what is on the disks.
     nodes[0].ask("put c 4");
     nodes.into_iter().for_each(Node::kill);
-    let mut nodes: Vec<_> = (1..=3).map(|id| Node::start(&cluster, id)).collect();
+    let mut nodes: Vec<_> = (1..=3).map(start).collect();
     assert_eq!(nodes[0].ask("put d 5"), "(none)");
     for node in &mut nodes {
         assert_eq!(node.ask("list"), "b=3 c=4 d=5");

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use openconsensus::MessagePackCodec;
+use openconsensus_harness::eventually_blocking;
 use openconsensus_redb::Backup;
 
 use super::serde_types::Journal;
@@ -54,15 +54,10 @@ impl Cluster {
     /// Repeats the lines until the response to the last one contains `expected`.
     #[track_caller]
     fn until(&mut self, id: u16, lines: &[&str], expected: &str) -> String {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+        eventually_blocking(&format!("node {id} to respond to {lines:?} with {expected:?}"), || {
             let response = lines.iter().fold(String::new(), |_, line| self.ask(id, line));
-            if response.contains(expected) {
-                return response;
-            }
-            assert!(Instant::now() < deadline, "node {id}, {lines:?}: {response:?} lacks {expected:?}");
-            std::thread::sleep(Duration::from_millis(10)); // paces the polls
-        }
+            if response.contains(expected) { Ok(response) } else { Err(response) }
+        })
     }
 
     fn join(&mut self, id: u16, expected: &str) {
@@ -170,14 +165,7 @@ fn a_member_that_cannot_decode_the_log_is_inactive_and_named_until_it_is_upgrade
     cluster.until(1, &["lead", "version"], "supported 2");
     cluster.until(3, &["get"], "3");
     let paused = cluster.nodes.remove(&3).unwrap();
-    assert!(
-        Command::new("sh")
-            .arg("-c")
-            .arg(format!("kill -STOP {}", paused.child.id()))
-            .status()
-            .unwrap()
-            .success()
-    );
+    paused.0.signal(openconsensus_harness::Signal::Stop).unwrap();
     cluster.double(1);
     paused.kill();
     cluster.restart(3, "v1");

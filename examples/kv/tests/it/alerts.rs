@@ -261,11 +261,11 @@ rules_fire! {
         let cluster = cluster(&["--election-timeout-ms", "20000"]);
         let (leader, others) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
-        others.iter().for_each(|other| cluster.nodes[*other].signal("STOP"));
+        others.iter().for_each(|other| cluster.nodes[*other].pause());
         std::thread::scope(|scope| {
             let writing = scope.spawn(|| cluster.nodes[leader].kv(&["put", "k", "v"]));
             std::thread::sleep(Duration::from_secs(2)); // paces the write
-            others.iter().for_each(|other| cluster.nodes[*other].signal("CONT"));
+            others.iter().for_each(|other| cluster.nodes[*other].resume());
             writing.join().unwrap().ok();
         });
         watch.until_it_fires();
@@ -275,7 +275,7 @@ rules_fire! {
         let cluster = cluster(&["--election-timeout-ms", "10000"]);
         let (leader, others) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
-        others.iter().for_each(|other| cluster.nodes[*other].signal("STOP"));
+        others.iter().for_each(|other| cluster.nodes[*other].pause());
         // The node counts only responses, so the client must not abandon its attempts.
         let options = ClientOptions { timeout: PATIENCE, attempt_timeout: PATIENCE, ..Default::default() };
         let client = Client::new(vec![cluster.nodes[leader].address.clone()], options);

@@ -7,31 +7,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use openconsensus_harness::{Child, Signal, send_signal};
 
-use crate::nodes::{Cluster, Node, PATIENCE, kv, kv_into_nowhere, until};
-
-const KV: &str = env!("CARGO_BIN_EXE_kv");
-
-struct Running(Child);
-
-impl Running {
-    /// Sends SIGTERM to `pid`, which is this process or its child, and waits for this process.
-    fn terminate(&mut self, pid: u32) -> ExitStatus {
-        kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::TERM).unwrap();
-        until("the process to end", || self.0.try_wait().unwrap().ok_or_else(String::new))
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It has usually ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::nodes::{Cluster, KV, Node, PATIENCE, kv, kv_into_nowhere, until};
 
 /// Runs `script` under `wrapper` in the cluster's directory, with `kv` as `$0`.
 #[track_caller]
@@ -70,7 +50,7 @@ fn with_a_closed_pipe_exit_code_0_still_means_done() {
 }
 
 /// Starts a node whose standard output and error are full from the start. Returns their reading end.
-fn start_blocked(node: &Node) -> (Running, UnixStream) {
+fn start_blocked(node: &Node) -> (Child, UnixStream) {
     let (reader, mut writer) = UnixStream::pair().unwrap();
     writer.set_nonblocking(true).unwrap();
     while writer.write(b"\n").is_ok() {}
@@ -82,7 +62,7 @@ fn start_blocked(node: &Node) -> (Running, UnixStream) {
         .arg(&node.dir);
     command.args(["--disk-reserve-bytes", "0", "--log-segment-bytes", "262144"]);
     command.arg(format!("--init=1={}", node.address)).stdout(writer.try_clone().unwrap()).stderr(writer);
-    (Running(command.spawn().unwrap()), reader)
+    (Child::spawn(&mut command).unwrap(), reader)
 }
 
 #[test]
@@ -91,7 +71,8 @@ fn a_node_serves_and_stops_while_its_output_is_blocked() {
     let node = Node::new(dir.path(), 1);
     let (mut running, _reader) = start_blocked(&node);
     node.kv(&["put", "key", "value"]).ok();
-    assert_eq!(running.terminate(running.0.id()).code(), Some(0));
+    running.signal(Signal::Terminate).unwrap();
+    assert_eq!(running.wait(PATIENCE).unwrap().code(), Some(0));
 }
 
 #[test]
@@ -114,10 +95,11 @@ fn interrupt_export(wrapper: &[&str], pid_of_kv: fn(u32) -> u32) -> ExitStatus {
     let mut command = Command::new("env");
     command.args(wrapper).args([KV, "export", "out.tsv", "--timeout", "600"]).current_dir(&dir);
     command.env("KV_ENDPOINTS", server.local_addr().unwrap().to_string()).stdin(Stdio::null());
-    let mut running = Running(command.spawn().unwrap());
+    let mut running = Child::spawn(&mut command).unwrap();
     let files = || fs::read_dir(&dir).unwrap().count();
     until("the temporary file", || (files() == 1).then_some(()).ok_or_else(String::new));
-    let status = running.terminate(pid_of_kv(running.0.id()));
+    send_signal(pid_of_kv(running.id()), Signal::Terminate).unwrap();
+    let status = running.wait(PATIENCE).unwrap();
     assert_eq!(files(), 0);
     status
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use openconsensus_harness::{Signal, send_signal};
 use serde_json::Value;
 
 use crate::nodes::scrape::ask;
@@ -97,7 +98,7 @@ fn the_demonstration_has_the_page_too() {
     let data =
         shows(&address, "three nodes", |data| data["members"].as_array().is_some_and(|all| all.len() == 3));
     assert_eq!(data["host"], "the demonstration");
-    assert!(Command::new("kill").arg(demo.id().to_string()).status().unwrap().success());
+    send_signal(demo.id(), Signal::Terminate).unwrap();
     demo.wait().unwrap();
 }
 

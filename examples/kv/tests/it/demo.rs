@@ -3,9 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use openconsensus_harness::{Signal, poll_blocking, send_signal};
 use serde_json::Value;
+
+use crate::nodes::PATIENCE;
 
 fn demo(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
@@ -18,13 +21,10 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Waits until `condition` holds.
+/// Polls often, because the demo runs on and the tests must act before it finishes.
 fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !condition() {
-        assert!(Instant::now() < deadline, "still waiting for {what}");
-        std::thread::sleep(Duration::from_millis(5)); // paces the polling
-    }
+    let result = poll_blocking(PATIENCE, Duration::from_millis(5), || condition().then_some(()).ok_or(()));
+    assert!(result.is_ok(), "still waiting for {what}");
 }
 
 /// The processes whose command line names `folder`.
@@ -149,8 +149,7 @@ fn an_interrupted_demonstration_ends_its_nodes_and_names_the_folder() {
         .unwrap();
     // Itself and three nodes.
     until("the nodes to run", || processes_of(&data).len() == 4);
-    let pid = rustix::process::Pid::from_raw(child.id().cast_signed()).unwrap();
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+    send_signal(child.id(), Signal::Interrupt).unwrap();
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     let told = text(&output);

@@ -2,49 +2,32 @@
 
 pub(crate) mod scrape;
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
+use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Mutex, mpsc};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::time::Duration;
 
-use kv::disk::SmallDisk;
+use openconsensus_harness::{Child, Process, Signal, SmallDisk, free_addresses, poll_blocking};
 use tempfile::TempDir;
+
+pub(crate) const KV: &str = env!("CARGO_BIN_EXE_kv");
 
 /// How long anything may take on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// An address on which nobody listens, and that no other test of this process gets. Below the ports that the system
-/// gives to outgoing connections.
+/// Most checks start a process, so they should not run often.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A free address that no other test of this process gets.
 pub(crate) fn free_address() -> String {
-    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    loop {
-        let port = fastrand::u16(10_240..32_000);
-        let is_free = TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if is_free && TAKEN.lock().unwrap().insert(port) {
-            return format!("127.0.0.1:{port}");
-        }
-    }
+    free_addresses(1).unwrap()[0].to_string()
 }
 
-/// Calls `condition` until it returns something; panics with what it said last when that takes too long.
-pub(crate) fn until<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
-    let begin = Instant::now();
-    loop {
-        match condition() {
-            Ok(value) => return value,
-            Err(last) if PATIENCE < begin.elapsed() => panic!("still waiting for {what}: {last}"),
-            // Most questions start a process. So they become rarer the longer this takes.
-            Err(_) => {
-                let pause =
-                    (begin.elapsed() / 4).clamp(Duration::from_millis(20), Duration::from_millis(100));
-                std::thread::sleep(pause); // paces the questions
-            }
-        }
-    }
+/// Polls `condition`. Panics with its last error on timeout.
+pub(crate) fn until<T>(what: &str, condition: impl FnMut() -> Result<T, String>) -> T {
+    poll_blocking(PATIENCE, POLL_INTERVAL, condition)
+        .unwrap_or_else(|last| panic!("still waiting for {what}: {last}"))
 }
 
 /// Repeats a command with a short timeout until it has received a response. A busy machine can delay that.
@@ -94,7 +77,7 @@ impl Ended {
 }
 
 fn kv_command(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
+    let mut command = Command::new(KV);
     command.args(args).env_remove("KV_ENDPOINTS").env_remove("KV_LOG").stdin(Stdio::null());
     command.env("KV_TIMEOUT", "60");
     command
@@ -138,16 +121,15 @@ pub(crate) struct Node {
     pub dir: PathBuf,
     /// The line that it has printed when it began to serve.
     pub ready: String,
-    log: PathBuf,
-    child: Option<Child>,
+    process: Process,
     disk: Option<SmallDisk>,
 }
 
 impl Node {
     pub(crate) fn new(folder: &Path, id: u64) -> Self {
         let dir = folder.join(format!("node{id}"));
-        let log = folder.join(format!("node{id}.log"));
-        Self { id, address: free_address(), dir, ready: String::new(), log, child: None, disk: None }
+        let process = Process::new(Path::new(KV), folder.join(format!("node{id}.log")));
+        Self { id, address: free_address(), dir, ready: String::new(), process, disk: None }
     }
 
     /// Mounts a disk of `mib` MiB as the data directory, which must not exist yet.
@@ -221,26 +203,14 @@ impl Node {
 
     fn command_in_shell(&self, script: &str, more: &[&str]) -> Command {
         let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg(script).arg(env!("CARGO_BIN_EXE_kv")).args(self.args(more));
+        command.arg("-c").arg(script).arg(KV).args(self.args(more));
         command.stdin(Stdio::null());
         command
     }
 
     #[track_caller]
     fn spawn(&mut self, mut command: Command) {
-        assert!(self.child.is_none(), "node {} runs already", self.id);
-        let log = File::options().create(true).append(true).open(&self.log).unwrap();
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        let stdout = child.stdout.take().unwrap();
-        self.child = Some(child);
-        let (sender, ready) = mpsc::channel();
-        std::thread::spawn(move || {
-            let mut line = String::new();
-            // An empty line when it ends without one.
-            let _ = BufReader::new(stdout).read_line(&mut line);
-            let _ = sender.send(line);
-        });
-        let line = ready.recv_timeout(PATIENCE).unwrap_or_default();
+        let line = self.process.start_until_ready(&mut command, PATIENCE).unwrap().unwrap_or_default();
         assert!(line.contains("ready"), "node {} is not ready: {line}\n{}", self.id, self.log());
         self.ready = line;
     }
@@ -252,49 +222,47 @@ impl Node {
     }
 
     fn fails_to_start(&self, mut command: Command) -> Ended {
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut child = Some(child);
-        let output =
-            until("the node to refuse to start", || match child.as_mut().unwrap().try_wait().unwrap() {
-                Some(_) => Ok(child.take().unwrap().wait_with_output().unwrap()),
-                None => Err("it runs".into()),
-            });
-        Ended::of(output)
+        let child = Child::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
+        Ended::of(child.output(PATIENCE).expect("the node refuses to start"))
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
+    #[track_caller]
     pub(crate) fn kill(&mut self) {
-        let mut child = self.child.take().expect("the node runs");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.process.take_child().unwrap().kill().unwrap();
     }
 
-    /// SIGTERM; returns how it has ended.
+    /// Sends SIGTERM, and waits for the exit.
     #[track_caller]
     pub(crate) fn terminate(&mut self) -> ExitStatus {
-        self.signal("TERM");
-        self.wait()
+        let mut child = self.process.take_child().unwrap();
+        child.signal(Signal::Terminate).unwrap();
+        child.wait(PATIENCE).unwrap()
     }
 
-    /// Sends it a signal: `STOP`, say.
-    pub(crate) fn signal(&self, name: &str) {
-        let pid = self.child.as_ref().expect("the node runs").id().to_string();
-        assert!(Command::new("kill").args(["-s", name, &pid]).status().unwrap().success());
+    /// Sends SIGSTOP.
+    #[track_caller]
+    pub(crate) fn pause(&self) {
+        assert!(self.process.is_started(), "node {} is not running", self.id);
+        self.process.pause().unwrap();
     }
 
-    /// Waits until it ends by itself.
+    /// Sends SIGCONT.
+    #[track_caller]
+    pub(crate) fn resume(&self) {
+        assert!(self.process.is_started(), "node {} is not running", self.id);
+        self.process.resume().unwrap();
+    }
+
+    /// Waits until the node exits by itself.
     #[track_caller]
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("the node runs");
-        until("the node to end", || match child.try_wait().unwrap() {
-            Some(status) => Ok(status),
-            None => Err(self.log()),
-        })
+        self.process.take_child().unwrap().wait(PATIENCE).unwrap()
     }
 
-    /// The most memory that it has taken so far.
+    /// Its peak resident memory.
     pub(crate) fn peak_bytes(&self) -> usize {
-        let pid = self.child.as_ref().expect("the node runs").id();
+        let pid = self.process.id().expect("the node runs");
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a size");
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
@@ -302,7 +270,7 @@ impl Node {
 
     /// What it has logged.
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        self.process.read_log().unwrap_or_default()
     }
 
     /// Runs `kv` against this node, with input.
@@ -313,19 +281,6 @@ impl Node {
     /// Runs `kv` against this node.
     pub(crate) fn kv(&self, args: &[&str]) -> Ended {
         Ended::of(kv_command(args).env("KV_ENDPOINTS", &self.address).output().unwrap())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // It may have ended by itself.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        if std::thread::panicking() {
-            eprintln!("--- log of node {}\n{}", self.id, self.log());
-        }
     }
 }
 
@@ -418,7 +373,7 @@ impl Cluster {
     /// What node `id` says of itself. A node that runs is asked until it answers.
     #[track_caller]
     pub(crate) fn status_of(&self, id: u64) -> serde_json::Value {
-        let runs = self.nodes.iter().any(|node| node.id == id && node.child.is_some());
+        let runs = self.nodes.iter().any(|node| node.id == id && node.process.is_started());
         until("the status of a node", || {
             let ended = self.kv(&["status", "--json"]);
             let status: serde_json::Value =

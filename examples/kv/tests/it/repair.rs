@@ -70,16 +70,16 @@ fn a_backup_has_every_acknowledged_write_or_is_refused() {
     let leader = cluster.leader();
     let (one, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
     let file = |name: &str| cluster.folder.path().join(name).to_str().unwrap().to_owned();
-    one.signal("STOP");
+    one.pause();
     cluster.kv(&["put", "late", "1"]).ok();
-    cluster.nodes[leader].signal("STOP");
-    other.signal("STOP");
-    one.signal("CONT");
+    cluster.nodes[leader].pause();
+    other.pause();
+    one.resume();
     // Nobody can tell it what it lacks.
     one.kv(&["backup", &file("refused"), "--timeout", "3"]).fails(3, "no node could serve the request");
     one.kv(&["backup", &file("local"), "--local"]).ok();
-    other.signal("CONT");
-    cluster.nodes[leader].signal("CONT");
+    other.resume();
+    cluster.nodes[leader].resume();
     one.kv(&["backup", &file("whole")]).ok();
 
     let mut new = Node::new(cluster.folder.path(), 7);

@@ -1,41 +1,34 @@
 //! `kv watch`: every change of a key, in order, whatever happens to the nodes.
 
-use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
-use std::sync::mpsc;
 
-use crate::nodes::{Cluster, PATIENCE, kv, responded, until};
+use openconsensus_harness::Child;
 
-/// A `kv watch` that runs, and the lines that it prints.
-struct Watching {
-    child: std::process::Child,
-    lines: mpsc::Receiver<String>,
-}
+use crate::nodes::{Cluster, KV, PATIENCE, kv, responded};
+
+/// A running `kv watch`.
+struct Watching(Child);
 
 impl Watching {
     fn start(cluster: &Cluster, args: &[&str]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
+        let mut command = Command::new(KV);
         command.arg("watch").args(args).env("KV_ENDPOINTS", cluster.endpoints()).env("KV_TIMEOUT", "60");
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-        let (sender, lines) = mpsc::channel();
-        let out = BufReader::new(child.stdout.take().unwrap());
-        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        Self { child, lines }
+        Self(Child::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped())).unwrap())
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        until("the watch to end", || self.child.try_wait().unwrap().ok_or("it runs".into())).code()
+        self.0.wait(PATIENCE).unwrap().code()
     }
 
     /// The next line.
     #[track_caller]
-    fn next(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("a change is printed")
+    fn next(&mut self) -> String {
+        self.0.read_line(PATIENCE).unwrap().expect("a change is printed")
     }
 
     /// The next change without its entry, which is later than `entry`.
     #[track_caller]
-    fn change(&self, entry: &mut u64) -> String {
+    fn change(&mut self, entry: &mut u64) -> String {
         let line = self.next();
         let (index, change) = line.split_once('\t').unwrap();
         let index: u64 = index.parse().unwrap();
@@ -45,18 +38,11 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 #[test]
 #[ignore = "needs a long run"]
 fn every_change_is_printed_once_and_in_order_while_leaders_die() {
     let mut cluster = Cluster::start(3, &[]);
-    let watching = Watching::start(&cluster, &["--prefix", "a", "--after", "0"]);
+    let mut watching = Watching::start(&cluster, &["--prefix", "a", "--after", "0"]);
     let mut entry = 0;
     for number in 0..30 {
         cluster.kv(&["put", "a/key", &number.to_string()]).ok();
@@ -74,7 +60,7 @@ fn every_change_is_printed_once_and_in_order_while_leaders_die() {
 fn a_watch_shows_what_changes_and_nothing_else() {
     let cluster = Cluster::start(1, &[]);
     cluster.kv(&["put", "k", "before"]).ok();
-    let watching = Watching::start(&cluster, &["k", "--after", "0"]);
+    let mut watching = Watching::start(&cluster, &["k", "--after", "0"]);
     let mut entry = 0;
     assert_eq!(watching.change(&mut entry), "k\tbefore");
     cluster.kv(&["put", "key", "of another name"]).ok();
@@ -86,7 +72,7 @@ fn a_watch_shows_what_changes_and_nothing_else() {
     cluster.kv(&["delete", "k"]).ok();
     // From here on, in JSON.
     let after = entry.to_string();
-    let json = Watching::start(&cluster, &["k", "--json", "--after", &after]);
+    let mut json = Watching::start(&cluster, &["k", "--json", "--after", &after]);
     cluster.kv(&["put", "k", "last"]).ok();
     assert_eq!(watching.change(&mut entry), "k\tlast");
     let line: serde_json::Value = serde_json::from_str(&json.next()).unwrap();

@@ -1,29 +1,22 @@
 //! Backup and restore between real processes.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use shards::grpc::Grpc;
 
-use crate::page::Killed;
+use crate::host::{Host, SHARDS};
 
-const SHARDS: &str = env!("CARGO_BIN_EXE_shards");
-
-fn serve(dir: &Path) -> (Killed, String) {
-    let mut command = Command::new(SHARDS);
-    command.args(["serve", "1", "--listen", "127.0.0.1:0", "--data-dir"]).arg(dir);
-    let (mut host, mut ready) =
-        (Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()), String::new());
-    BufReader::new(host.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-    (host, ready.split_whitespace().last().unwrap().into())
+fn serve(dir: &Path) -> Host {
+    Host::spawn(Command::new(SHARDS).args(["serve", "1", "--listen", "127.0.0.1:0", "--data-dir"]).arg(dir))
 }
 
 #[tokio::test]
 async fn a_backup_restores_every_pair_and_a_bad_restore_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let [(_old, old), (_new, new)] = ["old", "new"].map(|name| serve(&dir.path().join(name)));
+    let hosts = ["old", "new"].map(|name| serve(&dir.path().join(name)));
+    let [old, new] = hosts.each_ref().map(Host::address);
     let run = |host: &str, line: &str| {
         let output = Command::new(SHARDS)
             .args(line.split(' '))

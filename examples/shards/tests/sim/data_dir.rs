@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
+use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use openconsensus::{Entry, LogId, LogTime, Payload, PostcardCodec, RaftLogStorage, TypeConfig};
 use openconsensus_tests::eventually;
@@ -14,18 +14,11 @@ use shards::grpc::Grpc;
 use shards::store::Store;
 use tempfile::tempdir;
 
-use crate::page::Killed;
+use crate::host::{Host, SHARDS};
 
 const DATABASE: &str = "regions.redb";
 const KEY: &[u8] = b"the chosen key";
 const VALUE: &[u8] = b"the chosen value";
-
-struct Host {
-    process: Killed,
-    stderr: tempfile::NamedTempFile,
-    /// `None` if it did not start.
-    address: Option<String>,
-}
 
 impl Host {
     fn start(dir: &Path) -> Self {
@@ -33,26 +26,8 @@ impl Host {
     }
 
     fn start_as(id: u64, dir: &Path) -> Self {
-        let stderr = tempfile::NamedTempFile::new().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
-        command
-            .args(["serve", &id.to_string(), "--listen", "127.0.0.1:0", "--cache-mib", "0", "--data-dir"])
-            .arg(dir);
-        let mut process =
-            Killed(command.stdout(Stdio::piped()).stderr(stderr.reopen().unwrap()).spawn().unwrap());
-        let mut ready = String::new();
-        BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-        Self { process, stderr, address: ready.split_whitespace().last().map(str::to_owned) }
-    }
-
-    fn stderr(&self) -> String {
-        fs::read_to_string(self.stderr.path()).unwrap()
-    }
-
-    async fn exits_with(&mut self, code: i32) -> String {
-        let status = eventually("the host to exit", || self.process.0.try_wait().unwrap().ok_or(())).await;
-        assert_eq!(status.code(), Some(code), "{}", self.stderr());
-        self.stderr()
+        let args = ["serve", &id.to_string(), "--listen", "127.0.0.1:0", "--cache-mib", "0", "--data-dir"];
+        Self::spawn(Command::new(SHARDS).args(args).arg(dir))
     }
 
     /// A host that has `KEY` in its database file.
@@ -60,7 +35,7 @@ impl Host {
         let host = Self::start(dir);
         let others = (0..100).map(|n| (vec![b'a', n], Some(vec![n; 200])));
         let writes = others.chain([(KEY.into(), Some(VALUE.into()))]).collect();
-        Grpc::default().client(vec![host.address.clone().unwrap()]).put_all(writes).await.unwrap();
+        Grpc::default().client(vec![host.address()]).put_all(writes).await.unwrap();
         eventually("the key to be durable", || is_durable(dir).filter(|durable| *durable).ok_or(())).await;
         host
     }
@@ -99,7 +74,7 @@ pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 async fn rejected(dir: &Path) -> String {
     let before = files(dir);
     let mut host = Host::start(dir);
-    assert_eq!(host.address, None);
+    assert_eq!(host.ready, None);
     let stderr = host.exits_with(5).await;
     assert!(files(dir) == before, "a file has changed: {stderr}");
     stderr
@@ -124,7 +99,7 @@ async fn a_running_host_exits_instead_of_serving_a_flipped_bit() {
     for target in [KEY, VALUE] {
         let dir = tempdir().unwrap();
         let mut host = Host::with_data(dir.path()).await;
-        let client = Grpc::default().client(vec![host.address.clone().unwrap()]);
+        let client = Grpc::default().client(vec![host.address()]);
         flip(dir.path(), target);
         let read = async {
             loop {
@@ -161,7 +136,7 @@ async fn a_killed_host_restarts_without_reporting_an_error() {
     let dir = tempdir().unwrap();
     drop(Host::with_data(dir.path()).await);
     let host = Host::start(dir.path());
-    assert!(host.address.is_some() && !host.stderr().contains("ERROR"), "{}", host.stderr());
+    assert!(host.ready.is_some() && !host.stderr().contains("ERROR"), "{}", host.stderr());
 }
 
 #[tokio::test]
@@ -185,7 +160,7 @@ async fn a_database_without_its_log_is_recovered_with_a_warning() {
     let (old, new) = (tempdir().unwrap(), tempdir().unwrap());
     drop(Host::with_data(old.path()).await);
     fs::remove_dir_all(old.path().join("log")).unwrap();
-    let mut recover = Command::new(env!("CARGO_BIN_EXE_shards"));
+    let mut recover = Command::new(SHARDS);
     recover.args(["recover", "--address", "127.0.0.1:1", "--data-dir"]).arg(new.path()).arg(old.path());
     let output = recover.output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -195,7 +170,7 @@ async fn a_database_without_its_log_is_recovered_with_a_warning() {
         "{stderr}"
     );
     let host = Host::start_as(1, new.path());
-    let client = Grpc::default().client(vec![host.address.clone().unwrap()]);
+    let client = Grpc::default().client(vec![host.address()]);
     assert_eq!(client.get(KEY).await, Ok(Some(VALUE.into())));
 }
 

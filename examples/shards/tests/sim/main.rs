@@ -5,6 +5,7 @@ mod bank;
 mod control;
 mod data_dir;
 mod histories;
+mod host;
 mod isolation;
 mod operations;
 mod oracle;

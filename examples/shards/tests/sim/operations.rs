@@ -1,35 +1,27 @@
 //! An operator's commands against real processes.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use cli_common::new_directory::NewDirectory;
+use openconsensus_harness::poll_blocking;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::data_dir::files;
-use crate::page::{Killed, get};
+use crate::host::{Host, SHARDS, TIMEOUT};
+use crate::page::get;
 
 struct Site(TempDir);
 
-struct Host {
-    process: Killed,
-    address: String,
-    metrics: String,
-}
-
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(90);
-    while !holds() {
-        assert!(Instant::now() < end, "still waiting for {what}");
-        std::thread::sleep(Duration::from_millis(100)); // paces the polling
-    }
+    let result = poll_blocking(TIMEOUT, Duration::from_millis(100), || holds().then_some(()).ok_or(()));
+    assert!(result.is_ok(), "still waiting for {what}");
 }
 
 impl Site {
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
+        let mut command = Command::new(SHARDS);
         command.current_dir(&self.0).args(line.split_whitespace());
         command
     }
@@ -42,7 +34,7 @@ impl Site {
     }
 
     fn ask(&self, host: &Host, line: &str) -> Result<String, String> {
-        self.run(&format!("{line} --hosts {}", host.address))
+        self.run(&format!("{line} --hosts {}", host.address()))
     }
 
     fn list(&self, host: &Host, what: &str) -> Vec<Value> {
@@ -53,19 +45,12 @@ impl Site {
 
     /// Starts a host on a new port.
     fn serve(&self, args: &str, join: Option<&Host>) -> Host {
-        let join = join.map_or_else(String::new, |host| format!("--join {}", host.address));
+        let join = join.map_or_else(String::new, |host| format!("--join {}", host.address()));
         let mut command =
             self.command(&format!("serve {args} {join} --listen 127.0.0.1:0 --metrics 127.0.0.1:0"));
-        let mut process = Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
-        let mut ready = String::new();
-        BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-        let mut addresses =
-            ready.split([' ', ',', '/']).filter(|word| word.starts_with("127.")).map(str::to_owned);
-        Host {
-            process,
-            address: addresses.next().expect("the host starts"),
-            metrics: addresses.next().unwrap(),
-        }
+        let host = Host::spawn(&mut command);
+        assert!(host.ready.is_some(), "the host did not start");
+        host
     }
 
     /// Starts or restarts three hosts in the directories `PREFIX1` to `PREFIX3`, and waits until all groups have three healthy voters.
@@ -107,7 +92,7 @@ fn a_deployment_survives_new_addresses_on_all_hosts() {
         site.list(&second, "status").first().is_some_and(|host| host["state"] == "down")
     });
     site.assert_has_data(&second);
-    let metrics = || [&second, &third].map(|host| get(&host.metrics, "/metrics").1).concat();
+    let metrics = || [&second, &third].map(|host| get(&host.http_address(), "/metrics").1).concat();
     until("the metric", || {
         metrics().lines().any(|line| line.starts_with("shards_regions_degraded") && line.ends_with(" 2"))
     });
@@ -119,7 +104,7 @@ fn a_deployment_survives_new_addresses_on_all_hosts() {
     assert_eq!(site.ask(&second, "removable 1 --wait=60").unwrap(), "host 1 can be taken away now\n");
     assert!(site.ask(&second, "drain 1").unwrap_err().contains("no other host can take"));
     let fourth = site.serve("4 --data-dir 4", Some(&second));
-    until("health", || get(&fourth.metrics, "/health").0.contains("200"));
+    until("health", || get(&fourth.http_address(), "/health").0.contains("200"));
     until("the drain", || site.ask(&second, "drain 1 --wait").is_ok());
     assert_eq!(site.list(&second, "status")[0]["regions"], 0);
 }
@@ -133,9 +118,9 @@ fn one_survivor_of_three_recovers_the_deployment() {
     // Every write now needs host 2.
     site.fill(&first);
     drop(first);
-    until("the health check to fail", || get(&second.metrics, "/health").0.contains("503"));
+    until("the health check to fail", || get(&second.http_address(), "/health").0.contains("503"));
     assert!(site.ask(&second, "status").unwrap_err().contains("quorum"));
-    let removable = site.command(&format!("removable 3 --timeout 0.1 --hosts {}", second.address)).output();
+    let removable = site.command(&format!("removable 3 --timeout 0.1 --hosts {}", second.address())).output();
     assert_eq!(removable.unwrap().status.code(), Some(3));
     let recover = |dirs| site.run(&format!("recover {dirs} --data-dir new1 --address 127.0.0.1:1"));
     recover("2").expect_err("host 2 is running");
@@ -149,7 +134,7 @@ fn one_survivor_of_three_recovers_the_deployment() {
 
     let [first, second, _third] = site.three_hosts("new");
     let old = site.serve("3 --data-dir 3", Some(&first));
-    let both = format!("get a --hosts {},{}", second.address, old.address);
+    let both = format!("get a --hosts {},{}", second.address(), old.address());
     until("the disagreement", || site.run(&both).is_err_and(|error| error.contains("the hosts disagree")));
     drop(first);
     site.assert_has_data(&second);
@@ -163,13 +148,12 @@ fn a_second_host_with_the_same_id_is_rejected() {
     let first = site.serve("1 --data-dir 1", None);
     site.fill(&first);
     let mut twin = site.serve("1 --data-dir twin", Some(&first));
-    until("the exit", || twin.process.0.try_wait().unwrap().is_some());
-    assert_eq!(twin.process.0.wait().unwrap().code(), Some(5));
+    assert_eq!(twin.exit_code(), Some(5));
     site.assert_has_data(&first);
 
     let second = site.serve("2 --data-dir 2", Some(&first));
     let is_listed =
-        |host: &Host| site.list(&first, "status").iter().any(|listed| listed["address"] == *host.address);
+        |host: &Host| site.list(&first, "status").iter().any(|listed| listed["address"] == host.address());
     until("the second host", || is_listed(&second));
     drop(second);
     let copy = NewDirectory::create(&site.0.path().join("moved")).unwrap();
@@ -177,14 +161,9 @@ fn a_second_host_with_the_same_id_is_rejected() {
     copy.finish().unwrap();
     let moved = site.serve("2 --data-dir moved", Some(&first));
     until("the new address", || is_listed(&moved));
-    let original = site
-        .command(&format!("serve 2 --data-dir 2 --listen 127.0.0.1:0 --join {}", first.address))
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let mut original = Killed(original.unwrap());
-    until("the exit of the original", || original.0.try_wait().unwrap().is_some());
-    assert_eq!(original.0.wait().unwrap().code(), Some(5));
+    let mut original =
+        site.command(&format!("serve 2 --data-dir 2 --listen 127.0.0.1:0 --join {}", first.address()));
+    assert_eq!(Host::spawn(&mut original).exit_code(), Some(5));
     until("the moved host", || is_listed(&moved));
 }
 
@@ -194,8 +173,8 @@ fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
     let site = Site(TempDir::new().unwrap());
     let first = site.serve("1 --data-dir 1", None);
     site.fill(&first);
-    let second = site.serve(&format!("2 --data-dir 2 --advertise {}", first.address), Some(&first));
-    until("the rejection", || get(&second.metrics, "/health").1.contains("host 1 responds there"));
+    let second = site.serve(&format!("2 --data-dir 2 --advertise {}", first.address()), Some(&first));
+    until("the rejection", || get(&second.http_address(), "/health").1.contains("host 1 responds there"));
     assert_eq!(site.list(&first, "status").len(), 1);
     site.assert_has_data(&first);
 }
@@ -212,7 +191,7 @@ fn a_command_that_names_a_wrong_id_says_so() {
     assert!(site.ask(&host, "move 1 1 1").unwrap_err().contains("already has a replica on host 1"));
     let removable = |args: &str| {
         let output =
-            site.command(&format!("removable {args} --json --hosts {}", host.address)).output().unwrap();
+            site.command(&format!("removable {args} --json --hosts {}", host.address())).output().unwrap();
         (output.status.code(), serde_json::from_slice::<Value>(&output.stdout).unwrap())
     };
     assert_eq!(removable("9 --wait").1["blockers"][0]["reason"], "host 9 is not known");

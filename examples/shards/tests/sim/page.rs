@@ -1,20 +1,13 @@
 //! The page of a host that runs as a process of its own.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use openconsensus_tests::eventually;
 use serde_json::Value;
 
-pub(crate) struct Killed(pub(crate) Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::host::{Host, SHARDS};
 
 pub(crate) fn get(address: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
@@ -28,12 +21,10 @@ pub(crate) fn get(address: &str, path: &str) -> (String, String) {
 #[tokio::test]
 async fn the_page_shows_the_hosts_and_regions_of_a_store() {
     let folder = tempfile::tempdir().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
+    let mut command = Command::new(SHARDS);
     command.args(["serve", "7", "--listen", "127.0.0.1:0", "--dashboard", "127.0.0.1:0", "--data-dir"]);
-    command.arg(folder.path()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut host = Killed(command.spawn().unwrap());
-    let mut ready = String::new();
-    BufReader::new(host.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+    let host = Host::spawn(command.arg(folder.path()));
+    let ready = host.ready.as_deref().unwrap_or_default();
     let address = ready.split("dashboard at http://").nth(1).unwrap_or_else(|| panic!("{ready:?}"));
     let address = address.trim_end().trim_end_matches('/');
 

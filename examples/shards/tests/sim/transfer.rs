@@ -1,28 +1,26 @@
 //! Bulk transfers to and from a host process.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use shards::grpc::Grpc;
 
-use crate::page::Killed;
+use crate::host::{Host, SHARDS};
 
 fn shards(dir: &Path, args: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_shards"));
+    let mut command = Command::new(SHARDS);
     command.args(args.split(' ')).current_dir(dir);
     command
 }
 
-fn serve(dir: &Path, data_dir: &str, listen: &str) -> (Killed, String) {
-    let mut command = shards(dir, &format!("serve 1 --listen {listen} --data-dir {data_dir}"));
-    let mut host = Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
-    let mut ready = String::new();
-    BufReader::new(host.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-    (host, ready.split_whitespace().last().unwrap().to_owned())
+fn serve(dir: &Path, data_dir: &str, listen: &str) -> (Host, String) {
+    let host = Host::spawn(&mut shards(dir, &format!("serve 1 --listen {listen} --data-dir {data_dir}")));
+    let address = host.address();
+    (host, address)
 }
 
 #[track_caller]

@@ -2,9 +2,9 @@
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use kv::process::{Process, free_addresses, tail};
+use openconsensus_harness::{Process, free_addresses, poll};
 use tokio::process::Command;
 
 /// Generous, for debug builds on a busy machine.
@@ -23,15 +23,9 @@ pub(crate) fn addresses<const N: usize>() -> [String; N] {
 }
 
 /// Repeats `attempt` until it succeeds.
-pub(crate) async fn until<T, E: Debug>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let start = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => assert!(start.elapsed() < DEADLINE, "timed out waiting for {what}: {error:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await; // paces the polling
-    }
+pub(crate) async fn until<T, E: Debug>(what: &str, attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let result = poll(DEADLINE, Duration::from_millis(50), attempt).await;
+    result.unwrap_or_else(|error| panic!("timed out waiting for {what}: {error:?}"))
 }
 
 /// A binary and the directory that holds its files. Arguments are separated by spaces.
@@ -70,11 +64,11 @@ impl Program {
         std::fs::write(&log, "").unwrap();
         let mut all = vec!["serve".into(), "--data-dir".into(), self.directory.join(name).into()];
         all.extend(args.split_whitespace().map(Into::into));
-        let mut server = Server { process: Process::new(&self.binary, log.clone()), ready: String::new() };
+        let mut server = Server { process: Process::new(&self.binary, log), ready: String::new() };
         server.process.start(&all).unwrap();
         server.ready = until("the server to be ready", async || {
             assert_eq!(server.process.ended().unwrap(), None, "{name} did not start");
-            let text = std::fs::read_to_string(&log).unwrap();
+            let text = server.process.read_log().unwrap();
             text.lines()
                 .find(|line| line.starts_with("ready") || line.starts_with('{'))
                 .map(String::from)
@@ -96,14 +90,5 @@ impl Server {
     pub(crate) async fn stop(&mut self) {
         let status = self.process.terminate(DEADLINE).await.unwrap();
         assert!(status.success(), "graceful shutdown ended with {status}");
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = self.process.log();
-            eprintln!("--- {}\n{}", log.display(), tail(log, 30).unwrap_or_default());
-        }
     }
 }
