@@ -250,11 +250,7 @@ impl Node {
 
 /// Waits until a condition holds that nobody announces.
 pub(crate) async fn eventually(what: &str, is_true: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + DEADLINE;
-    while !is_true() {
-        assert!(tokio::time::Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await; // paces the looks
-    }
+    openconsensus_harness::eventually(what, || is_true().then_some(()).ok_or(())).await;
 }
 
 pub(crate) fn heartbeat(round: u64) -> Message<Blob> {
