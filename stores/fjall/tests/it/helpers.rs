@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use futures::executor::block_on;
@@ -160,14 +159,7 @@ pub(crate) fn failure(machine: &mut impl RaftStateMachine<Kv>) -> io::Error {
 }
 
 pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(1)); // paces the polling
-    }
+    openconsensus_tests::eventually_blocking(what, || look().ok_or(()))
 }
 
 /// fjall's journal is a large run of zeros, so images record it as empty.
