@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::executor::block_on;
@@ -161,7 +161,6 @@ pub(crate) fn execute(log: &mut WalLog<Kv, Raw>, call: &Call) -> io::Result<()> 
 
 /// Waits until the log ends with a mark.
 pub(crate) fn wait_for_mark(disk: &SimDisk) {
-    let deadline = Instant::now() + Duration::from_secs(60);
     let is_marked = || {
         let mut is_marked = false;
         let visit = |item: Item<'_>| {
@@ -173,8 +172,5 @@ pub(crate) fn wait_for_mark(disk: &SimDisk) {
         walk(&SimDisk::with(disk.all_bytes()), visit).unwrap();
         is_marked
     };
-    while !is_marked() {
-        assert!(Instant::now() < deadline, "an idle log has not been marked within a minute");
-        std::thread::yield_now();
-    }
+    openconsensus_tests::eventually_blocking("the idle mark", || is_marked().then_some(()).ok_or(()));
 }
