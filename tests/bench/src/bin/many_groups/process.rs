@@ -1,14 +1,14 @@
 //! A host in a process of its own, which gets its orders by lines.
 
-use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use openconsensus_bench::Failure;
+use openconsensus_harness::Child;
 
 pub(crate) struct Process {
     child: Child,
-    answers: BufReader<ChildStdout>,
 }
 
 impl Process {
@@ -16,17 +16,16 @@ impl Process {
     pub(crate) fn start(program: &Path, folder: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
         let folder = folder.join(id.to_string());
         std::fs::create_dir_all(&folder)?;
-        let mut child = Command::new(program)
+        let mut command = Command::new(program);
+        command
             .arg("--host")
             .arg(id.to_string())
             .args(ports.iter().map(u16::to_string))
             .current_dir(folder)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|error| format!("{}: {error}", program.display()))?;
-        let answers = BufReader::new(child.stdout.take().ok_or("a process without output")?);
-        let mut process = Self { child, answers };
+            .stdout(Stdio::piped());
+        let child = Child::spawn(&mut command).map_err(|error| format!("{}: {error}", program.display()))?;
+        let mut process = Self { child };
         process.answer()?;
         Ok(process)
     }
@@ -36,14 +35,12 @@ impl Process {
     }
 
     pub(crate) fn tell(&mut self, order: &str) -> Result<(), Failure> {
-        let input = self.child.stdin.as_mut().ok_or("a process without input")?;
-        Ok(writeln!(input, "{order}")?)
+        Ok(self.child.write_line(order)?)
     }
 
     /// The answer to the earliest order that has none.
     pub(crate) fn answer(&mut self) -> Result<u64, Failure> {
-        let mut line = String::new();
-        self.answers.read_line(&mut line)?;
+        let line = self.child.read_line(Duration::MAX)?.unwrap_or_default();
         Ok(line.trim().parse().map_err(|_| format!("a host has stopped and left {line:?}"))?)
     }
 
@@ -53,15 +50,6 @@ impl Process {
     }
 
     pub(crate) fn kill(&mut self) -> Result<(), Failure> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.kill();
+        Ok(self.child.kill()?)
     }
 }
