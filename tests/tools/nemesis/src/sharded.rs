@@ -15,14 +15,14 @@ use crate::Error;
 use crate::load::Reads;
 use crate::processes::{CLIENTS, Processes};
 use crate::target::Target;
+use bank::Money;
 use client::ShardsClient;
-use mishap::Mishap;
-use money::Money;
+use fault::Mishap;
 use operator::Operator;
 
+mod bank;
 mod client;
-mod mishap;
-mod money;
+mod fault;
 mod operator;
 
 /// How long the directory may take to answer under faults.
