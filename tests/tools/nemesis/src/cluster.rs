@@ -1,4 +1,4 @@
-//! `Cluster`: `kv` processes, which are one Raft group.
+//! The `kv` target: processes that form one Raft group.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,11 +16,10 @@ use client::KvClient;
 
 mod client;
 
-/// How long a node may take to tell its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Elections a little slower than usual, because all nodes share one machine; snapshots often, so that a node that was
-/// away comes back through one. Leases, for the reads that rest on them. Short files of the log, so that there are many.
+/// The election timeout is a little above the default, because all nodes share one machine. Frequent snapshots make a
+/// node that was down catch up from one. Leases enable lease reads. Small segments make the WAL rotate often.
 const SETTINGS: [&str; 12] = [
     "--election-timeout-ms",
     "200",
@@ -36,19 +35,19 @@ const SETTINGS: [&str; 12] = [
     "65536",
 ];
 
-/// Nodes of `kv`.
+/// A cluster of `kv` nodes.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     name: String,
     processes: Processes,
     client: Client,
-    /// Whether somebody may not be a voter.
-    are_members_changed: bool,
+    /// Whether a node may have been demoted.
+    may_have_learners: bool,
     seen: Seen,
 }
 
 impl Cluster {
-    fn spawn(&mut self, id: u64, more: &[&str]) -> Result<(), Error> {
+    fn start_node(&mut self, id: u64, more: &[&str]) -> Result<(), Error> {
         let via: Vec<_> = self.processes.links_from(id).map(|(to, at)| format!("{to}={at}")).collect();
         let mut args: Vec<OsString> =
             ["kv", "--log", "info", "serve", "--cluster", &self.name].map(OsString::from).to_vec();
@@ -59,14 +58,15 @@ impl Cluster {
         self.processes.start(id, &args)
     }
 
-    /// A client of operators, who do not wait for long.
-    fn operator(&self) -> Client {
+    /// A client for administrative requests, with a short timeout.
+    fn admin_client(&self) -> Client {
         let options = ClientOptions { timeout: STATUS_TIMEOUT, ..ClientOptions::default() };
         Client::new(self.processes.addresses(), options)
     }
 
-    /// One step towards all nodes being voters: how many have become voters by it. `None` when all are.
-    async fn restore_some(&self, client: &Client) -> Result<Option<u64>, ClientError> {
+    /// Promotes all learners, and returns their number. Returns `None` once all nodes are voters and the membership is
+    /// not joint.
+    async fn promote_learners(&self, client: &Client) -> Result<Option<u64>, ClientError> {
         let membership = client.member_list().await?;
         let kind =
             |id: u64| membership.members.iter().find(|member| member.id == id).map(|member| &*member.kind);
@@ -84,18 +84,15 @@ impl Cluster {
     }
 
     async fn statuses(&self) -> BTreeMap<u64, NodeStatus> {
-        let awake = self.processes.nodes.running().into_iter().map(|id| self.processes.address(id));
-        let asked = awake.map(async |address| self.client.status(&address).await.ok());
-        let statuses = futures::future::join_all(asked).await;
+        let running = self.processes.nodes.running().into_iter().map(|id| self.processes.address(id));
+        let queries = running.map(async |address| self.client.status(&address).await.ok());
+        let statuses = futures::future::join_all(queries).await;
         statuses.into_iter().flatten().map(|status| (status.id, status)).collect()
     }
 
-    /// Waits until all nodes have applied the same entries, and compares what they hold.
-    ///
-    /// # Errors
-    ///
-    /// They have applied the same and hold different things, or do not come to the same entry within `timeout`.
-    async fn wait_equal(&mut self, timeout: Duration) -> Result<Checksum, Error> {
+    /// Waits until all nodes have the same applied index and checksum. Fails at once if two nodes differ at the same
+    /// index.
+    async fn wait_converged(&mut self, timeout: Duration) -> Result<Checksum, Error> {
         // The inner result is final: divergence must not be retried.
         let compare = async |this: &mut Self| {
             let addresses = this.processes.addresses();
@@ -129,10 +126,10 @@ impl Target for Cluster {
 
     const FAULT_MS: Range<u64> = 100..2_500;
 
-    /// They repeat a write until they know, and longer than any fault lasts.
-    const ARE_WRITES_CERTAIN: bool = true;
+    /// Clients retry a write for longer than any fault lasts.
+    const WRITE_OUTCOMES_ARE_KNOWN: bool = true;
 
-    fn begin(processes: Processes) -> Result<Self, Error> {
+    fn bootstrap(processes: Processes) -> Result<Self, Error> {
         let options = ClientOptions {
             timeout: STATUS_TIMEOUT,
             connect_timeout: STATUS_TIMEOUT,
@@ -140,15 +137,15 @@ impl Target for Cluster {
         };
         let members = processes.nodes.member_list();
         let mut cluster = Self {
-            // Of another campaign on this machine nothing must be heard, whatever ports it had before.
+            // Unique, so that the nodes reject messages from another run that used the same ports.
             name: format!("nemesis-{:08x}", fastrand::u32(..)),
             processes,
             client: Client::new(Vec::new(), options),
-            are_members_changed: false,
+            may_have_learners: false,
             seen: Seen::default(),
         };
         for id in cluster.processes.ids() {
-            cluster.spawn(id, &["--init", &members])?;
+            cluster.start_node(id, &["--init", &members])?;
         }
         Ok(cluster)
     }
@@ -158,11 +155,11 @@ impl Target for Cluster {
     }
 
     fn restart(&mut self, id: u64) -> Result<(), Error> {
-        self.spawn(id, &[])
+        self.start_node(id, &[])
     }
 
     /// All nodes follow one leader.
-    async fn is_well(&self) -> Result<(), Error> {
+    async fn check_health(&self) -> Result<(), Error> {
         let statuses = self.statuses().await;
         let leaders: Vec<_> = statuses.values().map(|status| (status.term, status.leader)).collect();
         match leaders[..] {
@@ -177,8 +174,8 @@ impl Target for Cluster {
         }
     }
 
-    /// Clients that write and read through all nodes, and for each node one that reads there and nowhere else: it meets a leader that
-    /// does not know yet that it was deposed.
+    /// The writers use all nodes. Each node also gets a reader of its own, so that a deposed leader keeps receiving
+    /// reads before it learns of the new term.
     async fn clients(
         &mut self,
         count: u64,
@@ -187,12 +184,12 @@ impl Target for Cluster {
     ) -> Result<(Vec<KvClient>, Vec<KvClient>), Error> {
         let addresses = self.processes.addresses();
         let mut rng = fastrand::Rng::with_seed(seed);
-        let writers = (0..count).map(|_| KvClient::of_all(&addresses, reads, &mut rng)).collect();
-        let readers = addresses.iter().map(|address| KvClient::of_one(address, reads)).collect();
+        let writers = (0..count).map(|_| KvClient::for_all_nodes(&addresses, reads, &mut rng)).collect();
+        let readers = addresses.iter().map(|address| KvClient::for_node(address, reads)).collect();
         Ok((writers, readers))
     }
 
-    /// The leader in the highest term that any node tells of.
+    /// The leader of the highest term that any node reports.
     async fn leader(&self) -> Option<u64> {
         let statuses = self.statuses().await;
         let term = statuses.values().map(|status| status.term).max()?;
@@ -203,49 +200,49 @@ impl Target for Cluster {
     }
 
     async fn transfer(&self) {
-        // It may well fail: then leadership stays, or is elected.
-        let _ = self.operator().transfer(None).await;
+        // Failure is expected under faults.
+        let _ = self.admin_client().transfer(None).await;
     }
 
     async fn demote(&mut self, ids: &[u64]) {
-        self.are_members_changed = true;
-        // It may well fail, or succeed later.
-        let _ = self.operator().member_demote(ids).await;
+        self.may_have_learners = true;
+        // Under faults, the request may fail, or time out and commit later.
+        let _ = self.admin_client().member_demote(ids).await;
     }
 
     /// Makes all nodes voters again.
     async fn restore(&mut self, timeout: Duration) -> Result<(), Error> {
-        if !self.are_members_changed {
+        if !self.may_have_learners {
             return Ok(());
         }
-        let client = self.operator();
+        let client = self.admin_client();
         let promote = async |this: &mut Self| {
-            let step = this.restore_some(&client).await.map_err(|error| error.to_string())?;
+            let step = this.promote_learners(&client).await.map_err(|error| error.to_string())?;
             let Some(promoted) = step else { return Ok(()) };
             this.seen.members_restored += promoted;
             Err("a membership change is in progress".to_owned())
         };
         self.wait_until("all nodes to be voters again", timeout, promote).await?;
-        self.are_members_changed = false;
+        self.may_have_learners = false;
         Ok(())
     }
 
-    async fn look(&mut self) {
+    async fn sample(&mut self) {
         let statuses = self.statuses().await;
         self.seen.look(statuses.into_values());
     }
 
-    /// All nodes must hold the same.
+    /// Checks that all replicas converge.
     async fn check(&mut self, timeout: Duration) -> Result<u64, Error> {
         self.wait_healthy("all nodes to follow one leader", timeout).await?;
-        Ok(self.wait_equal(timeout).await?.keys)
+        Ok(self.wait_converged(timeout).await?.keys)
     }
 
-    fn last_readers(&self, timeout: Duration) -> Vec<KvClient> {
-        self.processes.addresses().iter().map(|address| KvClient::patient(address, timeout)).collect()
+    fn final_readers(&self, timeout: Duration) -> Vec<KvClient> {
+        self.processes.addresses().iter().map(|address| KvClient::with_timeout(address, timeout)).collect()
     }
 
-    fn seen(&self) -> String {
+    fn statistics(&self) -> String {
         self.seen.to_string()
     }
 

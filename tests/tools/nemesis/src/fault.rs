@@ -1,4 +1,4 @@
-//! `Fault`: what can happen to a cluster, and how it is done.
+//! The faults that apply to every target, and how each is injected.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,55 +7,55 @@ use crate::Error;
 use crate::link::LinkState;
 use crate::target::Target;
 
-/// What can happen to a store. All of it is undone before the next one.
+/// A fault. One or two are active at a time, and they are healed before the next ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// The leader's process is killed.
+    /// SIGKILL for the leader.
     KillLeader,
-    /// Some process is killed.
+    /// SIGKILL for a follower.
     KillOne,
-    /// Two processes are killed.
+    /// SIGKILL for the leader and a follower.
     KillTwo,
-    /// All processes are killed.
+    /// SIGKILL for every node.
     KillAll,
-    /// Some process is asked to stop, and does.
+    /// SIGTERM for one node, which must shut down cleanly.
     StopOne,
-    /// The leader's process is paused, and goes on later as if nothing had happened.
+    /// SIGSTOP for the leader, which later resumes with stale state.
     PauseLeader,
-    /// Two processes are paused.
+    /// SIGSTOP for two followers.
     PauseTwo,
-    /// The leader is alone: nothing from it arrives, nothing arrives at it.
+    /// The leader is partitioned from all other nodes.
     IsolateLeader,
-    /// The leader and one other node are on one side, the rest on the other.
+    /// The leader and one follower are partitioned from the majority.
     PartitionMinority,
-    /// The nodes on both sides of a cut through the middle hear one common node.
+    /// Two pairs of nodes are partitioned from each other, and the fifth node reaches both.
     PartitionBridge,
-    /// Nothing that the leader says arrives; it hears everybody.
+    /// The leader can receive, but not send.
     MuteLeader,
-    /// The leader hears nobody; what it says arrives.
+    /// The leader can send, but not receive.
     DeafenLeader,
-    /// Nothing that some node says arrives.
+    /// A follower can receive, but not send.
     MuteOne,
-    /// Some node does not hear some other one.
+    /// One direction between two nodes is cut.
     CutOneWay,
-    /// All connections between nodes end, and new ones can be made at once.
+    /// All connections are closed. The nodes can reconnect at once.
     ResetAll,
-    /// Everything between nodes is late.
+    /// All traffic between nodes is delayed.
     SlowAll,
-    /// What the leader says is late.
+    /// The leader's outgoing connections are delayed.
     SlowLeader,
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     Transfer,
-    /// Some node votes no more.
+    /// A follower is demoted to learner.
     DemoteOne,
-    /// Two nodes vote no more, the leader among them: this takes a joint membership.
+    /// The leader and a follower are demoted together, which needs joint consensus.
     DemoteTwo,
-    /// The disk of a node is full. It may give up, and must go on after it was started again with more room.
+    /// One node's disk is full. The node may exit, and must recover when it restarts with free space.
     FillDisk,
 }
 
 impl Fault {
-    /// All of them.
+    /// Every fault.
     pub const ALL: [Self; 21] = [
         Self::KillLeader,
         Self::KillOne,
@@ -80,8 +80,8 @@ impl Fault {
         Self::FillDisk,
     ];
 
-    /// Makes it happen. The leader is whoever leads now; somebody, when nobody does. An error says that a process could not be sent a
-    /// signal, or did not stop as it was asked to.
+    /// Injects the fault. If there is no leader, a random node takes that role. Fails if a signal cannot be sent, or a
+    /// node does not shut down cleanly.
     pub(crate) async fn inject(self, target: &mut impl Target, rng: &mut fastrand::Rng) -> Result<(), Error> {
         let leader = target.leader().await;
         let processes = target.processes();
@@ -89,12 +89,12 @@ impl Fault {
         let mut others = all.clone();
         rng.shuffle(&mut others);
         if let Some(leader) = leader {
-            // The leader first, the others after it in no order.
+            // The leader comes first, then the others in random order.
             others.retain(|id| *id != leader);
             others.insert(0, leader);
         }
         let leader = others.remove(0);
-        // Half of the cuts are noticed by those who are cut off, half only lose what is said.
+        // Half of the partitions close connections, which the nodes notice. The others silently stall them.
         let cut = if rng.bool() { LinkState::Cut } else { LinkState::Stalled };
         let both_ways = |one: &[u64], other: &[u64]| {
             processes.set_links(one, other, cut);
@@ -129,8 +129,8 @@ impl Fault {
                 processes.set_links(&[from], &[to], cut);
             }
             Self::ResetAll => processes.reset_links(),
-            Self::SlowAll => processes.set_links(&all, &all, LinkState::Slow(lateness(rng))),
-            Self::SlowLeader => processes.set_links(&[leader], &all, LinkState::Slow(lateness(rng))),
+            Self::SlowAll => processes.set_links(&all, &all, LinkState::Slow(random_delay(rng))),
+            Self::SlowLeader => processes.set_links(&[leader], &all, LinkState::Slow(random_delay(rng))),
             Self::Transfer => target.transfer().await,
             Self::DemoteOne => target.demote(&others[..1]).await,
             Self::DemoteTwo => target.demote(&[leader, others[0]]).await,
@@ -139,7 +139,8 @@ impl Fault {
         Ok(())
     }
 
-    /// Whether the cluster must go on without help: a majority runs and can talk, and another leader may be needed.
+    /// Whether the fault removes the leader but leaves a connected quorum, which must elect a new one before the fault
+    /// is healed.
     pub fn takes_the_leader(self) -> bool {
         match self {
             Self::KillLeader
@@ -188,14 +189,14 @@ impl fmt::Display for Fault {
             Self::SlowAll => "slow all links",
             Self::SlowLeader => "slow the leader",
             Self::Transfer => "transfer leadership",
-            Self::DemoteOne => "take its votes from one node",
-            Self::DemoteTwo => "take theirs from the leader and another node",
+            Self::DemoteOne => "demote one node",
+            Self::DemoteTwo => "demote the leader and another node",
             Self::FillDisk => "fill a disk",
         })
     }
 }
 
-/// From what is hardly noticed to about a heartbeat.
-fn lateness(rng: &mut fastrand::Rng) -> Duration {
+/// From negligible to about one heartbeat interval.
+fn random_delay(rng: &mut fastrand::Rng) -> Duration {
     Duration::from_millis(rng.u64(2..40))
 }

@@ -1,16 +1,17 @@
-//! Campaigns against clusters of real `kv` and `shards` processes: real sockets, real disks, real signals.
+//! Fault injection against clusters of `kv` and `shards` processes, with real sockets, disks and signals.
 //!
-//! Clients write, read and compare-and-set while the campaign kills, pauses and restarts processes and cuts, slows and
-//! resets the connections between them. Every operation is recorded with its outcome by this one process, so that no
-//! clock but its own matters. In the end the history must be linearizable, and after each healing there must have been service
-//! again within a deadline. All nodes of `kv` must hold the same. In `shards`, regions split and move all the while, and money moves
-//! between them: there must never be more or less of it, and in the end each region must have all of its replicas.
+//! Clients write, read and compare-and-set while the nemesis kills, pauses and restarts the processes, and cuts, slows
+//! and resets their connections. This one process records every operation and its outcome, so only its clock matters.
 //!
-//! - [`Campaign`] says how long, with which seed, and against what; [`Campaign::run`] returns a [`Summary`].
-//! - [`Fault`] is what can be done to the nodes, whatever they are. [`Link`] is one direction between two nodes: a proxy that each message
-//!   passes.
+//! The history must be linearizable, and writes must resume within a deadline after each fault is healed. All `kv`
+//! nodes must converge to the same state. In `shards`, regions split and move throughout while a bank workload
+//! transfers money between them: the total must never change, and every region must end with all its replicas.
 //!
-//! The processes are this program itself, started with `kv` or `shards` as its first argument, so that nothing else need be built.
+//! - [`Campaign`] holds the settings of a run, and [`Campaign::run`] returns a [`Summary`].
+//! - [`Fault`] lists the faults that apply to both programs.
+//! - [`Link`] is the proxy that carries the messages from one node to another.
+//!
+//! The nodes run this same executable, with `kv` or `shards` as the first argument, so nothing else needs to be built.
 
 #![forbid(unsafe_code)]
 
@@ -32,5 +33,5 @@ pub use load::{KvHistory, Reads};
 pub use seen::Seen;
 pub use summary::Summary;
 
-/// An error in words: what went wrong in the world around the campaign, or what the campaign has found.
+/// The description of a violation, or of a failure of the harness.
 pub type Error = String;

@@ -1,4 +1,4 @@
-//! `Link`: a TCP proxy that all messages from one node to another pass, and that can be cut, slowed and reset.
+//! A TCP proxy between two nodes that can be cut, stalled, slowed and reset.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,34 +9,34 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// One direction between two nodes. Connections that the first one makes to the second one pass it, and on them travel
-/// the messages of that direction and no others.
+/// A proxy for the connections that one node opens to another. Those connections carry all Raft messages in that
+/// direction, and none in the other.
 ///
-/// Dropping it ends all of its connections.
+/// Dropping it closes its connections.
 #[derive(Debug)]
 pub struct Link {
     address: SocketAddr,
     state: watch::Sender<LinkState>,
-    /// How often connections were reset.
+    /// Counts the resets.
     resets: watch::Sender<u64>,
     task: JoinHandle<()>,
 }
 
-/// What a link does with bytes.
+/// How a link treats traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
-    /// They pass.
+    /// Bytes are forwarded at once.
     Open,
-    /// They pass so much later.
+    /// Bytes are forwarded after this delay.
     Slow(Duration),
-    /// They wait, and nobody is told. When the link opens they arrive after all, however old they are.
+    /// Bytes are held, and connections stay open. They are delivered when the link opens, however old they are.
     Stalled,
-    /// They are lost: connections end, and new ones end at once.
+    /// Bytes are dropped. Existing connections are closed, and so are new ones.
     Cut,
 }
 
 impl Link {
-    /// A link to `target`, which need not listen yet.
+    /// Opens a link to `target`, which does not have to listen yet.
     ///
     /// # Errors
     ///
@@ -50,22 +50,22 @@ impl Link {
         Ok(Self { address, state, resets, task })
     }
 
-    /// Where to connect in order to pass it.
+    /// The address that the sender connects to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What it does now.
+    /// The current state.
     pub fn state(&self) -> LinkState {
         *self.state.borrow()
     }
 
-    /// From now on it does this, also to connections that exist.
+    /// Changes the state, also for existing connections.
     pub fn set(&self, state: LinkState) {
         self.state.send_replace(state);
     }
 
-    /// Ends all connections. New ones can be made at once.
+    /// Closes all connections. New ones are accepted at once.
     pub fn reset(&self) {
         self.resets.send_modify(|resets| *resets += 1);
     }
@@ -77,7 +77,7 @@ impl Drop for Link {
     }
 }
 
-/// Takes connections until it is aborted; they end with it.
+/// Accepts connections. Aborting the task closes them all.
 async fn accept(
     listener: TcpListener,
     target: SocketAddr,
@@ -92,38 +92,38 @@ async fn accept(
                     connections.spawn(connection(from, target, state.clone()));
                 }
             }
-            // Those that have ended need not be remembered.
+            // Reap finished connections.
             Some(_) = connections.join_next() => {}
             Ok(()) = resets.changed() => connections.abort_all(),
         }
     }
 }
 
-/// One connection, until one side ends it or the link is cut. Errors of sockets end it, as they do without a proxy.
+/// Proxies one connection until either side closes it, a socket fails, or the link is cut.
 async fn connection(mut from: TcpStream, target: SocketAddr, mut state: watch::Receiver<LinkState>) {
     let mut cut = state.clone();
-    let pass = async {
-        passable(&mut state).await?;
+    let proxy = async {
+        wait_forwarding(&mut state).await?;
         let mut to = TcpStream::connect(target).await.ok()?;
         from.set_nodelay(true).ok()?;
         to.set_nodelay(true).ok()?;
         let (from_read, from_write) = from.split();
         let (to_read, to_write) = to.split();
-        let back = state.clone();
+        let reverse_state = state.clone();
         tokio::select! {
-            ended = pump(from_read, to_write, state) => ended,
-            ended = pump(to_read, from_write, back) => ended,
+            ended = forward(from_read, to_write, state) => ended,
+            ended = forward(to_read, from_write, reverse_state) => ended,
         }
     };
     tokio::select! {
-        _ = pass => {}
-        // An error means that the link is gone.
+        _ = proxy => {}
+        // An error means that the link was dropped.
         _ = cut.wait_for(|state| *state == LinkState::Cut) => {}
     }
 }
 
-/// Passes bytes in one direction of a connection. `None` when it has ended.
-async fn pump(
+/// Forwards one direction of a connection, and returns `None` when it closes.
+async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     mut state: watch::Receiver<LinkState>,
@@ -134,21 +134,21 @@ async fn pump(
         if read == 0 {
             return None;
         }
-        if let LinkState::Slow(by) = passable(&mut state).await? {
-            tokio::time::sleep(by).await; // paces the bytes
-            passable(&mut state).await?;
+        if let LinkState::Slow(delay) = wait_forwarding(&mut state).await? {
+            tokio::time::sleep(delay).await; // paces the bytes
+            wait_forwarding(&mut state).await?;
         }
         to.write_all(&buffer[..read]).await.ok()?;
     }
 }
 
-/// Waits until bytes may pass. `None` when the link is gone.
-async fn passable(state: &mut watch::Receiver<LinkState>) -> Option<LinkState> {
-    let is_passable = |state: &LinkState| match state {
+/// Waits until the link forwards bytes. Returns `None` if the link was dropped.
+async fn wait_forwarding(state: &mut watch::Receiver<LinkState>) -> Option<LinkState> {
+    let is_forwarding = |state: &LinkState| match state {
         LinkState::Open | LinkState::Slow(_) => true,
         LinkState::Stalled | LinkState::Cut => false,
     };
-    state.wait_for(is_passable).await.ok().map(|state| *state)
+    state.wait_for(is_forwarding).await.ok().map(|state| *state)
 }
 
 #[cfg(test)]
@@ -157,13 +157,13 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    async fn soon<T>(what: impl Future<Output = T>) -> T {
-        tokio::time::timeout(LONG, what).await.expect("it takes too long")
+    async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+        tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
     }
 
-    /// Whether there is nothing to read for a while.
+    /// Whether no byte arrives within 100 ms.
     async fn is_silent(stream: &mut TcpStream) -> bool {
         tokio::time::timeout(Duration::from_millis(100), stream.read_u8()).await.is_err()
     }
@@ -171,70 +171,70 @@ mod tests {
     async fn connected() -> (Link, TcpListener, TcpStream, TcpStream) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let link = Link::new(listener.local_addr().unwrap()).await.unwrap();
-        let (near, far) = soon(async {
-            let near = TcpStream::connect(link.address()).await.unwrap();
-            (near, listener.accept().await.unwrap().0)
+        let (client, server) = with_timeout(async {
+            let client = TcpStream::connect(link.address()).await.unwrap();
+            (client, listener.accept().await.unwrap().0)
         })
         .await;
-        (link, listener, near, far)
+        (link, listener, client, server)
     }
 
     #[tokio::test]
-    async fn bytes_pass_in_both_directions_and_ends_too() {
-        let (_link, _listener, mut near, mut far) = connected().await;
-        near.write_u8(1).await.unwrap();
-        assert_eq!(soon(far.read_u8()).await.unwrap(), 1);
-        far.write_u8(2).await.unwrap();
-        assert_eq!(soon(near.read_u8()).await.unwrap(), 2);
-        drop(near);
-        assert!(soon(far.read_u8()).await.is_err());
+    async fn forwards_bytes_and_close() {
+        let (_link, _listener, mut client, mut server) = connected().await;
+        client.write_u8(1).await.unwrap();
+        assert_eq!(with_timeout(server.read_u8()).await.unwrap(), 1);
+        server.write_u8(2).await.unwrap();
+        assert_eq!(with_timeout(client.read_u8()).await.unwrap(), 2);
+        drop(client);
+        assert!(with_timeout(server.read_u8()).await.is_err());
     }
 
     #[tokio::test]
-    async fn what_is_stalled_arrives_late() {
-        let (link, _listener, mut near, mut far) = connected().await;
+    async fn stalled_bytes_arrive_when_link_opens() {
+        let (link, _listener, mut client, mut server) = connected().await;
         link.set(LinkState::Stalled);
-        near.write_u8(1).await.unwrap();
-        far.write_u8(2).await.unwrap();
-        assert!(is_silent(&mut far).await && is_silent(&mut near).await);
+        client.write_u8(1).await.unwrap();
+        server.write_u8(2).await.unwrap();
+        assert!(is_silent(&mut server).await && is_silent(&mut client).await);
         link.set(LinkState::Open);
-        assert_eq!(soon(far.read_u8()).await.unwrap(), 1);
-        assert_eq!(soon(near.read_u8()).await.unwrap(), 2);
+        assert_eq!(with_timeout(server.read_u8()).await.unwrap(), 1);
+        assert_eq!(with_timeout(client.read_u8()).await.unwrap(), 2);
     }
 
     #[tokio::test]
-    async fn a_cut_ends_connections_and_makes_no_new_ones() {
-        let (link, listener, mut near, mut far) = connected().await;
+    async fn cut_closes_old_and_new_connections() {
+        let (link, listener, mut client, mut server) = connected().await;
         link.set(LinkState::Cut);
-        assert!(soon(near.read_u8()).await.is_err());
-        assert!(soon(far.read_u8()).await.is_err());
-        let mut refused = TcpStream::connect(link.address()).await.unwrap();
-        assert!(soon(refused.read_u8()).await.is_err());
+        assert!(with_timeout(client.read_u8()).await.is_err());
+        assert!(with_timeout(server.read_u8()).await.is_err());
+        let mut rejected = TcpStream::connect(link.address()).await.unwrap();
+        assert!(with_timeout(rejected.read_u8()).await.is_err());
         link.set(LinkState::Open);
         let again = TcpStream::connect(link.address()).await.unwrap();
-        assert!(soon(listener.accept()).await.is_ok());
+        assert!(with_timeout(listener.accept()).await.is_ok());
         drop(again);
     }
 
     #[tokio::test]
-    async fn a_reset_ends_connections_and_new_ones_can_be_made() {
-        let (link, listener, mut near, mut far) = connected().await;
+    async fn reset_allows_reconnecting() {
+        let (link, listener, mut client, mut server) = connected().await;
         link.reset();
-        assert!(soon(near.read_u8()).await.is_err());
-        assert!(soon(far.read_u8()).await.is_err());
+        assert!(with_timeout(client.read_u8()).await.is_err());
+        assert!(with_timeout(server.read_u8()).await.is_err());
         let again = TcpStream::connect(link.address()).await.unwrap();
-        assert!(soon(listener.accept()).await.is_ok());
+        assert!(with_timeout(listener.accept()).await.is_ok());
         drop(again);
     }
 
     #[tokio::test]
-    async fn what_is_slow_takes_its_time() {
-        let (link, _listener, mut near, mut far) = connected().await;
+    async fn slow_link_delays_bytes() {
+        let (link, _listener, mut client, mut server) = connected().await;
         let delay = Duration::from_millis(50);
         link.set(LinkState::Slow(delay));
         let begin = tokio::time::Instant::now();
-        near.write_u8(1).await.unwrap();
-        assert_eq!(soon(far.read_u8()).await.unwrap(), 1);
+        client.write_u8(1).await.unwrap();
+        assert_eq!(with_timeout(server.read_u8()).await.unwrap(), 1);
         assert!(delay <= begin.elapsed());
     }
 }

@@ -1,4 +1,4 @@
-//! `Load`: clients that do one thing after the other, and record what they ask for and what becomes of it.
+//! The workload: clients that each issue one operation at a time, and record it in a shared history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -10,51 +10,52 @@ use openconsensus_tests::linearizability::{History, KvAction, KvRequest, KvRespo
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// What the clients of a campaign saw.
+/// The client history of a run.
 pub type KvHistory = History<KvRequest, KvResponse>;
 
-/// How long a client rests between two operations, at most.
+/// The longest pause between two operations of a client.
 const PAUSE_MS_MAX: u64 = 20;
 
-/// The clients that read at one node have numbers from here on.
-const READERS: u64 = 101;
+/// The first client id of the read-only clients.
+const FIRST_READER_ID: u64 = 101;
 
-/// The readers of the end have numbers from here on.
-const LAST_READERS: u64 = 201;
+/// The first client id of the final reads.
+const FIRST_FINAL_READER_ID: u64 = 201;
 
-/// How many keys are in use at one time. Few, so that clients meet.
+/// The number of keys in use at a time. It is small, so that clients contend.
 const KEYS: u64 = 8;
 
-/// How often all keys are given up for new ones. Histories of a key stay short, and old keys show what is lost late.
-const KEYS_LAST: Duration = Duration::from_secs(20);
+/// How often the workload moves to new keys. This keeps each key's history short, and the old keys reveal data that is
+/// lost later.
+const KEY_LIFETIME: Duration = Duration::from_secs(20);
 
-/// How reads are made.
+/// The consistency of the workload's reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
-    /// Linearizable, as they are recorded.
+    /// Linearizable reads.
     Linearizable,
-    /// From what a node has at the moment, and recorded as if they were linearizable: the checker must notice.
+    /// Stale reads that are recorded as linearizable. The checker must find violations.
     Stale,
 }
 
 /// Reads and writes single keys of a store.
 pub(crate) trait Client: Send + 'static {
-    /// Does what a request says, and tells what has become of it. For a read that was not answered that is [`Outcome::Absent`].
-    fn ask(
+    /// Executes `request`, and returns its outcome. A failed read is [`Outcome::Absent`].
+    fn execute(
         &mut self,
         request: &KvRequest,
         rng: &mut fastrand::Rng,
     ) -> impl Future<Output = Outcome<KvResponse>> + Send;
 }
 
-/// What a client asks for.
+/// The operations that a client issues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Habit {
-    Anything,
-    Reads,
+enum Mix {
+    ReadWrite,
+    ReadOnly,
 }
 
-/// Clients at work. They end when it is dropped.
+/// The running clients. Dropping it aborts them.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<Shared>,
@@ -64,48 +65,48 @@ pub(crate) struct Load {
 
 #[derive(Debug)]
 struct Shared {
-    begin: Instant,
+    start: Instant,
     recorder: Recorder<KvRequest, KvResponse>,
-    /// Numbers the values, so that each is written once.
+    /// Numbers the values, so that each is unique.
     values: AtomicU64,
-    /// The latest time at which a write began that was acknowledged, in nanoseconds since the beginning.
-    served: watch::Sender<u64>,
+    /// The latest start time of an acknowledged write, in nanoseconds since the start of the run.
+    last_write_start: watch::Sender<u64>,
 }
 
 impl Load {
-    /// Clients that write and read, and others that only read. What they choose follows from `seed`.
+    /// Starts the clients. `writers` also read; `seed` determines their choices.
     pub(crate) fn start<C: Client>(writers: Vec<C>, readers: Vec<C>, seed: u64) -> Self {
-        let begin = Instant::now();
+        let start = Instant::now();
         let shared = Arc::new(Shared {
-            begin,
-            recorder: Recorder::with_clock(move || begin.elapsed()),
+            start,
+            recorder: Recorder::with_clock(move || start.elapsed()),
             values: AtomicU64::new(0),
-            served: watch::Sender::new(0),
+            last_write_start: watch::Sender::new(0),
         });
         let must_stop = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
-        let writers = (1..).zip(writers).map(|(number, client)| (number, client, Habit::Anything));
-        let readers = (READERS..).zip(readers).map(|(number, client)| (number, client, Habit::Reads));
-        for (number, client, habit) in writers.chain(readers) {
-            let rng = fastrand::Rng::with_seed(seed.wrapping_mul(1_000_003).wrapping_add(number));
-            tasks.spawn(work((number, habit), client, shared.clone(), rng, must_stop.subscribe()));
+        let writers = (1..).zip(writers).map(|(id, client)| (id, client, Mix::ReadWrite));
+        let readers = (FIRST_READER_ID..).zip(readers).map(|(id, client)| (id, client, Mix::ReadOnly));
+        for (id, client, mix) in writers.chain(readers) {
+            let rng = fastrand::Rng::with_seed(seed.wrapping_mul(1_000_003).wrapping_add(id));
+            tasks.spawn(run_client((id, mix), client, shared.clone(), rng, must_stop.subscribe()));
         }
         Self { shared, must_stop, clients: tasks }
     }
 
-    /// The time since the beginning, as it is in the history.
+    /// The time since the start of the run, on the history's clock.
     pub(crate) fn now(&self) -> Duration {
-        self.shared.begin.elapsed()
+        self.shared.start.elapsed()
     }
 
-    /// Waits until a write that began after `since` is acknowledged. `false` when that takes longer than `timeout`.
-    pub(crate) async fn is_served(&self, since: Duration, timeout: Duration) -> bool {
+    /// Waits until a write that started at or after `since` is acknowledged. Returns `false` on timeout.
+    pub(crate) async fn wait_for_write(&self, since: Duration, timeout: Duration) -> bool {
         let since = nanos(since);
-        let mut served = self.shared.served.subscribe();
-        tokio::time::timeout(timeout, served.wait_for(|began| since <= *began)).await.is_ok()
+        let mut last_write_start = self.shared.last_write_start.subscribe();
+        tokio::time::timeout(timeout, last_write_start.wait_for(|began| since <= *began)).await.is_ok()
     }
 
-    /// Ends all clients after the operations that they wait for.
+    /// Stops all clients once their in-flight operations complete.
     pub(crate) async fn stop(&mut self) {
         self.must_stop.send_replace(true);
         while let Some(ended) = self.clients.join_next().await {
@@ -113,23 +114,22 @@ impl Load {
         }
     }
 
-    /// Each of these clients reads every key that was ever used, so that the end of the history says what has remained. The error
-    /// says who was not answered.
+    /// Has each of `readers` read every key that was ever used, so that the history covers the final state. Fails if a
+    /// read fails.
     pub(crate) async fn read_all(&self, readers: Vec<impl Client>) -> Result<(), String> {
         let history = self.shared.recorder.history();
         let keys: BTreeSet<_> =
             history.operations().iter().map(|operation| operation.request.key.clone()).collect();
-        // They read one after the other.
         let mut rng = fastrand::Rng::with_seed(0);
-        for (number, mut client) in (LAST_READERS..).zip(readers) {
+        for (id, mut client) in (FIRST_FINAL_READER_ID..).zip(readers) {
             for key in &keys {
                 let request = KvRequest::get(key);
-                let call = self.shared.recorder.call(number, request.clone());
-                match client.ask(&request, &mut rng).await {
+                let call = self.shared.recorder.call(id, request.clone());
+                match client.execute(&request, &mut rng).await {
                     Outcome::Returned(response) => call.returned(response),
                     Outcome::Absent | Outcome::Unknown => {
-                        let place = number - LAST_READERS + 1;
-                        return Err(format!("in the end {key} could not be read by reader {place}"));
+                        let reader = id - FIRST_FINAL_READER_ID + 1;
+                        return Err(format!("the final read of {key} by reader {reader} failed"));
                     }
                 }
             }
@@ -137,54 +137,56 @@ impl Load {
         Ok(())
     }
 
-    /// What the clients have seen so far.
+    /// The history so far.
     pub(crate) fn history(&self) -> KvHistory {
         self.shared.recorder.history()
     }
 }
 
 impl Shared {
-    /// One of the keys that are in use now.
+    /// A random key among those in use.
     fn key(&self, rng: &mut fastrand::Rng) -> String {
-        let era = self.begin.elapsed().as_secs() / KEYS_LAST.as_secs();
+        let era = self.start.elapsed().as_secs() / KEY_LIFETIME.as_secs();
         format!("era{era}-key{}", rng.u64(0..KEYS))
     }
 }
 
-/// One client: it does one thing after the other until it must stop.
-async fn work(
-    (number, habit): (u64, Habit),
+/// Issues random operations until told to stop.
+async fn run_client(
+    (id, mix): (u64, Mix),
     mut client: impl Client,
     shared: Arc<Shared>,
     mut rng: fastrand::Rng,
     must_stop: watch::Receiver<bool>,
 ) {
-    // What this client saw last, which is what it expects in a comparison.
-    let mut seen: BTreeMap<String, Option<String>> = BTreeMap::new();
+    // The last value that this client read for each key, which its next compare-and-set expects.
+    let mut last_read: BTreeMap<String, Option<String>> = BTreeMap::new();
     while !*must_stop.borrow() {
         let key = shared.key(&mut rng);
         let fresh = || format!("v{}", shared.values.fetch_add(1, Ordering::Relaxed));
         let action = match rng.u32(0..20) {
-            _ if habit == Habit::Reads => KvAction::Get,
+            _ if mix == Mix::ReadOnly => KvAction::Get,
             0..9 => KvAction::Get,
             9..15 => KvAction::Put(fresh()),
             15..19 => {
-                let expected = seen.get(&key).cloned().flatten();
+                let expected = last_read.get(&key).cloned().flatten();
                 KvAction::CompareAndSet { expected, value: (rng.u32(0..8) != 0).then(fresh) }
             }
             _ => KvAction::Delete,
         };
         let request = KvRequest { key: key.clone(), action };
-        let called = nanos(shared.begin.elapsed());
-        let call = shared.recorder.call(number, request.clone());
-        let outcome = client.ask(&request, &mut rng).await;
+        let called = nanos(shared.start.elapsed());
+        let call = shared.recorder.call(id, request.clone());
+        let outcome = client.execute(&request, &mut rng).await;
         if let Outcome::Returned(response) = &outcome {
             if request.action != KvAction::Get {
-                shared.served.send_if_modified(|began| std::mem::replace(began, called.max(*began)) < called);
+                shared
+                    .last_write_start
+                    .send_if_modified(|began| std::mem::replace(began, called.max(*began)) < called);
             }
             match response {
-                KvResponse::Value(value) => drop(seen.insert(key, value.clone())),
-                KvResponse::Compared { set: false, actual } => drop(seen.insert(key, actual.clone())),
+                KvResponse::Value(value) => drop(last_read.insert(key, value.clone())),
+                KvResponse::Compared { set: false, actual } => drop(last_read.insert(key, actual.clone())),
                 KvResponse::Done
                 | KvResponse::Previous(_)
                 | KvResponse::NotSet

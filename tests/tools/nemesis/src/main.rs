@@ -7,31 +7,31 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use openconsensus_nemesis::{Against, Campaign, Failed, Reads, recheck};
 
-/// Faults against five processes under load; what their clients saw must be linearizable
+/// Inject faults into five processes under load, and check that the client history is linearizable
 #[derive(Debug, Parser)]
 struct Args {
-    /// What the processes are
+    /// The program to test
     #[arg(long, value_enum, default_value = "kv")]
     against: Against,
-    /// How long faults are injected
+    /// How long to inject faults
     #[arg(long, default_value_t = 120, value_name = "SECONDS")]
     seconds: u64,
-    /// What all choices follow from; drawn when it is not given
+    /// Seed for the random choices; random by default
     #[arg(long)]
     seed: Option<u64>,
-    /// How many clients there are
+    /// Number of clients
     #[arg(long, default_value_t = 10, value_name = "N")]
     clients: u64,
     /// Delay the traffic of the clients of shards, to use less CPU
     #[arg(long, default_value_t = 0, value_name = "MS")]
     client_delay_ms: u64,
-    /// Keep data, logs and history here, also when nothing is wrong; must be new or empty
+    /// Keep data, logs and history in this directory, even on success; it must be new or empty
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Check this history again and do nothing else
+    /// Only check this history file of an earlier run
     #[arg(long, value_name = "FILE")]
     check: Option<PathBuf>,
-    /// Read what a node has at the moment, and say that it was linearizable: the check must fail
+    /// Record stale reads as linearizable; the check must then fail
     #[arg(long, hide = true)]
     stale_reads: bool,
 }
@@ -69,8 +69,8 @@ fn main() -> ExitCode {
 fn campaign(args: &Args) -> Result<String, String> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
     let program =
-        std::env::current_exe().map_err(|error| format!("this program cannot be found: {error}"))?;
-    // Removed at the end, unless there is a reason to look into it.
+        std::env::current_exe().map_err(|error| format!("cannot find the current executable: {error}"))?;
+    // Removed on exit, unless the run fails.
     let temporary =
         tempfile::Builder::new().prefix("nemesis-").tempdir().map_err(|error| error.to_string())?;
     let folder = args.folder.clone().unwrap_or_else(|| temporary.path().to_owned());
@@ -86,7 +86,7 @@ fn campaign(args: &Args) -> Result<String, String> {
     };
     eprintln!("seed {seed}, {} s, data and logs in {}", args.seconds, folder.display());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("threads cannot be started: {error}"))?;
+    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
     match runtime.block_on(
         campaign.run_delayed(Duration::from_millis(args.client_delay_ms), |what| eprintln!("{what}")),
     ) {

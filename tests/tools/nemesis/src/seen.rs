@@ -1,37 +1,38 @@
-//! `Seen`: what the nodes of a cluster tell of themselves during a campaign, so that one that does nothing is noticed.
+//! Accumulates the counters of `kv` nodes, to detect a run whose faults had no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use kv::client::NodeStatus;
 
-/// What nodes have told of themselves. Between two looks things can happen unseen, so these are lower bounds.
+/// Events that the nodes have reported. These are lower bounds, because events between two samples can be missed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Seen {
-    /// The leaders, each with its term.
+    /// Each leader, as `(term, node id)`.
     pub leaders: BTreeSet<(u64, u64)>,
-    /// How many snapshots nodes have installed.
+    /// The number of snapshots installed.
     pub snapshots_installed: u64,
-    /// How many snapshots nodes have built.
+    /// The number of snapshots built.
     pub snapshots_built: u64,
-    /// How often a node has cut entries off its log that contradicted the leader's.
+    /// How often a node truncated entries that conflicted with the leader's log.
     pub truncations: u64,
-    /// How many elections nodes have started.
+    /// The number of elections started.
     pub elections: u64,
-    /// How often a node was made a voter again after its vote was taken.
+    /// How often a demoted node was promoted again.
     pub members_restored: u64,
-    /// What each node has told last, and for how long it had run then.
+    /// The previous sample of each node.
     last: BTreeMap<u64, NodeStatus>,
 }
 
 impl Seen {
-    /// Takes in what nodes say.
+    /// Adds a sample of the nodes' statuses.
+    #[doc(alias = "sample")]
     pub fn look(&mut self, statuses: impl IntoIterator<Item = NodeStatus>) {
         for status in statuses {
             if status.role == "leader" {
                 self.leaders.insert((status.term, status.id));
             }
-            // A process counts from its start.
+            // Counters restart with the process, which shows as a lower uptime.
             let before = self.last.get(&status.id).filter(|before| before.uptime_ms <= status.uptime_ms);
             let before = before.and_then(|before| before.counters).unwrap_or_default();
             let now = status.counters.unwrap_or_default();
@@ -43,12 +44,12 @@ impl Seen {
         }
     }
 
-    /// What a long campaign must have seen and this one has not.
+    /// The kinds of event that a long run must have, and this one lacks.
     pub fn missing(&self) -> Vec<&'static str> {
         let counts = [
-            ("changes of leadership", self.leaders.len().saturating_sub(1) as u64),
+            ("leader changes", self.leaders.len().saturating_sub(1) as u64),
             ("installed snapshots", self.snapshots_installed),
-            ("cut logs", self.truncations),
+            ("log truncations", self.truncations),
             ("restored members", self.members_restored),
         ];
         counts.into_iter().filter(|(_, count)| *count == 0).map(|(what, _)| what).collect()
@@ -68,7 +69,7 @@ impl fmt::Display for Seen {
         } = self;
         write!(
             f,
-            "at least {} leaders, {elections} elections, {truncations} cut logs, {snapshots_built} snapshots built, \
+            "at least {} leaders, {elections} elections, {truncations} log truncations, {snapshots_built} snapshots built, \
              {snapshots_installed} installed, {members_restored} members restored",
             leaders.len()
         )
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_added_up_over_restarts() {
+    fn counters_accumulate_across_restarts() {
         let status = |uptime_ms, truncations| NodeStatus {
             id: 1,
             uptime_ms,
@@ -95,6 +96,6 @@ mod tests {
         seen.look([status(5, 1)]);
         seen.look([status(9, 1)]);
         assert_eq!(seen.truncations, 6);
-        assert_eq!(seen.missing(), ["changes of leadership", "installed snapshots", "restored members"]);
+        assert_eq!(seen.missing(), ["leader changes", "installed snapshots", "restored members"]);
     }
 }

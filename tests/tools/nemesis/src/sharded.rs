@@ -1,4 +1,4 @@
-//! `Sharded`: hosts of `shards`, whose regions split and move while money goes from one to the other.
+//! The `shards` target: hosts whose regions split and move while a bank workload runs across them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,9 +15,9 @@ use crate::Error;
 use crate::load::Reads;
 use crate::processes::{CLIENTS, Processes};
 use crate::target::Target;
-use bank::Money;
+use bank::BankWorkload;
 use client::ShardsClient;
-use fault::Mishap;
+use fault::ShardsFault;
 use operator::Operator;
 
 mod bank;
@@ -25,53 +25,53 @@ mod client;
 mod fault;
 mod operator;
 
-/// How long the directory may take to answer under faults.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a request to the placement driver (`DIRECTORY`) while faults are active.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A host that was drained stays so for so long. In less time it would lose few of its regions.
+/// How long a host stays drained. In less time, few of its regions would move.
 const DRAINED_FOR: Duration = Duration::from_secs(10);
 
-/// One round of so many has a [`Mishap`].
-const MISHAP_ROUNDS: usize = 4;
+/// One round in this many injects a [`ShardsFault`].
+const SPECIFIC_FAULT_PERIOD: usize = 4;
 
-/// How many replicas each region has, when all is well.
+/// The number of replicas of a healthy region.
 const REPLICAS: usize = 3;
 
-/// Small regions, so that there are many. Hosts are given up soon: some faults last longer.
+/// Small regions, so that there are many. Hosts are declared dead after 3 s, which some faults outlast.
 const SETTINGS: [&str; 4] = ["--region-mib", "1", "--gone-after", "3"];
 
-/// Hosts of `shards`, and those who use them beside the clients of the campaign.
+/// The hosts, and the workloads that run concurrently with the key-value clients.
 #[derive(Debug)]
 pub(crate) struct Sharded {
     processes: Processes,
     client: GrpcClient,
     drained: Vec<(u64, Instant)>,
-    money: Option<Money>,
+    bank: Option<BankWorkload>,
     operator: Option<Operator>,
-    /// The host whose place a process of another deployment has taken.
-    stranger: Option<u64>,
-    mishaps: BTreeMap<Mishap, u64>,
+    /// The host that a process of another deployment is impersonating.
+    impostor: Option<u64>,
+    faults: BTreeMap<ShardsFault, u64>,
 }
 
-/// All that the directory knows.
-async fn map(client: &GrpcClient) -> Result<Map, Error> {
+/// Fetches the placement driver's metadata.
+async fn fetch_map(client: &GrpcClient) -> Result<Map, Error> {
     match client.ask_directory(|| Request::Map).await {
         Ok(Reply::Map(map)) => Ok(*map),
-        Ok(reply) => Err(format!("an answer to another question: {reply:?}")),
-        Err(error) => Err(format!("the directory does not answer: {error}")),
+        Ok(reply) => Err(format!("unexpected response: {reply:?}")),
+        Err(error) => Err(format!("the placement driver does not respond: {error}")),
     }
 }
 
-async fn wish(client: &GrpcClient, wish: &Wish) -> Result<(), Error> {
+async fn admin_request(client: &GrpcClient, wish: &Wish) -> Result<(), Error> {
     match client.ask_directory(|| Request::Wish(wish.clone())).await {
-        Ok(Reply::Reason(reason)) => Err(format!("{wish:?} was refused: {reason}")),
+        Ok(Reply::Reason(reason)) => Err(format!("{wish:?} was rejected: {reason}")),
         Ok(_) => Ok(()),
-        Err(error) => Err(format!("{wish:?} was not noted: {error}")),
+        Err(error) => Err(format!("{wish:?} failed: {error}")),
     }
 }
 
-/// What is missing for all regions to be well, if anything is.
-fn trouble(map: &Map, hosts: usize) -> Result<(), Error> {
+/// Checks that all hosts are registered, the regions cover the key space, and each has a leader and all its voters.
+fn check_regions(map: &Map, hosts: usize) -> Result<(), Error> {
     if map.directory.hosts.len() < hosts {
         return Err(format!("{} of {hosts} hosts are known", map.directory.hosts.len()));
     }
@@ -103,7 +103,7 @@ fn trouble(map: &Map, hosts: usize) -> Result<(), Error> {
 }
 
 impl Sharded {
-    fn spawn(&mut self, id: u64) -> Result<(), Error> {
+    fn start_host(&mut self, id: u64) -> Result<(), Error> {
         let address = self.processes.address(id);
         let via =
             self.processes.links_from(id).map(|(to, at)| format!("{}={at}", self.processes.address(to)));
@@ -114,17 +114,17 @@ impl Sharded {
                 .to_vec();
         args.extend(["--data-dir".into(), self.processes.data_dir(id).as_os_str().to_owned()]);
         args.extend(SETTINGS.map(OsString::from));
-        if id != 1 || self.mishaps.contains_key(&Mishap::LoseDisk) {
+        if id != 1 || self.faults.contains_key(&ShardsFault::LoseDisk) {
             args.extend(["--join", &self.processes.addresses().join(",")].map(OsString::from));
         }
         self.processes.start(id, &args)
     }
 
-    /// Lets hosts that were drained have regions again, if that was at least so long ago.
-    async fn undrain(&mut self, ago: Duration) -> Result<(), Error> {
+    /// Stops draining the hosts that have been drained for at least `min_age`.
+    async fn undrain(&mut self, min_age: Duration) -> Result<(), Error> {
         for (host, at) in std::mem::take(&mut self.drained) {
-            if ago <= at.elapsed() {
-                wish(&self.client, &Wish::Leave(host, false)).await?;
+            if min_age <= at.elapsed() {
+                admin_request(&self.client, &Wish::Leave(host, false)).await?;
             } else {
                 self.drained.push((host, at));
             }
@@ -132,35 +132,35 @@ impl Sharded {
         Ok(())
     }
 
-    /// Until the first clients come there is one region with one replica.
-    fn money(&self) -> &Money {
-        self.money.as_ref().expect("clients were asked for")
+    /// The bank workload, which [`Target::clients`] starts.
+    fn bank(&self) -> &BankWorkload {
+        self.bank.as_ref().expect("the clients have been started")
     }
 }
 
 impl Target for Sharded {
     type Client = ShardsClient;
 
-    /// Some last until hosts are given up.
+    /// Some faults last until their hosts are declared dead.
     const FAULT_MS: Range<u64> = 100..6_000;
 
-    /// They give up after some seconds.
-    const ARE_WRITES_CERTAIN: bool = false;
+    /// Clients stop retrying after a few seconds.
+    const WRITE_OUTCOMES_ARE_KNOWN: bool = false;
 
-    fn begin(mut processes: Processes) -> Result<Self, Error> {
+    fn bootstrap(mut processes: Processes) -> Result<Self, Error> {
         processes.mount_small_disk()?;
         let client = Grpc::default().client(processes.addresses());
         let mut hosts = Self {
             processes,
             client,
             drained: Vec::new(),
-            money: None,
+            bank: None,
             operator: None,
-            stranger: None,
-            mishaps: BTreeMap::new(),
+            impostor: None,
+            faults: BTreeMap::new(),
         };
         for id in hosts.processes.ids() {
-            hosts.spawn(id)?;
+            hosts.start_host(id)?;
         }
         Ok(hosts)
     }
@@ -170,13 +170,13 @@ impl Target for Sharded {
     }
 
     fn restart(&mut self, id: u64) -> Result<(), Error> {
-        self.spawn(id)
+        self.start_host(id)
     }
 
     /// Every region has a leader and all of its replicas, and can be read.
-    async fn is_well(&self) -> Result<(), Error> {
-        let map = map(&self.client).await?;
-        trouble(&map, self.processes.ids().len())?;
+    async fn check_health(&self) -> Result<(), Error> {
+        let map = fetch_map(&self.client).await?;
+        check_regions(&map, self.processes.ids().len())?;
         for placed in map.directory.map().into_values() {
             let read = self.client.get(&placed.region.start).await;
             read.map_err(|error| format!("{} cannot be read: {error}", placed.region))?;
@@ -195,94 +195,95 @@ impl Target for Sharded {
         let via: BTreeMap<_, _> =
             links.map(|(to, at)| (self.processes.address(to), at.to_string())).collect();
         let connect = || Grpc::default().via(via.clone()).client(addresses.clone());
-        self.money = Some(Money::open(connect()).await?);
+        self.bank = Some(BankWorkload::open(connect()).await?);
         self.operator = Some(Operator::start(connect(), seed));
         Ok(((0..count).map(|_| ShardsClient::new(connect(), reads)).collect(), Vec::new()))
     }
 
-    /// The host that leads the directory.
+    /// The host that leads the placement driver.
     async fn leader(&self) -> Option<u64> {
-        let map = timeout(ANSWER_TIMEOUT, map(&self.client)).await.ok()?.ok()?;
+        let map = timeout(REQUEST_TIMEOUT, fetch_map(&self.client)).await.ok()?.ok()?;
         Some(map.conditions.get(&DIRECTORY)?.leader % HOSTS_MAX)
     }
 
-    /// That of the directory.
+    /// Transfers the leadership of the placement driver.
     async fn transfer(&self) {
         let transfer = async {
-            let map = map(&self.client).await?;
+            let map = fetch_map(&self.client).await?;
             let leader = map.conditions.get(&DIRECTORY).map(|condition| condition.leader % HOSTS_MAX);
             let mut hosts =
                 map.directory.regions.get(&DIRECTORY).into_iter().flat_map(|placed| placed.hosts());
             let Some(next) = hosts.find(|host| Some(*host) != leader) else { return Ok(()) };
-            wish(&self.client, &Wish::Lead(DIRECTORY, next)).await
+            admin_request(&self.client, &Wish::Lead(DIRECTORY, next)).await
         };
-        // It may well fail: then leadership stays, or is elected.
-        let _ = timeout(ANSWER_TIMEOUT, transfer).await;
+        // Failure is expected under faults.
+        let _ = timeout(REQUEST_TIMEOUT, transfer).await;
     }
 
-    /// Hosts without votes are such that leave. Those that have left before come back first.
+    /// Drains the hosts, which is the closest that `shards` has to a demotion. Hosts that were drained earlier return
+    /// first.
     async fn demote(&mut self, ids: &[u64]) {
-        // Both may well fail, or succeed later.
-        let _ = timeout(ANSWER_TIMEOUT, self.undrain(Duration::ZERO)).await;
+        // Under faults, either request may fail, or time out and take effect later.
+        let _ = timeout(REQUEST_TIMEOUT, self.undrain(Duration::ZERO)).await;
         for id in ids {
             self.drained.push((*id, Instant::now()));
-            let _ = timeout(ANSWER_TIMEOUT, wish(&self.client, &Wish::Leave(*id, true))).await;
+            let _ = timeout(REQUEST_TIMEOUT, admin_request(&self.client, &Wish::Leave(*id, true))).await;
         }
     }
 
-    /// All regions with money must serve.
+    /// Waits until every region with an account serves reads.
     async fn restore(&mut self, timeout: Duration) -> Result<(), Error> {
-        self.money().wait_counted(timeout).await?;
+        self.bank().wait_audited(timeout).await?;
         self.undrain(DRAINED_FOR).await
     }
 
-    async fn inject_own(
+    async fn inject_specific(
         &mut self,
         round: usize,
         rng: &mut fastrand::Rng,
         timeout: Duration,
     ) -> Result<Option<&'static str>, Error> {
-        if !(round + 1).is_multiple_of(MISHAP_ROUNDS) {
+        if !(round + 1).is_multiple_of(SPECIFIC_FAULT_PERIOD) {
             return Ok(None);
         }
-        let mishap = Mishap::ALL[round / MISHAP_ROUNDS % Mishap::ALL.len()];
-        *self.mishaps.entry(mishap).or_default() += 1;
-        self.cause(mishap, rng, timeout).await?;
-        Ok(Some(mishap.name()))
+        let fault = ShardsFault::ALL[round / SPECIFIC_FAULT_PERIOD % ShardsFault::ALL.len()];
+        *self.faults.entry(fault).or_default() += 1;
+        self.inject(fault, rng, timeout).await?;
+        Ok(Some(fault.name()))
     }
 
-    async fn end_own(&mut self) -> Result<(), Error> {
-        let Some(id) = self.stranger.take() else { return Ok(()) };
+    async fn heal_specific(&mut self) -> Result<(), Error> {
+        let Some(id) = self.impostor.take() else { return Ok(()) };
         self.processes.check_running()?;
         self.processes.kill(id).await
     }
 
-    /// The operator looks all the time.
-    async fn look(&mut self) {}
+    /// The operator samples continuously instead.
+    async fn sample(&mut self) {}
 
     async fn check(&mut self, timeout: Duration) -> Result<u64, Error> {
         if let Some(operator) = &mut self.operator {
             operator.stop();
         }
         self.undrain(Duration::ZERO).await?;
-        if let Some(money) = &mut self.money {
-            money.close(timeout).await?;
+        if let Some(bank) = &mut self.bank {
+            bank.close(timeout).await?;
         }
         self.wait_healthy("all regions to have all replicas", timeout).await?;
         let pairs = self.client.scan(b"", b"", usize::MAX).await;
-        pairs.map(|pairs| pairs.len() as u64).map_err(|error| format!("the end cannot be read: {error}"))
+        pairs.map(|pairs| pairs.len() as u64).map_err(|error| format!("the final scan failed: {error}"))
     }
 
-    fn last_readers(&self, _timeout: Duration) -> Vec<ShardsClient> {
+    fn final_readers(&self, _timeout: Duration) -> Vec<ShardsClient> {
         let client = Grpc::default().client(self.processes.addresses());
         vec![ShardsClient::new(client, Reads::Linearizable)]
     }
 
-    fn seen(&self) -> String {
+    fn statistics(&self) -> String {
         let operator = self.operator.as_ref().map(Operator::to_string).unwrap_or_default();
-        let mishaps = Mishap::ALL
-            .map(|mishap| format!("{}: {}", mishap.name(), self.mishaps.get(&mishap).unwrap_or(&0)));
-        format!("{}\n{operator}\n{}", mishaps.join(", "), self.money())
+        let faults = ShardsFault::ALL
+            .map(|fault| format!("{}: {}", fault.name(), self.faults.get(&fault).unwrap_or(&0)));
+        format!("{}\n{operator}\n{}", faults.join(", "), self.bank())
     }
 
     fn missing(&self) -> Vec<&'static str> {

@@ -1,4 +1,4 @@
-//! `Summary`: what a campaign has done and found, in numbers.
+//! The statistics of a successful run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,27 +8,27 @@ use openconsensus_tests::linearizability::{Counts, Report};
 
 use crate::fault::Fault;
 
-/// What a campaign has done and found.
+/// The statistics of a successful run.
 #[derive(Clone, Debug)]
 pub struct Summary {
-    /// The seed that its choices followed from.
+    /// The seed of the run.
     pub seed: u64,
-    /// How long it took, from the first operation to the last.
+    /// The time from the start of the workload to the end of the last operation.
     pub took: Duration,
     /// How often each fault was injected.
     pub faults: BTreeMap<Fault, u64>,
-    /// How many operations ended how.
+    /// The number of operations with each outcome.
     pub counts: Counts,
-    /// The times without service: from each fault that took the leader away, and that came alone, to the end of the
-    /// first write that began after it and was acknowledged.
+    /// The failover times: from each fault that removed the leader, and was not combined with another, until a write
+    /// that started after it was acknowledged.
     pub without_service: Vec<Duration>,
-    /// The times from each healing to service.
+    /// The times from healing a fault until writes resumed.
     pub after_healing: Vec<Duration>,
-    /// How many keys there were in the end.
+    /// The final number of keys.
     pub keys: u64,
-    /// What the nodes told of themselves.
+    /// The target's own statistics, as text.
     pub seen: String,
-    /// What the checker says.
+    /// The report of the linearizability checker.
     pub report: Report,
 }
 
@@ -40,25 +40,22 @@ impl fmt::Display for Summary {
             writeln!(f, "  {count:5}  {fault}")?;
         }
         let Counts { returned, absent, unknown } = self.counts;
-        writeln!(
-            f,
-            "operations: {returned} answered, {absent} certainly not carried out, {unknown} unknown"
-        )?;
-        spread(f, "without service after the leader was taken", &self.without_service)?;
-        spread(f, "without service after healing", &self.after_healing)?;
+        writeln!(f, "operations: {returned} succeeded, {absent} failed without effect, {unknown} unknown")?;
+        write_distribution(f, "unavailable after losing the leader", &self.without_service)?;
+        write_distribution(f, "unavailable after healing", &self.after_healing)?;
         writeln!(f, "{}", self.seen)?;
-        writeln!(f, "all is well in the end: {} keys", self.keys)?;
+        writeln!(f, "final state verified: {} keys", self.keys)?;
         write!(f, "{}", self.report)
     }
 }
 
-fn spread(f: &mut fmt::Formatter<'_>, what: &str, times: &[Duration]) -> fmt::Result {
+fn write_distribution(f: &mut fmt::Formatter<'_>, what: &str, times: &[Duration]) -> fmt::Result {
     let mut times = times.to_vec();
     times.sort();
     match times.last() {
-        Some(most) => {
-            let (median, most) = (times[times.len() / 2].as_millis(), most.as_millis());
-            writeln!(f, "{what}: median {median} ms, most {most} ms of {}", times.len())
+        Some(max) => {
+            let (median, max) = (times[times.len() / 2].as_millis(), max.as_millis());
+            writeln!(f, "{what}: median {median} ms, max {max} ms, {} samples", times.len())
         }
         None => writeln!(f, "{what}: never"),
     }

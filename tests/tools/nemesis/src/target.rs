@@ -1,4 +1,4 @@
-//! `Target`: what a store must be able to do for a campaign against it.
+//! The interface between the nemesis and a program under test.
 
 use std::ops::Range;
 use std::path::Path;
@@ -10,33 +10,32 @@ use crate::Error;
 use crate::load::{Client, Reads};
 use crate::processes::{Processes, message};
 
-/// How often a condition is looked at again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A store whose nodes are processes.
+/// A replicated store whose nodes are processes.
 pub(crate) trait Target: Sized {
-    /// What reads and writes single keys of it.
+    /// The client for the key-value workload.
     type Client: Client;
 
-    /// A fault lasts so long, in milliseconds: from less than an election timeout to many of them.
+    /// The duration of a fault: from less than one election timeout to many.
     const FAULT_MS: Range<u64>;
 
-    /// Whether clients always learn in the end what has become of a write.
-    const ARE_WRITES_CERTAIN: bool;
+    /// Whether every write must have a known outcome.
+    const WRITE_OUTCOMES_ARE_KNOWN: bool;
 
     /// Starts all nodes for the first time.
-    fn begin(processes: Processes) -> Result<Self, Error>;
+    fn bootstrap(processes: Processes) -> Result<Self, Error>;
 
-    /// Its processes, and the links between them.
+    /// The processes, and the links between them.
     fn processes(&mut self) -> &mut Processes;
 
-    /// Starts a node that has run before.
+    /// Restarts a node on its data directory.
     fn restart(&mut self, id: u64) -> Result<(), Error>;
 
-    /// Whether all is well at this moment. The error says what is not.
-    async fn is_well(&self) -> Result<(), Error>;
+    /// Checks that the store is fully healthy now.
+    async fn check_health(&self) -> Result<(), Error>;
 
-    /// So many clients that write and read, and some that only read. What the store does beside them begins too.
+    /// Returns `count` read-write clients, and any read-only ones. Also starts the target's own workloads.
     async fn clients(
         &mut self,
         count: u64,
@@ -44,39 +43,39 @@ pub(crate) trait Target: Sized {
         seed: u64,
     ) -> Result<(Vec<Self::Client>, Vec<Self::Client>), Error>;
 
-    /// Whoever leads, or the node whose loss hurts most.
+    /// The leader, or the node whose loss hurts most.
     async fn leader(&self) -> Option<u64>;
 
-    /// Hands leadership to another node. Whether that succeeds under faults is left open.
+    /// Requests a leadership transfer, which may fail under faults.
     async fn transfer(&self);
 
-    /// Takes the votes of nodes, until [`restore`](Self::restore). Whether that succeeds under faults is left open.
+    /// Demotes nodes until [`restore`](Self::restore). The request may fail under faults.
     async fn demote(&mut self, ids: &[u64]);
 
-    /// After a healing: waits for what must be well before the next fault.
+    /// After healing, waits until the store is ready for the next fault.
     async fn restore(&mut self, timeout: Duration) -> Result<(), Error>;
 
-    /// Takes in what all nodes tell of themselves, if they can.
-    async fn look(&mut self);
+    /// Collects the counters of the nodes that respond.
+    async fn sample(&mut self);
 
-    /// What must hold when all clients have stopped. Returns how many keys there are.
+    /// Verifies the final state after all clients have stopped. Returns the number of keys.
     async fn check(&mut self, timeout: Duration) -> Result<u64, Error>;
 
-    /// Clients that read what is left, and wait for so long.
-    fn last_readers(&self, timeout: Duration) -> Vec<Self::Client>;
+    /// The clients for the final reads.
+    fn final_readers(&self, timeout: Duration) -> Vec<Self::Client>;
 
-    /// What was seen in all looks, for people.
-    fn seen(&self) -> String;
+    /// The collected statistics, as text.
+    fn statistics(&self) -> String;
 
-    /// What a long campaign must have seen and this one has not.
+    /// The kinds of event that a long run must have, and this one lacks.
     fn missing(&self) -> Vec<&'static str>;
 
-    /// Starts `count` nodes with data and logs in `folder`, and waits until they serve. `program` runs a node when it is called with
-    /// the name of the store, `serve` and its arguments.
-    async fn start(program: &Path, folder: &Path, count: u64, timeout: Duration) -> Result<Self, Error> {
-        let mut nodes = Cluster::new(program, folder, "node-", count).map_err(message)?;
+    /// Starts `count` nodes with data and logs in `dir`, and waits until they serve. `program` runs a node when given
+    /// the store's name, `serve` and its arguments.
+    async fn start(program: &Path, dir: &Path, count: u64, timeout: Duration) -> Result<Self, Error> {
+        let mut nodes = Cluster::new(program, dir, "node-", count).map_err(message)?;
         loop {
-            let mut target = Self::begin(Processes::new(nodes).await?)?;
+            let mut target = Self::bootstrap(Processes::new(nodes).await?)?;
             let Err(error) = target.wait_healthy("the new nodes to serve", timeout).await else {
                 return Ok(target);
             };
@@ -101,11 +100,11 @@ pub(crate) trait Target: Sized {
     }
 
     async fn wait_healthy(&mut self, what: &str, timeout: Duration) -> Result<(), Error> {
-        self.wait_until(what, timeout, async |target| target.is_well().await).await
+        self.wait_until(what, timeout, async |target| target.check_health().await).await
     }
 
     /// Injects a fault that is specific to this store, if it has one for this round, and returns its name. No other fault joins it.
-    async fn inject_own(
+    async fn inject_specific(
         &mut self,
         _round: usize,
         _rng: &mut fastrand::Rng,
@@ -114,14 +113,14 @@ pub(crate) trait Target: Sized {
         Ok(None)
     }
 
-    /// Ends what [`heal`](Self::heal) would leave of such a fault.
-    async fn end_own(&mut self) -> Result<(), Error> {
+    /// Undoes the effects of such a fault that [`Processes::heal`] does not.
+    async fn heal_specific(&mut self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// All links open, all nodes run.
+    /// Heals all faults, and restarts the nodes that are down.
     async fn heal(&mut self) -> Result<(), Error> {
-        self.end_own().await?;
+        self.heal_specific().await?;
         for id in self.processes().heal().await? {
             self.restart(id)?;
         }

@@ -1,16 +1,16 @@
-//! `KvClient`: how clients of a campaign read and write `kv`.
+//! Executes the workload's requests against `kv`.
 
 use std::time::Duration;
 
 use kv::client::{Client, ClientError, ClientOptions, Command, Freshness, Response};
 use openconsensus_tests::linearizability::{KvAction, KvRequest, KvResponse, Outcome};
 
-use crate::load::{Client as Asks, Reads};
+use crate::load::{Client as LoadClient, Reads};
 
-/// How long a client waits for one operation. Longer than an election takes, so that most end well.
+/// The timeout of a read. Longer than an election, so that most reads succeed.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long it waits for a write. Longer than any fault lasts, so the outcome is always known in the end.
+/// Longer than any fault lasts, so that every write has a known outcome.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client of `kv`.
@@ -18,14 +18,14 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct KvClient {
     connection: Client,
     writer: Client,
-    /// Where it reads.
+    /// The nodes that it sends node-specific reads to.
     addresses: Vec<String>,
     reads: Reads,
 }
 
 impl KvClient {
-    /// One that reads and writes through all nodes.
-    pub(super) fn of_all(addresses: &[String], reads: Reads, rng: &mut fastrand::Rng) -> Self {
+    /// A client that reads and writes through all nodes.
+    pub(super) fn for_all_nodes(addresses: &[String], reads: Reads, rng: &mut fastrand::Rng) -> Self {
         let mut shuffled = addresses.to_vec();
         rng.shuffle(&mut shuffled);
         let connection = Client::new(shuffled, options());
@@ -33,40 +33,40 @@ impl KvClient {
         Self { connection, writer, addresses: addresses.to_vec(), reads }
     }
 
-    /// One that reads at one node.
-    pub(super) fn of_one(address: &str, reads: Reads) -> Self {
+    /// A client that reads from one node.
+    pub(super) fn for_node(address: &str, reads: Reads) -> Self {
         let connection = Client::new(vec![address.to_owned()], options());
         Self { writer: connection.clone(), connection, addresses: vec![address.to_owned()], reads }
     }
 
-    /// One that reads at one node, and waits for long.
-    pub(super) fn patient(address: &str, timeout: Duration) -> Self {
+    /// A client that reads from one node, with its own timeout.
+    pub(super) fn with_timeout(address: &str, timeout: Duration) -> Self {
         let options = ClientOptions { timeout, ..ClientOptions::default() };
         let connection = Client::new(vec![address.to_owned()], options);
-        Self { connection, ..Self::of_one(address, Reads::Linearizable) }
+        Self { connection, ..Self::for_node(address, Reads::Linearizable) }
     }
 
-    /// A read: confirmed by a quorum, by the leader's lease, or at a certain node.
+    /// Reads at the leader with a quorum or a lease, or at a random node.
     async fn read(&self, key: &str, rng: &mut fastrand::Rng) -> Outcome<KvResponse> {
         let Self { connection, addresses, .. } = self;
         let address = rng.choice(addresses).expect("there are nodes");
-        // Whoever knows one node only reads there.
-        let way = if addresses.len() == 1 { 2 } else { rng.u8(0..3) };
-        let answer = match (self.reads, way) {
+        // A client of one node always reads there.
+        let mode = if addresses.len() == 1 { 2 } else { rng.u8(0..3) };
+        let result = match (self.reads, mode) {
             (Reads::Stale, _) => connection.get_local(address, key).await,
             (Reads::Linearizable, 0) => connection.get(key).await,
             (Reads::Linearizable, 1) => connection.get_with(key, Freshness::LatestByLease).await,
             (Reads::Linearizable, _) => connection.get_from(address, key).await,
         };
-        match answer {
+        match result {
             Ok(value) => Outcome::Returned(KvResponse::Value(value.map(text))),
             Err(_) => Outcome::Absent,
         }
     }
 }
 
-impl Asks for KvClient {
-    async fn ask(&mut self, request: &KvRequest, rng: &mut fastrand::Rng) -> Outcome<KvResponse> {
+impl LoadClient for KvClient {
+    async fn execute(&mut self, request: &KvRequest, rng: &mut fastrand::Rng) -> Outcome<KvResponse> {
         let key = request.key.clone();
         let bytes = |value: &Option<String>| value.clone().map(String::into_bytes);
         let command = match &request.action {
@@ -77,7 +77,7 @@ impl Asks for KvClient {
                 Command::CompareAndSet { key, expected: bytes(expected), value: bytes(value) }
             }
         };
-        written(self.writer.apply(command).await)
+        write_outcome(self.writer.apply(command).await)
     }
 }
 
@@ -90,18 +90,18 @@ fn options() -> ClientOptions {
     }
 }
 
-/// What a client may conclude from the answer to a write.
-fn written(answer: Result<Response, ClientError>) -> Outcome<KvResponse> {
-    match answer {
+/// Classifies the result of a write for the history.
+fn write_outcome(result: Result<Response, ClientError>) -> Outcome<KvResponse> {
+    match result {
         Ok(Response::Previous(previous)) => Outcome::Returned(KvResponse::Previous(previous.map(text))),
         Ok(Response::Compared { set, actual }) => {
             Outcome::Returned(KvResponse::Compared { set, actual: actual.map(text) })
         }
-        Ok(answer @ (Response::Batch(_) | Response::Long { .. })) => {
-            panic!("nobody writes batches or long values: {answer:?}")
+        Ok(result @ (Response::Batch(_) | Response::Long { .. })) => {
+            panic!("the workload has no batches or long values: {result:?}")
         }
         Err(ClientError::Unknown { .. } | ClientError::Failed(_)) => Outcome::Unknown,
-        // The client says that nothing has happened, and so it is held to that.
+        // These errors promise that the write had no effect, and the checker verifies that.
         Err(ClientError::Unavailable { .. } | ClientError::Busy(_) | ClientError::Refused(_)) => {
             Outcome::Absent
         }

@@ -1,4 +1,4 @@
-//! `ShardsClient`: how clients of a campaign read and write `shards`.
+//! Executes the workload's requests against `shards`.
 
 use openconsensus::TokioRuntime;
 use openconsensus_tests::linearizability::{KvAction, KvRequest, KvResponse, Outcome};
@@ -8,54 +8,54 @@ use shards::load::GrpcClient;
 
 use crate::load::{Client, Reads};
 
-/// How many reads are made from one old state, where that is to be found.
+/// With [`Reads::Stale`], the number of further reads that reuse one transaction's snapshot.
 const STALE_READS: u32 = 20;
 
 /// A client of `shards`.
 pub(crate) struct ShardsClient {
     client: GrpcClient,
     reads: Reads,
-    /// Reads the state of its start, and how often it may do so.
-    old: Option<(Transaction<TokioRuntime, Grpc>, u32)>,
+    /// The transaction for stale reads, and how many more reads may use it.
+    stale: Option<(Transaction<TokioRuntime, Grpc>, u32)>,
 }
 
-/// Where a key is stored. Its last letter comes first, so that keys are in many regions.
-fn place(key: &str) -> Vec<u8> {
+/// Prefixes a key with its last character, which spreads the keys over many regions.
+fn stored_key(key: &str) -> Vec<u8> {
     let (_, last) = key.split_at(key.len() - 1);
     format!("{last}-{key}").into_bytes()
 }
 
-/// Long, so that regions grow too large.
-fn stored(value: &str) -> Option<Vec<u8>> {
+/// Pads a value, so that regions grow and split.
+fn pad(value: &str) -> Option<Vec<u8>> {
     Some(format!("{value:1000}").into_bytes())
 }
 
-fn shown(value: Option<Vec<u8>>) -> Option<String> {
+fn unpad(value: Option<Vec<u8>>) -> Option<String> {
     value.map(|value| String::from_utf8_lossy(&value).trim_end().to_owned())
 }
 
 impl ShardsClient {
     pub(super) fn new(client: GrpcClient, reads: Reads) -> Self {
-        Self { client, reads, old: None }
+        Self { client, reads, stale: None }
     }
 
     async fn read(&mut self, key: &[u8]) -> Result<KvResponse, Error> {
         let value = match self.reads {
             Reads::Linearizable => self.client.get(key).await?,
             Reads::Stale => {
-                let (old, left) = match self.old.take() {
-                    Some(old) => old,
+                let (stale, left) = match self.stale.take() {
+                    Some(stale) => stale,
                     None => (self.client.begin().await?, STALE_READS),
                 };
-                let value = old.get(key).await?;
-                self.old = left.checked_sub(1).map(|left| (old, left));
+                let value = stale.get(key).await?;
+                self.stale = left.checked_sub(1).map(|left| (stale, left));
                 value
             }
         };
-        Ok(KvResponse::Value(shown(value)))
+        Ok(KvResponse::Value(unpad(value)))
     }
 
-    /// A transaction that reads the key, and writes it if the value is what was expected.
+    /// A transaction that reads the key, and writes it if it has the expected value.
     async fn compare_and_set(
         &self,
         key: &[u8],
@@ -63,7 +63,7 @@ impl ShardsClient {
         value: Option<Vec<u8>>,
     ) -> Result<KvResponse, Error> {
         let mut transaction = self.client.begin().await?;
-        let actual = shown(transaction.get(key).await?);
+        let actual = unpad(transaction.get(key).await?);
         let set = actual == *expected;
         if set {
             transaction.put(key, value);
@@ -74,20 +74,20 @@ impl ShardsClient {
 }
 
 impl Client for ShardsClient {
-    async fn ask(&mut self, request: &KvRequest, _rng: &mut fastrand::Rng) -> Outcome<KvResponse> {
-        let key = place(&request.key);
-        let answer = match &request.action {
+    async fn execute(&mut self, request: &KvRequest, _rng: &mut fastrand::Rng) -> Outcome<KvResponse> {
+        let key = stored_key(&request.key);
+        let result = match &request.action {
             KvAction::Get => self.read(&key).await,
-            KvAction::Put(value) => self.client.put(&key, stored(value)).await.map(|()| KvResponse::Done),
+            KvAction::Put(value) => self.client.put(&key, pad(value)).await.map(|()| KvResponse::Done),
             KvAction::Delete => self.client.put(&key, None).await.map(|()| KvResponse::Done),
             KvAction::CompareAndSet { expected, value } => {
-                self.compare_and_set(&key, expected, value.as_deref().and_then(stored)).await
+                self.compare_and_set(&key, expected, value.as_deref().and_then(pad)).await
             }
         };
-        match answer {
+        match result {
             Ok(response) => Outcome::Returned(response),
             Err(Error::Unknown) => Outcome::Unknown,
-            // Both say that nothing has happened, and so the store is held to that.
+            // These errors promise that the operation had no effect, and the checker verifies that.
             Err(Error::Conflict(_) | Error::Unavailable(_)) => Outcome::Absent,
         }
     }

@@ -1,4 +1,4 @@
-//! Faults that only `shards` is subjected to.
+//! Faults that are specific to `shards`.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,14 +8,14 @@ use std::time::Duration;
 use shards::grpc::Grpc;
 use shards::protocol::Wish;
 
-use super::{Sharded, map, wish};
+use super::{Sharded, admin_request, fetch_map};
 use crate::Error;
 use crate::link::LinkState;
 use crate::processes::CLIENTS;
 use crate::target::{POLL_INTERVAL, Target as _};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Mishap {
+pub(super) enum ShardsFault {
     /// Clients cannot reach two hosts, which still reach each other.
     CutClients,
     /// A host restarts with an empty data directory.
@@ -24,7 +24,7 @@ pub(super) enum Mishap {
     CrossDeployments,
 }
 
-impl Mishap {
+impl ShardsFault {
     pub(super) const ALL: [Self; 3] = [Self::CrossDeployments, Self::LoseDisk, Self::CutClients];
 
     pub(super) fn name(self) -> &'static str {
@@ -37,33 +37,33 @@ impl Mishap {
 }
 
 impl Sharded {
-    pub(super) async fn cause(
+    pub(super) async fn inject(
         &mut self,
-        mishap: Mishap,
+        fault: ShardsFault,
         rng: &mut fastrand::Rng,
         timeout: Duration,
     ) -> Result<(), Error> {
         let mut hosts = self.processes.ids();
         rng.shuffle(&mut hosts);
         let victim = hosts[0];
-        match mishap {
-            Mishap::CutClients => {
+        match fault {
+            ShardsFault::CutClients => {
                 let cut = if rng.bool() { LinkState::Cut } else { LinkState::Stalled };
                 self.processes.set_links(&[CLIENTS], &hosts[..2], cut);
             }
-            Mishap::LoseDisk => {
+            ShardsFault::LoseDisk => {
                 self.wait_removable(victim, timeout).await?;
                 self.processes.kill(victim).await?;
                 wipe(self.processes.data_dir(victim))
                     .map_err(|error| format!("cannot wipe host {victim}: {error}"))?;
             }
-            Mishap::CrossDeployments => {
+            ShardsFault::CrossDeployments => {
                 self.processes.kill(victim).await?;
-                self.stranger = Some(victim);
-                let created = tokio::time::timeout(timeout, self.create_stranger(victim)).await;
+                self.impostor = Some(victim);
+                let created = tokio::time::timeout(timeout, self.create_impostor(victim)).await;
                 created.map_err(|_| "the other deployment did not split its region")??;
                 let (address, join) = (self.processes.address(victim), self.processes.address(hosts[1]));
-                self.start_stranger(victim, &["--listen", &address, "--join", &join])?;
+                self.start_impostor(victim, &["--listen", &address, "--join", &join])?;
             }
         }
         Ok(())
@@ -79,22 +79,22 @@ impl Sharded {
     }
 
     /// Creates a deployment whose region and replica ids collide with those under test.
-    async fn create_stranger(&mut self, id: u64) -> Result<(), Error> {
+    async fn create_impostor(&mut self, id: u64) -> Result<(), Error> {
         let address =
             openconsensus_harness::free_addresses(1).map_err(|error| error.to_string())?[0].to_string();
-        self.start_stranger(id, &["--listen", &address])?;
+        self.start_impostor(id, &["--listen", &address])?;
         let client = Grpc::default().client(vec![address]);
         for key in [b"4", b"8"].map(Vec::from) {
-            while !map(&client).await.is_ok_and(|map| map.directory.map().contains_key(&key)) {
+            while !fetch_map(&client).await.is_ok_and(|map| map.directory.map().contains_key(&key)) {
                 // The loop retries a failure.
-                let _ = wish(&client, &Wish::Split(key.clone())).await;
+                let _ = admin_request(&client, &Wish::Split(key.clone())).await;
                 tokio::time::sleep(POLL_INTERVAL).await; // paces the polling
             }
         }
         self.processes.kill(id).await
     }
 
-    fn start_stranger(&mut self, id: u64, flags: &[&str]) -> Result<(), Error> {
+    fn start_impostor(&mut self, id: u64, flags: &[&str]) -> Result<(), Error> {
         let mut args: Vec<OsString> =
             ["shards", "serve", &id.to_string()].iter().chain(flags).map(OsString::from).collect();
         args.extend(["--data-dir".into(), self.processes.data_dir(id).with_extension("stranger").into()]);

@@ -1,4 +1,4 @@
-//! `Operator`: sends administrative requests to a sharded store continuously, also during faults.
+//! Sends random administrative requests to `shards` throughout a run, also during faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,41 +9,41 @@ use shards::load::GrpcClient;
 use shards::protocol::{Map, Wish};
 use tokio::task::JoinSet;
 
-use super::{map, wish};
+use super::{admin_request, fetch_map};
 
-/// Between two wishes, in milliseconds.
+/// The pause between two requests.
 const PAUSE_MS: std::ops::Range<u64> = 100..700;
 
-/// With more regions, none is split by wish any more.
+/// No splits are requested once there are this many regions.
 const REGIONS_MAX: usize = 48;
 
-/// With so many regions, some are joined to others.
-const REGIONS_MERGED: usize = 16;
+/// Merges are requested once there are this many regions.
+const REGIONS_TO_MERGE: usize = 16;
 
-/// A long campaign has had so many regions at the same time.
+/// A long run must reach this many regions.
 const REGIONS_MIN: usize = 12;
 
-/// Wants something all the time, until it is dropped.
+/// Requests splits, merges, moves and leadership transfers until it is stopped or dropped.
 #[derive(Debug)]
 pub(super) struct Operator {
-    seen: Arc<Mutex<Seen>>,
+    stats: Arc<Mutex<Stats>>,
     task: JoinSet<()>,
 }
 
-/// What was wanted and found.
+/// What the operator has requested and observed.
 #[derive(Debug, Default)]
-struct Seen {
-    /// How often each wish was noted.
-    wishes: BTreeMap<&'static str, u64>,
-    /// The most regions that there were at one moment.
+struct Stats {
+    /// The number of accepted requests of each kind.
+    requests: BTreeMap<&'static str, u64>,
+    /// The peak number of regions.
     regions: usize,
-    /// Each replica that there ever was, and each that ever led.
+    /// Every replica and every leader that was observed, as `(region, replica)`.
     replicas: BTreeSet<(u64, u64)>,
     leaders: BTreeSet<(u64, u64)>,
 }
 
-/// What may be wanted now, with a name for each.
-fn wishes(map: &Map, rng: &mut fastrand::Rng) -> Vec<(&'static str, Wish)> {
+/// One random request of each kind that is possible now, with the name of the kind.
+fn requests(map: &Map, rng: &mut fastrand::Rng) -> Vec<(&'static str, Wish)> {
     let regions: Vec<_> = map.directory.regions.values().collect();
     let Some(placed) = rng.choice(&regions) else { return Vec::new() };
     let (region, mut hosts) = (placed.region.id, placed.hosts().collect::<Vec<_>>());
@@ -51,65 +51,65 @@ fn wishes(map: &Map, rng: &mut fastrand::Rng) -> Vec<(&'static str, Wish)> {
     let free: Vec<u64> = map.directory.hosts.keys().copied().filter(|host| !hosts.contains(host)).collect();
     // Keys begin with hexadecimal digits.
     let key = format!("{:02x}", rng.u8(..)).into_bytes();
-    let is_border = regions.iter().any(|placed| placed.region.start == key);
-    let mut wishes = Vec::new();
-    wishes.extend((!is_border && regions.len() < REGIONS_MAX).then_some(("splits", Wish::Split(key))));
-    wishes.extend(hosts.first().map(|host| ("leaderships", Wish::Lead(region, *host))));
-    wishes.extend(
+    let is_boundary = regions.iter().any(|placed| placed.region.start == key);
+    let mut requests = Vec::new();
+    requests.extend((!is_boundary && regions.len() < REGIONS_MAX).then_some(("splits", Wish::Split(key))));
+    requests.extend(hosts.first().map(|host| ("leaderships", Wish::Lead(region, *host))));
+    requests.extend(
         hosts.first().zip(rng.choice(&free)).map(|(from, to)| ("moves", Wish::Move(region, *from, *to))),
     );
-    wishes.extend((REGIONS_MERGED <= regions.len()).then_some(("merges", Wish::Merge(region))));
-    wishes
+    requests.extend((REGIONS_TO_MERGE <= regions.len()).then_some(("merges", Wish::Merge(region))));
+    requests
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(stats: &Mutex<Stats>) -> MutexGuard<'_, Stats> {
+    stats.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Operator {
     pub(super) fn start(client: GrpcClient, seed: u64) -> Self {
-        let seen = Arc::<Mutex<Seen>>::default();
+        let stats = Arc::<Mutex<Stats>>::default();
         let mut task = JoinSet::new();
-        task.spawn(work(client, fastrand::Rng::with_seed(seed), seen.clone()));
-        Self { seen, task }
+        task.spawn(run(client, fastrand::Rng::with_seed(seed), stats.clone()));
+        Self { stats, task }
     }
 
     pub(super) fn stop(&mut self) {
         self.task.abort_all();
     }
 
-    /// What a long campaign must have seen and this one has not.
+    /// The kinds of event that a long run must have, and this one lacks.
     pub(super) fn missing(&self) -> Vec<&'static str> {
-        let seen = lock(&self.seen);
-        let wished = |name| seen.wishes.get(name).is_some_and(|count| 0 < *count);
-        let are_there = [
-            ("dozen regions at a time", REGIONS_MIN <= seen.regions),
-            ("splits by wish", wished("splits")),
-            ("merges by wish", wished("merges")),
-            ("leaderships by wish", wished("leaderships")),
-            ("moves by wish", wished("moves")),
+        let stats = lock(&self.stats);
+        let requested = |name| stats.requests.get(name).is_some_and(|count| 0 < *count);
+        let coverage = [
+            ("dozen regions at a time", REGIONS_MIN <= stats.regions),
+            ("requested splits", requested("splits")),
+            ("requested merges", requested("merges")),
+            ("requested leadership transfers", requested("leaderships")),
+            ("requested moves", requested("moves")),
         ];
-        are_there.into_iter().filter(|(_, is_there)| !is_there).map(|(what, _)| what).collect()
+        coverage.into_iter().filter(|(_, is_covered)| !is_covered).map(|(what, _)| what).collect()
     }
 }
 
-async fn work(client: GrpcClient, mut rng: fastrand::Rng, seen: Arc<Mutex<Seen>>) {
+async fn run(client: GrpcClient, mut rng: fastrand::Rng, stats: Arc<Mutex<Stats>>) {
     loop {
-        if let Ok(map) = map(&client).await {
-            lock(&seen).look(&map);
-            let wishes = wishes(&map, &mut rng);
-            if let Some((name, wanted)) = rng.choice(wishes)
-                && wish(&client, &wanted).await.is_ok()
+        if let Ok(map) = fetch_map(&client).await {
+            lock(&stats).observe(&map);
+            let requests = requests(&map, &mut rng);
+            if let Some((name, request)) = rng.choice(requests)
+                && admin_request(&client, &request).await.is_ok()
             {
-                *lock(&seen).wishes.entry(name).or_default() += 1;
+                *lock(&stats).requests.entry(name).or_default() += 1;
             }
         }
-        tokio::time::sleep(Duration::from_millis(rng.u64(PAUSE_MS))).await; // paces the wishes
+        tokio::time::sleep(Duration::from_millis(rng.u64(PAUSE_MS))).await; // paces the requests
     }
 }
 
-impl Seen {
-    fn look(&mut self, map: &Map) {
+impl Stats {
+    fn observe(&mut self, map: &Map) {
         self.regions = self.regions.max(map.directory.map().len());
         let replicas = map
             .directory
@@ -123,12 +123,12 @@ impl Seen {
 
 impl fmt::Display for Operator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Seen { wishes, regions, replicas, leaders } = &*lock(&self.seen);
-        let wishes: Vec<String> = wishes.iter().map(|(name, count)| format!("{count} {name}")).collect();
+        let Stats { requests, regions, replicas, leaders } = &*lock(&self.stats);
+        let requests: Vec<String> = requests.iter().map(|(name, count)| format!("{count} {name}")).collect();
         write!(
             f,
-            "an operator wanted {}\nup to {regions} regions, with {} replicas in the course of time, of which {} have led",
-            wishes.join(", "),
+            "the operator requested {}\nup to {regions} regions, with {} replicas over the run, of which {} have led",
+            requests.join(", "),
             replicas.len(),
             leaders.len()
         )
