@@ -1,21 +1,21 @@
-//! Reads decisions from bytes. When there are none left, everything is zero.
+//! Turns fuzzer input into choices. Exhausted input reads as zeros.
 
 pub(crate) struct BytesIn<'a> {
-    left: &'a [u8],
+    remaining: &'a [u8],
 }
 
 impl<'a> BytesIn<'a> {
     pub(crate) fn new(data: &'a [u8]) -> Self {
-        Self { left: data }
+        Self { remaining: data }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.left.is_empty()
+        self.remaining.is_empty()
     }
 
     pub(crate) fn byte(&mut self) -> u8 {
-        let Some((first, left)) = self.left.split_first() else { return 0 };
-        self.left = left;
+        let Some((first, remaining)) = self.remaining.split_first() else { return 0 };
+        self.remaining = remaining;
         *first
     }
 
@@ -24,7 +24,7 @@ impl<'a> BytesIn<'a> {
         u64::from(self.byte()) % end
     }
 
-    /// A number that is mostly small, sometimes as large as it can be, sometimes anything.
+    /// A number that is usually small, sometimes near `u64::MAX`, and sometimes arbitrary.
     pub(crate) fn number(&mut self) -> u64 {
         match self.byte() {
             small @ 0..=200 => u64::from(small) % 16,

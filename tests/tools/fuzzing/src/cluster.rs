@@ -1,4 +1,4 @@
-//! A cluster to which anything happens that can happen to one.
+//! Drives a cluster of engines through arbitrary requests, crashes and network faults.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use openconsensus_tests::engines::{Cluster, Letter, Test, nodes};
 
 use crate::bytes_in::BytesIn;
 
-/// Enough for anything that a few hundred bytes can begin.
+/// More steps than an input of a few hundred bytes can encode.
 const STEPS_MAX: usize = 2000;
 
 pub(crate) fn run(input: &mut BytesIn<'_>) {
@@ -31,48 +31,48 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
         if input.is_empty() {
             break;
         }
-        happen(&mut cluster, input, number as u64, voters + 1);
+        step(&mut cluster, input, number as u64, voters + 1);
     }
 }
 
-/// Takes the letter of this number off its way.
-fn take(cluster: &mut Cluster, number: u64) -> Option<Letter> {
+/// Removes the in-flight message at position `number`, modulo their count.
+fn take_message(cluster: &mut Cluster, number: u64) -> Option<Letter> {
     let count = cluster.letters().count() as u64;
     if count == 0 {
         return None;
     }
-    let left = Cell::new(number % count);
-    let is_it = |_: &Letter| {
-        let now = left.get();
-        left.set(now.wrapping_sub(1));
+    let remaining = Cell::new(number % count);
+    let is_chosen = |_: &Letter| {
+        let now = remaining.get();
+        remaining.set(now.wrapping_sub(1));
         now == 0
     };
-    cluster.intercept(is_it).pop()
+    cluster.intercept(is_chosen).pop()
 }
 
-fn happen(cluster: &mut Cluster, input: &mut BytesIn<'_>, number: u64, size: u64) {
-    let what = input.byte();
-    let id = 1 + u64::from(what >> 5) % size;
+fn step(cluster: &mut Cluster, input: &mut BytesIn<'_>, number: u64, size: u64) {
+    let action = input.byte();
+    let id = 1 + u64::from(action >> 5) % size;
     let is_alive = cluster.node(id).is_alive();
-    match what & 31 {
+    match action & 31 {
         0..=5 => cluster.deliver_oldest(),
         6..=9 => {
-            if let Some(letter) = take(cluster, input.below(256)) {
-                cluster.deliver(letter);
+            if let Some(message) = take_message(cluster, input.below(256)) {
+                cluster.deliver(message);
             }
         }
         10 => {
-            if let Some(letter) = take(cluster, input.below(256)) {
-                // A snapshot has one receiver and one answer: only messages come twice.
-                if !letter.is_snapshot() && letter.body().is_some() {
-                    cluster.put_back(letter.clone());
+            if let Some(message) = take_message(cluster, input.below(256)) {
+                // A snapshot transfer has exactly one response, so only ordinary messages are duplicated.
+                if !message.is_snapshot() && message.body().is_some() {
+                    cluster.put_back(message.clone());
                 }
-                cluster.deliver(letter);
+                cluster.deliver(message);
             }
         }
         11 => {
-            if let Some(letter) = take(cluster, input.below(256)) {
-                cluster.lose(letter);
+            if let Some(message) = take_message(cluster, input.below(256)) {
+                cluster.lose(message);
             }
         }
         12..=14 if is_alive => cluster.time_out(id),

@@ -1,23 +1,23 @@
-//! Bytes as what happens to engines.
+//! The fuzz target for the engine.
 
 use crate::bytes_in::BytesIn;
 use crate::{cluster, lone};
 
-/// The first byte chooses:
+/// Interprets `data` as a sequence of events. The first byte selects one of two modes:
 ///
-/// - *A cluster* of three to five nodes with model disks, over a network that delivers what was sent, at any time, in
-///   any order, twice, or never. All oracles of the harness look at every step.
-/// - *One engine* whose peers say anything: numbers that no cluster has reached, entries out of nowhere, votes that
-///   nobody asked for, nodes that nobody knows. It must refuse or ignore what makes no sense, must not panic, and must
-///   keep its own promises: no vote changes, no term falls, nothing is acknowledged that is not on its disk.
+/// - *A cluster* of three or five voters and a spare node, with model disks. The network may delay, reorder, duplicate
+///   or drop messages. All oracles of the harness check every step.
+/// - *A single engine* that receives arbitrary messages: impossible terms and indexes, unrelated entries, unsolicited
+///   votes, unknown senders. It must reject or ignore them without panicking. It must never change a vote, lower its
+///   term, or acknowledge what is not durable.
 ///
-/// What the engine does not promise is to go on when two peers contradict each other so that one of them must have
-/// broken Raft: two leaders in one term, or entries that differ from what is committed. Then data is lost whatever it
-/// does, so it panics with a text that says so, and [`Raft`](openconsensus::Raft) stops the node.
+/// The engine may stop if its peers provably violate Raft, with two leaders in one term or entries that conflict with
+/// committed ones. Data is then lost whatever it does, so it panics with a message that says so, and
+/// [`Raft`](openconsensus::Raft) stops the node.
 ///
 /// # Panics
 ///
-/// When something is found.
+/// If an invariant is violated.
 pub fn engine(data: &[u8]) {
     let mut input = BytesIn::new(data);
     if input.byte().is_multiple_of(2) {

@@ -1,4 +1,4 @@
-//! Bytes that come from the network.
+//! The fuzz target for the wire format.
 
 use std::fmt::Debug;
 
@@ -11,15 +11,14 @@ use prost::Message as _;
 
 type Codec = PostcardCodec;
 
-/// Decodes the bytes as everything that a peer may send: as a request, as each part of one, and as what the codec has
-/// written into it.
+/// Decodes `data` as each thing that a peer can send: a request, each of its parts, and the codec's payloads.
 ///
-/// Whatever decodes must come back the same when it is encoded and decoded once more, and must not be much larger than
-/// the bytes. What the codec decodes must say all that the bytes said, and must be refused with a byte more or less.
+/// A decoded value must survive a round trip, and must not be much larger than its encoding. The codec must drop no
+/// information, and must reject an encoding with one byte added or removed.
 ///
 /// # Panics
 ///
-/// When something is found.
+/// If one of these properties is violated.
 pub fn grpc_decode(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     round_trip(&bytes, decode_entries, encode_entries);
@@ -43,11 +42,11 @@ pub fn grpc_decode(data: &[u8]) {
     }
 }
 
-/// The index of the first entry. It does not stand in the bytes.
+/// The index of the first entry, which the encoding omits.
 const FIRST: u64 = 5;
 
 fn decode_entries(bytes: Bytes) -> Result<Entries<Kv>, CodecError> {
-    // No entries are the encoding of nothing: nothing can be cut off there.
+    // An empty list encodes as zero bytes, from which `round_trip` could not remove one.
     if bytes.is_empty() {
         return Err(CodecError::new("nothing"));
     }
@@ -56,7 +55,7 @@ fn decode_entries(bytes: Bytes) -> Result<Entries<Kv>, CodecError> {
 }
 
 fn encode_entries(entries: &Entries<Kv>, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    // As somebody would who has made them: these here keep the bytes that they were decoded of.
+    // Decoded entries cache their bytes, so rebuild them to exercise the encoder.
     let fresh: Entries<Kv> = entries.iter().cloned().collect::<Vec<_>>().into();
     fresh.encoded::<Codec>()?.parts().iter().for_each(|part| out.extend_from_slice(part));
     Ok(())
@@ -64,21 +63,21 @@ fn encode_entries(entries: &Entries<Kv>, out: &mut Vec<u8>) -> Result<(), CodecE
 
 fn decode_message(message: RaftMessage, bytes: usize) {
     let Ok(message) = message.into_message::<Kv, Codec>() else { return };
-    let again = RaftMessage::new::<Kv, Codec>(&message).expect("what was decoded can be encoded");
-    let again = RaftMessage::decode(&*again.encode_to_vec()).expect("what was encoded can be decoded");
-    let again = again.into_message::<Kv, Codec>().expect("what was encoded can be decoded");
-    assert_eq!(format!("{again:?}"), format!("{message:?}"), "a message changes on its way");
+    let again = RaftMessage::new::<Kv, Codec>(&message).expect("a decoded value encodes");
+    let again = RaftMessage::decode(&*again.encode_to_vec()).expect("an encoded value decodes");
+    let again = again.into_message::<Kv, Codec>().expect("an encoded value decodes");
+    assert_eq!(format!("{again:?}"), format!("{message:?}"), "the round trip changed a message");
     check_size(&message, bytes);
 }
 
 fn decode_snapshot(meta: proto::SnapshotMeta) {
     let Ok(request) = meta.into_request::<Kv, Codec>() else { return };
-    let again = proto::SnapshotMeta::new::<Kv, Codec>(&request).expect("what was decoded can be encoded");
-    let again = again.into_request::<Kv, Codec>().expect("what was encoded can be decoded");
-    assert_eq!(again, request, "a snapshot changes on its way");
+    let again = proto::SnapshotMeta::new::<Kv, Codec>(&request).expect("a decoded value encodes");
+    let again = again.into_request::<Kv, Codec>().expect("an encoded value decodes");
+    assert_eq!(again, request, "the round trip changed snapshot metadata");
 }
 
-/// Decodes `bytes` if they can be.
+/// Checks the codec's properties, if `bytes` decode.
 fn round_trip<T: Debug>(
     bytes: &Bytes,
     decode: impl Fn(Bytes) -> Result<T, CodecError>,
@@ -86,19 +85,19 @@ fn round_trip<T: Debug>(
 ) {
     let Ok(value) = decode(bytes.clone()) else { return };
     let mut encoded = Vec::new();
-    encode(&value, &mut encoded).expect("what was decoded can be encoded");
+    encode(&value, &mut encoded).expect("a decoded value encodes");
     let encoded = Bytes::from(encoded);
-    let again = decode(encoded.clone()).expect("what was encoded can be decoded");
-    assert_eq!(format!("{again:?}"), format!("{value:?}"), "a value changes on its way");
+    let again = decode(encoded.clone()).expect("an encoded value decodes");
+    assert_eq!(format!("{again:?}"), format!("{value:?}"), "the round trip changed a value");
     check_nothing_is_lost(bytes, &encoded);
-    assert!(decode(encoded.slice(..encoded.len() - 1)).is_err(), "{value:?} needs no last byte");
-    assert!(decode([&encoded[..], &[0]].concat().into()).is_err(), "a byte behind {value:?} is let through");
+    assert!(decode(encoded.slice(..encoded.len() - 1)).is_err(), "{value:?} decodes without its last byte");
+    assert!(decode([&encoded[..], &[0]].concat().into()).is_err(), "{value:?} decodes with a trailing byte");
 }
 
-/// In `bytes` numbers may be longer than they need to be, and members of a set may stand twice or in any order. All else
-/// is in `encoded` too.
+/// The input may have overlong varints, and duplicate or unordered set members. Everything else must appear in
+/// `encoded` too.
 fn check_nothing_is_lost(bytes: &[u8], encoded: &[u8]) {
-    assert!(encoded.len() <= bytes.len(), "{encoded:?} is longer than {bytes:?}, of which it was made");
+    assert!(encoded.len() <= bytes.len(), "{encoded:?} is longer than its input {bytes:?}");
     if encoded.len() == bytes.len() {
         let sorted = |bytes: &[u8]| {
             let mut bytes = bytes.to_vec();
@@ -111,9 +110,9 @@ fn check_nothing_is_lost(bytes: &[u8], encoded: &[u8]) {
 
 fn check_size(message: &Message<Kv>, bytes: usize) {
     let Body::Append { entries, .. } = &message.body else { return };
-    // An entry takes thirteen bytes at least: its length, its kind and its term.
+    // The length, kind and term of an entry take at least 13 bytes.
     assert!(entries.len() * 13 <= bytes, "{} entries in {bytes} bytes", entries.len());
     let commands: u64 = entries.iter().map(Entry::size_bytes).sum();
-    let most = bytes as u64 * (Entry::<Kv>::OVERHEAD_BYTES + 64);
-    assert!(commands <= most, "{commands} bytes of entries in {bytes} bytes");
+    let limit = bytes as u64 * (Entry::<Kv>::OVERHEAD_BYTES + 64);
+    assert!(commands <= limit, "{commands} bytes of entries in {bytes} bytes");
 }

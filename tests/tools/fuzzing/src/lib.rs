@@ -1,13 +1,13 @@
-//! What the fuzz targets do with bytes: ordinary functions, so that stable Rust can run them too.
+//! The fuzz targets, as ordinary functions that stable Rust can run too.
 //!
-//! Each takes any bytes and panics when something is found. `fuzz/` hands them to libFuzzer, and the test of this
-//! crate runs them over the corpus and over some seconds of random bytes.
+//! Each accepts any bytes, and panics if it finds a bug. `fuzz/` passes them to libFuzzer. The tests of this crate run
+//! them on the corpus and on random inputs.
 //!
-//! - [`engine`]: the bytes are what happens to a cluster, or to one engine whose peers say anything.
-//! - [`grpc_decode`]: the bytes come from the network.
-//! - [`open_store`]: the bytes say how a stored file is damaged.
+//! - [`engine`] reads the bytes as events for a cluster, or as arbitrary messages for one engine.
+//! - [`grpc_decode`] reads them as wire messages.
+//! - [`open_store`] reads them as the corruption of a stored file.
 //!
-//! To look for more, with nightly Rust and cargo-fuzz:
+//! To fuzz, use nightly Rust and cargo-fuzz:
 //!
 //! ```sh
 //! cd tests/tools/fuzzing/fuzz
@@ -15,13 +15,12 @@
 //! cargo +nightly fuzz run engine found/engine corpus/engine -- -max_total_time=240
 //! ```
 //!
-//! What covers something new goes to `found/`, which git does not see, and what fails to `artifacts/engine/`;
-//! `cargo +nightly fuzz tmin engine <file>` makes that smaller. `open_store` needs `ASAN_OPTIONS=detect_leaks=0`: where
-//! redb panics while a damaged database is being dropped, Rust forgets the value that is being returned.
+//! Inputs with new coverage go to `found/`, which git ignores, and failing ones to `artifacts/engine/`. `cargo +nightly
+//! fuzz tmin engine <file>` minimizes a failing input. `open_store` needs `ASAN_OPTIONS=detect_leaks=0`: if redb panics
+//! while it drops a corrupt database, Rust leaks the value that was being returned.
 //!
-//! The corpus holds the few dozen inputs that cover most, so that the test is fast.
-//! `cargo +nightly fuzz cmin engine found/engine` leaves of what was found what covers anything of its own; that is still
-//! too much to be kept as a whole.
+//! The corpus has only the few dozen inputs with the most coverage, so that the tests stay fast. `cargo +nightly fuzz
+//! cmin engine found/engine` removes the inputs without unique coverage, but still leaves too many to check in.
 
 #![forbid(unsafe_code)]
 

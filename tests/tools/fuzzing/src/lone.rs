@@ -1,4 +1,4 @@
-//! One engine whose peers say anything.
+//! Feeds arbitrary messages and completions to a single engine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,11 +18,11 @@ use openconsensus_tests::panics::{self, Caught};
 
 const ME: u64 = 1;
 
-/// Texts of panics by which an engine says that somebody has broken Raft.
+/// Fragments of the panic messages with which the engine reports that a peer violated Raft.
 const CONTRADICTIONS: &[&str] =
     &["both lead in term", "has another entry where", "contradicts what is committed here"];
 
-struct Lone {
+struct Node {
     engine: Engine<Test>,
     now: Instant,
     disk: Disk,
@@ -32,9 +32,9 @@ struct Lone {
     installing: Vec<(SnapshotId, InstallSnapshot<Test>)>,
     sending: Vec<SnapshotId>,
     reading: Vec<LogReadId>,
-    /// Who has claimed to lead, by term: one node in each, as elections have it.
-    claims: BTreeMap<Term, u64>,
-    led: BTreeSet<Term>,
+    /// The peer that claimed each term. Elections allow only one.
+    leader_by_term: BTreeMap<Term, u64>,
+    terms_led: BTreeSet<Term>,
     requests: u64,
 }
 
@@ -59,8 +59,8 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
     let applied = AppliedState::default();
     let recovered = disk.recover(ME, 7, applied.clone(), LogId::ZERO);
     let config = config.validate().expect("the configuration is valid");
-    let engine = Engine::new(config, recovered, now).expect("the disk is in order");
-    let mut lone = Lone {
+    let engine = Engine::new(config, recovered, now).expect("the disk is valid");
+    let mut node = Node {
         engine,
         now,
         disk,
@@ -70,13 +70,13 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
         installing: Vec::new(),
         sending: Vec::new(),
         reading: Vec::new(),
-        claims: BTreeMap::new(),
-        led: BTreeSet::new(),
+        leader_by_term: BTreeMap::new(),
+        terms_led: BTreeSet::new(),
         requests: 0,
     };
     let run = || {
         while !input.is_empty() {
-            lone.happen(input);
+            node.step(input);
         }
     };
     if let Err(Caught { message, place }) = panics::catch(run) {
@@ -85,8 +85,8 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
     }
 }
 
-/// What operators may ask of elections.
-fn operate(input: &mut BytesIn<'_>, request: RequestId) -> Input<Test> {
+/// An operator's request that affects elections.
+fn admin_request(input: &mut BytesIn<'_>, request: RequestId) -> Input<Test> {
     match input.below(8) {
         0 => Input::PauseElections { paused: true },
         1 => Input::PauseElections { paused: false },
@@ -97,13 +97,13 @@ fn operate(input: &mut BytesIn<'_>, request: RequestId) -> Input<Test> {
     }
 }
 
-impl Lone {
+impl Node {
     fn request(&mut self) -> RequestId {
         self.requests += 1;
         RequestId(self.requests)
     }
 
-    fn happen(&mut self, input: &mut BytesIn<'_>) {
+    fn step(&mut self, input: &mut BytesIn<'_>) {
         let request = self.request();
         let event = match input.below(24) {
             0..=9 => self.message(input),
@@ -112,16 +112,16 @@ impl Lone {
                 self.now += Duration::from_millis(input.below(256) * 2);
                 Some(Input::Timeout)
             }
-            12 => Some(operate(input, request)),
+            12 => Some(admin_request(input, request)),
             13 => Some(Input::Write { request, commands: (0..=input.below(3)).collect::<Vec<_>>().into() }),
             14 => Some(Input::Read { request }),
             15 => Some(Input::ChangeMembership { request, change: change(input), expected: None }),
             16 => Some(Input::TransferLeadership { request, target: Some(input.below(5)) }),
             17 => Some(Input::Unreachable { peer: input.below(5) }),
-            18 | 19 => self.finish_write(),
+            18 | 19 => self.complete_write(),
             20 => Some(Input::BuildSnapshot { request }),
             21 => self.snapshot(input, request),
-            22 => self.finish(input),
+            22 => self.complete_effect(input),
             _ => Some(Input::Initialize {
                 cluster: openconsensus::ClusterId::NONE,
                 request,
@@ -131,25 +131,25 @@ impl Lone {
         if let Some(event) = event {
             self.engine.step(self.now, event);
         }
-        self.carry_out();
+        self.execute_effects();
         if self.engine.role() == RoleName::Leader {
-            self.led.insert(self.engine.term());
+            self.terms_led.insert(self.engine.term());
         }
     }
 
-    /// The oldest write is done.
-    fn finish_write(&mut self) -> Option<Input<Test>> {
+    /// Completes the oldest pending write.
+    fn complete_write(&mut self) -> Option<Input<Test>> {
         let write = self.writes.pop_front()?;
         self.disk.carry_out(&write);
         Some(Input::Persisted { write: write.id })
     }
 
-    /// Whether `from` may speak as the leader of `term`: nobody else has, and this node never did.
+    /// Whether `from` may act as the leader of `term`: no other peer has, and this node never led it.
     fn may_lead(&mut self, from: u64, term: Term) -> bool {
-        !self.led.contains(&term) && *self.claims.entry(term).or_insert(from) == from
+        !self.terms_led.contains(&term) && *self.leader_by_term.entry(term).or_insert(from) == from
     }
 
-    /// Whether a leader that says `body` has another entry than one that is committed on the disk.
+    /// Whether `body` names an entry that conflicts with the committed prefix on disk.
     fn contradicts_committed(&self, body: &Body<Test>) -> bool {
         let named: Vec<LogId> = match body {
             Body::Append { prev, entries, .. } => {
@@ -159,11 +159,11 @@ impl Lone {
             _ => Vec::new(),
         };
         let committed = self.engine.committed();
-        let is_other = |id: &LogId| {
+        let conflicts = |id: &LogId| {
             let ours = self.disk.id_at(id.index.min(committed));
             ours.is_some_and(|ours| if committed < id.index { id.term < ours.term } else { *id != ours })
         };
-        named.iter().any(is_other)
+        named.iter().any(conflicts)
     }
 
     fn message(&mut self, input: &mut BytesIn<'_>) -> Option<Input<Test>> {
@@ -174,7 +174,7 @@ impl Lone {
         if is_leader && !self.may_lead(from, term) {
             return None;
         }
-        // A contradiction ends the run: few of them, or nothing would be seen of what comes later.
+        // A conflict ends the run, so allow few of them, or the rest of the input would go unused.
         if self.contradicts_committed(&body) && !self.requests.is_multiple_of(16) {
             return None;
         }
@@ -201,8 +201,8 @@ impl Lone {
         })
     }
 
-    /// Something that the engine has asked for is done, or something that it never asked for.
-    fn finish(&mut self, input: &mut BytesIn<'_>) -> Option<Input<Test>> {
+    /// Completes a pending effect, or one that the engine never requested.
+    fn complete_effect(&mut self, input: &mut BytesIn<'_>) -> Option<Input<Test>> {
         match input.below(5) {
             0 => {
                 let id = self.building.pop()?;
@@ -231,8 +231,8 @@ impl Lone {
         }
     }
 
-    /// Carries out effects until there are none.
-    fn carry_out(&mut self) {
+    /// Executes effects until none remain.
+    fn execute_effects(&mut self) {
         loop {
             let effects: Effects<Test> = self.engine.take_effects(self.now);
             let Effects { write, messages, apply, snapshots, reads, .. } = effects;
@@ -246,13 +246,13 @@ impl Lone {
                     SnapshotEffect::Build { id } => self.building.push(id),
                     SnapshotEffect::Send { id, .. } => self.sending.push(id),
                     SnapshotEffect::Install { id, snapshot, .. } => self.installing.push((id, snapshot)),
-                    // One that can no longer be stopped ends as it likes.
+                    // The discarded operation may still complete, with any result.
                     SnapshotEffect::Discard { .. } => {}
                 }
             }
             let Some(apply) = apply else { return };
             let last = apply.range.end - 1;
-            let id = self.disk.id_at(last).expect("what is applied is on the disk");
+            let id = self.disk.id_at(last).expect("applied entries are durable");
             for index in apply.range {
                 if let Some(Entry { log_id, payload: Payload::Membership(membership), .. }) =
                     self.disk.at(index)
@@ -266,22 +266,22 @@ impl Lone {
         }
     }
 
-    /// What this node promises must be on its disk.
+    /// Checks that votes and acknowledgements are durable before they are sent.
     fn check_message(&self, to: u64, message: &Message<Test>) {
         let (saved, term) = (self.disk.hard_state, message.term);
         let has_voted =
             |candidate| term < saved.term || term == saved.term && saved.voted_for == Some(candidate);
         match &message.body {
             Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } => {
-                assert!(has_voted(ME), "it asks for votes before its own is durable");
+                assert!(has_voted(ME), "requested votes before its own vote was durable");
             }
             Body::VoteResponse { kind: VoteKind::Normal | VoteKind::Transfer, granted: true, .. } => {
-                assert!(has_voted(to), "it votes for {to} before that is durable");
+                assert!(has_voted(to), "granted a vote to {to} before it was durable");
             }
             Body::AppendResponse { result: AppendResult::Matched { matched } } => {
                 let last = self.disk.last().index.max(self.applied.last_applied.index);
-                assert!(term <= saved.term, "it acknowledges in a term that is not durable");
-                assert!(*matched <= last, "it acknowledges {matched}, and its disk ends at {last}");
+                assert!(term <= saved.term, "acknowledged entries before the term was durable");
+                assert!(*matched <= last, "acknowledged {matched}, but the durable log ends at {last}");
             }
             _ => {}
         }
@@ -298,7 +298,7 @@ fn membership(input: &mut BytesIn<'_>) -> Membership<Test> {
     Membership::new(of(0).collect(), nodes(of(0).chain(of(4)))).expect("every voter is a member")
 }
 
-/// Consecutive entries behind `prev`, as the type has it, with terms that do not fall.
+/// Consecutive entries with non-decreasing terms, as `Entries` requires. They usually follow `prev`.
 fn entries(input: &mut BytesIn<'_>, prev: LogId) -> Entries<Test> {
     let first = if input.below(8) == 0 { input.number().max(1) } else { prev.index.saturating_add(1) };
     let mut term = if input.below(4) == 0 { input.number() } else { prev.term };

@@ -1,21 +1,21 @@
-//! Runs what the fuzz targets do over the corpus, and over random bytes for a moment.
+//! Runs the fuzz targets on the corpus and on random inputs.
 //!
-//! `FUZZ_RUNS` says how many random inputs each target gets, `FUZZ_SEED` where they begin. To look at one input, put it
-//! into the corpus. `FUZZ_SCALE` multiplies the default number of inputs; CI sets it to 10.
+//! `FUZZ_RUNS` sets the number of random inputs for each target, and `FUZZ_SEED` the first seed. `FUZZ_SCALE`
+//! multiplies the default number; CI sets it to 10. To replay one input, add it to the corpus.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
-fn number(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
+fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Runs `target` over its corpus and then `runs` random inputs, some of them made of those of the corpus.
+/// Runs `target` on its corpus, and then on `runs` random inputs, about half of which are mutations of the corpus.
 fn replay(name: &str, target: fn(&[u8]), runs: u64) {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
     let mut files: Vec<PathBuf> =
-        fs::read_dir(&folder).expect("there is a corpus").map(|file| file.unwrap().path()).collect();
+        fs::read_dir(&dir).expect("there is a corpus").map(|file| file.unwrap().path()).collect();
     files.sort();
     assert!(5 <= files.len(), "the corpus of {name} has {} files", files.len());
     let corpus: Vec<Vec<u8>> = files.iter().map(|file| fs::read(file).unwrap()).collect();
@@ -25,8 +25,8 @@ fn replay(name: &str, target: fn(&[u8]), runs: u64) {
             std::panic::resume_unwind(panic);
         }
     }
-    let seed = number("FUZZ_SEED", 1);
-    for run in 0..number("FUZZ_RUNS", runs * number("FUZZ_SCALE", 1)) {
+    let seed = env_number("FUZZ_SEED", 1);
+    for run in 0..env_number("FUZZ_RUNS", runs * env_number("FUZZ_SCALE", 1)) {
         let mut rng = fastrand::Rng::with_seed(seed + run);
         let mut data = if rng.bool() { rng.choice(&corpus).unwrap().clone() } else { Vec::new() };
         if !data.is_empty() {
@@ -35,12 +35,12 @@ fn replay(name: &str, target: fn(&[u8]), runs: u64) {
         data.extend((0..rng.usize(0..400)).map(|_| rng.u8(..)));
         for _ in 0..rng.usize(0..4) {
             if !data.is_empty() {
-                let place = rng.usize(0..data.len());
-                data[place] = rng.u8(..);
+                let position = rng.usize(0..data.len());
+                data[position] = rng.u8(..);
             }
         }
-        let run_it = AssertUnwindSafe(|| target(&data));
-        if let Err(panic) = catch_unwind(run_it) {
+        let call = AssertUnwindSafe(|| target(&data));
+        if let Err(panic) = catch_unwind(call) {
             eprintln!(
                 "{name} fails. To repeat: FUZZ_SEED={} FUZZ_RUNS=1 cargo test -p openconsensus-fuzzing {name}",
                 seed + run
@@ -51,16 +51,16 @@ fn replay(name: &str, target: fn(&[u8]), runs: u64) {
 }
 
 #[test]
-fn engine_keeps_its_promises_whatever_happens() {
+fn engine_keeps_its_invariants() {
     replay("engine", openconsensus_fuzzing::engine, 200);
 }
 
 #[test]
-fn grpc_decode_refuses_what_makes_no_sense() {
+fn grpc_decode_round_trips_or_rejects() {
     replay("grpc_decode", openconsensus_fuzzing::grpc_decode, 2000);
 }
 
 #[test]
-fn open_store_finds_all_damage() {
+fn open_store_detects_corruption() {
     replay("open_store", openconsensus_fuzzing::open_store, 20);
 }

@@ -1,7 +1,7 @@
-//! Generates the code of the protocols. It stands beside their schemas, so that nobody else has to generate it, and a test holds
-//! it against them.
+//! Generates Rust code from the protobuf schemas. The code is checked in next to them, so that builds need no protobuf
+//! compiler, and a test checks that it is up to date.
 //!
-//! After a change of a schema:
+//! After changing a schema, run:
 //!
 //! ```sh
 //! cd tests/tools/schemas && cargo run
@@ -20,10 +20,10 @@ type Files = Vec<(PathBuf, Vec<u8>)>;
 
 fn generate() -> Result<Files, Box<dyn Error>> {
     let builder = tonic_prost_build::configure;
-    // `Bytes` fields are views of the received frame: nothing is copied to take it apart.
+    // `Bytes` fields are slices of the received frame, so decoding copies no payload.
     let raft = builder().bytes(".").codec_path("crate::codec::RequestCodec");
     let mut kv = builder().btree_map(".").codec_path("crate::proto::LimitedCodec");
-    // What operators see is also printed as JSON.
+    // The CLI also prints these messages as JSON.
     let derive = "#[derive(serde::Serialize, serde::Deserialize)]";
     for message in
         ["NodeStatus", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "Latency", "Queues"]
@@ -47,15 +47,15 @@ fn generate() -> Result<Files, Box<dyn Error>> {
 }
 
 fn compile(
-    folder: &str,
+    directory: &str,
     schema: &str,
     code: &str,
     builder: Builder,
 ) -> Result<(PathBuf, Vec<u8>), Box<dyn Error>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(folder);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(directory);
     let out = tempfile::tempdir()?;
-    builder.out_dir(out.path()).compile_fds(protox::compile([schema], [&folder])?)?;
-    Ok((folder.join(code), fs::read(out.path().join(code))?))
+    builder.out_dir(out.path()).compile_fds(protox::compile([schema], [&directory])?)?;
+    Ok((directory.join(code), fs::read(out.path().join(code))?))
 }
 
 /// The encoded `FileDescriptorSet` that server reflection serves.
@@ -78,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_generated_code_is_what_the_schemas_say() {
+    fn generated_code_is_up_to_date() {
         for (path, code) in generate().unwrap() {
-            let is_equal = fs::read(&path).is_ok_and(|kept| kept == code);
+            let is_equal = fs::read(&path).is_ok_and(|checked_in| checked_in == code);
             assert!(is_equal, "{} is outdated: run `cargo run` in `tests/tools/schemas`", path.display());
         }
     }

@@ -1,4 +1,4 @@
-//! Bytes as what happens to engines.
+//! Fuzzes the engine with a sequence of events.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| openconsensus_fuzzing::engine(data));

@@ -1,4 +1,4 @@
-//! Bytes as damage of stored files.
+//! Fuzzes the redb stores with corrupt files.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| openconsensus_fuzzing::open_store(data));
