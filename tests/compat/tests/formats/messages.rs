@@ -26,7 +26,7 @@ fn commands() -> Entries<Kv> {
 
 fn bodies() -> Vec<Body<Kv>> {
     let (last, target) = (LogId::new(3, 9), 7);
-    let refusals = [
+    let rejections = [
         TransferRefusal::InProgress { target },
         TransferRefusal::NotAVoter { target },
         TransferRefusal::NoTarget,
@@ -35,9 +35,9 @@ fn bodies() -> Vec<Body<Kv>> {
         TransferRefusal::TimedOut { target },
         TransferRefusal::Declined { target },
     ];
-    let answers = [TransferAnswer::Begun { target }, TransferAnswer::Leads { leader: target }]
+    let responses = [TransferAnswer::Begun { target }, TransferAnswer::Leads { leader: target }]
         .into_iter()
-        .chain(refusals.map(TransferAnswer::Refused))
+        .chain(rejections.map(TransferAnswer::Refused))
         .map(|answer| Body::TransferResponse { transfer: 6, answer });
     let results = [
         AppendResult::Matched { matched: 0 },
@@ -88,7 +88,7 @@ fn bodies() -> Vec<Body<Kv>> {
         Body::Rest(Rest::Beat { process: 7 }),
     ];
     let changes = changes();
-    requests.into_iter().chain(votes).chain(others).chain(results).chain(answers).chain(changes).collect()
+    requests.into_iter().chain(votes).chain(others).chain(results).chain(responses).chain(changes).collect()
 }
 
 fn changes() -> Vec<Body<Kv>> {
@@ -110,12 +110,12 @@ fn changes() -> Vec<Body<Kv>> {
         change: Box::new(change),
         expected,
     });
-    let refusals = refusals(3, &ids).into_iter().map(|refusal| Err(Box::new(refusal)));
-    let answers = refusals.chain([Ok(first)]);
-    requests.chain(answers.map(|answer| Body::ChangeResponse { number: 7, answer })).collect()
+    let rejections = change_errors(3, &ids).into_iter().map(|error| Err(Box::new(error)));
+    let responses = rejections.chain([Ok(first)]);
+    requests.chain(responses.map(|answer| Body::ChangeResponse { number: 7, answer })).collect()
 }
 
-fn refusals(id: u64, ids: &BTreeSet<u64>) -> Vec<Error<Kv>> {
+fn change_errors(id: u64, ids: &BTreeSet<u64>) -> Vec<Error<Kv>> {
     let (cluster, ours) = (ClusterId::new(1 << 100 | 5), ClusterId::new(6));
     let joins = [
         JoinError::Silent { nodes: ids.clone(), reason: None },

@@ -1,4 +1,4 @@
-//! Directories that the stores of 6790a9c wrote open whole, accept writes, and open again.
+//! Directories that the stores of 6790a9c wrote open intact, accept writes, and open again.
 //!
 //! The data of `kv` and `shards`, in `tests/programs`, adds the redb stores with postcard.
 
@@ -215,7 +215,7 @@ fn redb() -> openconsensus_redb::Options {
 
 #[test]
 #[expect(deprecated, reason = "opens the stores as the release did")]
-fn the_wal_and_the_redb_state_of_format_4_open_whole() {
+fn the_wal_and_the_redb_state_of_format_4_open_intact() {
     check("redb-wal", TERMS, |path| {
         openconsensus_redb::open_with_codec_and_options(
             path,
@@ -231,7 +231,7 @@ fn the_wal_and_the_redb_state_of_format_4_open_whole() {
 
 #[test]
 #[expect(deprecated, reason = "opens the stores as the release did")]
-fn the_redb_log_of_format_4_opens_whole() {
+fn the_redb_log_of_format_4_opens_intact() {
     check("redb-log", TERMS, |path| {
         openconsensus_redb::open_in_redb_with_codec(path, &identity(), Bank, MessagePackCodec, &redb())
             .unwrap()
@@ -239,7 +239,7 @@ fn the_redb_log_of_format_4_opens_whole() {
 }
 
 #[test]
-fn the_fjall_store_of_format_1_opens_whole() {
+fn the_fjall_store_of_format_1_opens_intact() {
     let mut options = openconsensus_fjall::Options::default();
     options.wal = wal();
     check("fjall", TERMS, |path| {
@@ -256,7 +256,7 @@ fn open_snapshot_store<S: State<Command = Command, Response = Response>>(
 }
 
 #[test]
-fn the_snapshot_store_of_format_1_opens_whole() {
+fn the_snapshot_store_of_format_1_opens_intact() {
     check("snapshot-store", SNAPSHOT_TERM, open_snapshot_store::<Ledger>);
 }
 
@@ -316,11 +316,11 @@ async fn open_group<K: EntryCodec<Bank>>(
 }
 
 #[test]
-fn redb_groups_of_format_3_open_whole() {
+fn redb_groups_of_format_3_open_intact() {
     check("groups-3", TERMS, |path| block_on(open_group(path, PostcardCodec)).unwrap());
 }
 
 #[test]
-fn redb_groups_of_format_4_open_whole() {
+fn redb_groups_of_format_4_open_intact() {
     check("groups-4", TERMS, |path| block_on(open_group(path, MessagePackCodec)).unwrap());
 }

@@ -1,4 +1,4 @@
-//! Data directories and backups that releases wrote open whole, accept writes, and open again.
+//! Data directories and backups that releases wrote open intact, accept writes, and open again.
 
 use std::fs;
 use std::process::Command;
@@ -34,7 +34,7 @@ fn unpack(release: &str) -> (TempDir, String) {
 }
 
 #[tokio::test]
-async fn released_data_opens_whole() {
+async fn released_data_opens_intact() {
     for release in ["ab677ea", "6790a9c"] {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
