@@ -77,10 +77,12 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
     let folder = args.keep.clone().unwrap_or_else(|| temporary.path().to_owned());
     kv::process::claim_empty_folder(&folder)?;
     let mut hosts = Cluster::new(&std::env::current_exe()?, &folder, "host", HOSTS as u64 + 1)?;
-    show(&args, &mut hosts).await.map_err(|mut failure| {
-        failure.text += &hosts.log_tails();
-        failure
-    })
+    let result = show(&args, &mut hosts).await;
+    if result.is_err() {
+        // Before the error, so that the error is the last line on the terminal.
+        cli_common::stderr::line(format_args!("{}", hosts.log_tails().trim_start()));
+    }
+    result
 }
 
 fn start(hosts: &mut Cluster, id: u64, args: &DemoArgs) -> Result<()> {
