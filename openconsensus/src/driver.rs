@@ -21,7 +21,7 @@ mod write;
 pub(crate) use hosting::host_context::{HostContext, HostState};
 pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;
-pub(crate) use snapshot::outgoing::{KEPT_BYTES_MAX, PIECE_BYTES_MAX};
+pub(crate) use snapshot::outgoing::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
 pub(crate) use start::{Workers, start_standalone};
 pub(crate) use state::event::{CompareCall, Event, Reader, Recall, Request, SchemaQuery, Schemas};
 pub(crate) use state::leadership::{Current, Leadership};

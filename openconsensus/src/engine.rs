@@ -371,7 +371,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     fn on_persisted(&mut self, now: Instant, write: WriteId) {
-        let was_stalled = self.hangs_on_its_disk(now);
+        let was_stalled = self.is_disk_stalled(now);
         let (term, messages) = (self.term, &mut self.effects.messages);
         self.writes.complete(now, write, &mut self.log, |peer, message| {
             // A vote or acknowledgement of an earlier term is obsolete.

@@ -370,7 +370,7 @@ impl<C: TypeConfig> Message<C> {
     /// Whether this response must return by the route of its request, not to the address in the membership. An identity
     /// request may come from another cluster that uses the same node id. And a log that does not name this node yet may
     /// have only outdated addresses.
-    pub(crate) fn goes_back(&self) -> bool {
+    pub(crate) fn needs_return_route(&self) -> bool {
         match self.body {
             Body::IdentityResponse { .. } => true,
             Body::IdentityRequest { .. } => false,

@@ -44,7 +44,7 @@ impl<C: TypeConfig> AppliedState<C> {
     pub(crate) fn first_hard_state(&self, id: C::NodeId, log: &LogState<C>) -> Option<HardState<C>> {
         let Self { last_applied: at, membership: MembershipAt { log_id, membership }, .. } = self;
         let (leader, store) = (membership.first_leader()?, membership.store(id)?);
-        let is_first = log.is_only_begun() && log.purged == *at && log_id == at;
+        let is_first = log.is_untouched_split() && log.purged == *at && log_id == at;
         is_first.then_some(HardState { term: at.term + 1, voted_for: Some(leader), commit: at.index, store })
     }
 }

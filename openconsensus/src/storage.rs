@@ -54,17 +54,17 @@ impl<C: TypeConfig> LogState<C> {
         }
         // A split-off log has no hard state until its first start. Only the state machine can tell whether this is such
         // a log.
-        if self.is_only_begun() { None } else { self.unseen_term(last) }
+        if self.is_untouched_split() { None } else { self.stale_hard_state(last) }
     }
 
     /// Whether the log was [initialized for a split](crate::begin_split_off) and not written since.
-    pub(crate) fn is_only_begun(&self) -> bool {
+    pub(crate) fn is_untouched_split(&self) -> bool {
         self.hard_state == HardState::default() && self.purged == self.last && self.last != LogId::ZERO
     }
 
     /// Describes the inconsistency if the hard state's term is below that of `entry`. A node that started from it could
     /// vote a second time in a term.
-    pub(crate) fn unseen_term(&self, entry: LogId) -> Option<String> {
+    pub(crate) fn stale_hard_state(&self, entry: LogId) -> Option<String> {
         let seen = self.hard_state.term;
         (seen < entry.term).then(|| {
             format!("the hard state is of term {seen}, but there is an entry {entry}: the hard state is lost or old")

@@ -1,6 +1,6 @@
 //! The memory bound that a configuration implies.
 
-use crate::driver::KEPT_BYTES_MAX;
+use crate::driver::RESUME_BUFFER_BYTES_MAX;
 use crate::raft::WRITE_OVERHEAD_BYTES;
 
 use super::Config;
@@ -61,7 +61,7 @@ impl Config {
             .into_iter()
             .fold(0, u64::saturating_add)
             .saturating_mul(2);
-        let snapshots = peers.min(self.tuning.snapshots_max).saturating_mul(KEPT_BYTES_MAX as u64);
+        let snapshots = peers.min(self.tuning.snapshots_max).saturating_mul(RESUME_BUFFER_BYTES_MAX as u64);
         admitted.saturating_add(entries).saturating_add(snapshots)
     }
 }

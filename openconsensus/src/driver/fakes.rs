@@ -71,7 +71,7 @@ impl FakeRuntime {
     }
 
     /// Makes the next timer that is created fire immediately.
-    pub(crate) fn hurry_next_timer(&self) {
+    pub(crate) fn fire_next_timer_early(&self) {
         lock(&self.state).is_early = true;
     }
 

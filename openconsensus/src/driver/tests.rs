@@ -407,7 +407,7 @@ fn wait_timeout_reports_last_metrics() {
 #[test]
 fn wait_ignores_early_timer() {
     let node = Node::leader(Config::default());
-    node.runtime.hurry_next_timer();
+    node.runtime.fire_next_timer_early();
     let wait = node.raft.wait(Duration::from_millis(30));
     let mut waiting = Box::pin(wait.applied(1000));
     assert!(node.runtime.run_until(waiting.as_mut()).is_none());

@@ -173,7 +173,7 @@ impl<C: TypeConfig> Engine<C> {
         };
         let is_voter =
             votes_in(self.log.membership()) || votes_in(&self.log.committed_membership().membership);
-        let is_healthy = self.snapshots.installing.is_none() && !self.hangs_on_its_disk(now);
+        let is_healthy = self.snapshots.installing.is_none() && !self.is_disk_stalled(now);
         is_voter && !self.removal.is_notified() && is_healthy
     }
 
@@ -284,7 +284,7 @@ impl<C: TypeConfig> Engine<C> {
             // Granting a pre-vote changes neither the vote nor the election timer.
             VoteKind::Pre => {
                 // With a stalled disk, this node could not persist the real vote.
-                let granted = is_up_to_date && !self.hangs_on_its_disk(now);
+                let granted = is_up_to_date && !self.is_disk_stalled(now);
                 self.send(from, Body::VoteResponse { kind, campaign, granted });
             }
             VoteKind::Normal | VoteKind::Transfer => {

@@ -10,14 +10,14 @@ use super::{Engine, Input, Reply, millis};
 impl<C: TypeConfig> Engine<C> {
     /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader would keep
     /// its clients waiting, and a candidate could not win.
-    pub(crate) fn hangs_on_its_disk(&self, now: Instant) -> bool {
+    pub(crate) fn is_disk_stalled(&self, now: Instant) -> bool {
         let timeout = millis(self.config.tuning.write_stall_timeout_ms);
         self.writes.busy_since().is_some_and(|since| since + timeout <= now)
     }
 
     /// Logs the end of a disk stall. Call it after a write has completed, with the state from before.
     pub(super) fn log_disk_recovery(&self, now: Instant, was_stalled: bool) {
-        if was_stalled && !self.hangs_on_its_disk(now) {
+        if was_stalled && !self.is_disk_stalled(now) {
             tracing::info!(name: "raft.disk_recovered", node = %self.id, term = self.term, "log storage has recovered from a stall");
         }
     }

@@ -126,7 +126,7 @@ impl<C: TypeConfig> Engine<C> {
             lease_ms: self.lease_left(now).map(|left| left.as_millis() as u64),
             elections_paused: self.elections_paused,
             heartbeats_paused: self.heartbeats_paused,
-            disk_stalled: self.hangs_on_its_disk(now),
+            disk_stalled: self.is_disk_stalled(now),
             tail_bytes: self.log.tail_bytes(),
             queues: QueueMetrics {
                 uncommitted_bytes: self.log.uncommitted_bytes(),

@@ -66,7 +66,7 @@ impl<C: TypeConfig> Body<C> {
     pub(crate) const COMPARISON_POLL: Self = Self::ReadResponse { read: POLL, index: 0 };
 
     #[inline]
-    pub(crate) fn is_of_comparison(&self) -> bool {
+    pub(crate) fn is_comparison(&self) -> bool {
         matches!(self, Self::Compare(_) | Self::ReadResponse { read: POLL, .. })
     }
 }

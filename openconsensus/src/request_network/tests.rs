@@ -180,7 +180,7 @@ fn failures_are_reported_and_back_off_exponentially() {
 fn hung_request_times_out() {
     let fixture =
         Fixture::new(RequestNetworkLimits { request_timeout_ms: 50, ..RequestNetworkLimits::default() });
-    fixture.runtime.hurry_next_timer();
+    fixture.runtime.fire_next_timer_early();
     fixture.send([heartbeat(1)]);
     fixture.advance(49);
     assert!(lock(&fixture.reports).is_empty());

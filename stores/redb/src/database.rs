@@ -22,13 +22,13 @@ const IDENTITY: &str = "identity";
 const VERSION_MIGRATABLE: u32 = 1;
 
 /// Where a database is stored.
-pub(crate) enum Place {
+pub(crate) enum Location {
     File(PathBuf),
     /// The path only names the backend in errors.
     Backend(PathBuf, Box<dyn StorageBackend>),
 }
 
-impl Place {
+impl Location {
     pub(crate) fn backend(name: impl Into<PathBuf>, backend: impl StorageBackend) -> Self {
         Self::Backend(name.into(), Box::new(backend))
     }
@@ -52,21 +52,21 @@ pub(crate) struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Opens the database at `place` without changing it, or creates one that holds what `initialise` writes.
+    /// Opens the database at `location` without changing it, or creates one that holds what `initialise` writes.
     pub(crate) fn open(
         &self,
-        place: Place,
+        location: Location,
         initialise: impl FnOnce(&WriteTransaction) -> io::Result<()>,
     ) -> Result<VerifiedDatabase, OpenError> {
-        let path = place.path().to_path_buf();
+        let path = location.path().to_path_buf();
         let about = About(&path);
         let initialise = |transaction: &WriteTransaction| {
             self.put_metadata(transaction).and_then(|()| initialise(transaction))
         };
         // Pages are verified first, so that a flipped bit is not taken for another format or owner.
         let verify = |opened: VerifiedDatabase| if self.is_checked { opened.verify() } else { Ok(opened) };
-        let opened = match place {
-            Place::File(_) => match files::len(&path)? {
+        let opened = match location {
+            Location::File(_) => match files::len(&path)? {
                 None => VerifiedDatabase::create(&path, self.cache_bytes, initialise)?,
                 Some(_) => {
                     let opened = verify(VerifiedDatabase::open_file(&path, self.cache_bytes)?)?;
@@ -75,7 +75,7 @@ impl Opening<'_> {
                     opened
                 }
             },
-            Place::Backend(_, backend) => {
+            Location::Backend(_, backend) => {
                 let opened = verify(VerifiedDatabase::open_backend(&path, backend, self.cache_bytes)?)?;
                 if is_new(opened.database()).map_err(|error| about.io(error))? {
                     opened.initialise(initialise).map_err(|error| about.io(error))?;

@@ -45,7 +45,7 @@ impl AboutRedb for About<'_> {
 }
 
 /// Runs `open`, and reports a panic as corruption: redb panics on some corrupt files.
-pub(crate) fn catch_damage<T>(
+pub(crate) fn catch_corruption<T>(
     path: &Path,
     open: impl FnOnce() -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {

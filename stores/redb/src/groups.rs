@@ -23,7 +23,7 @@ use openconsensus_wal::{HostLog, WalLog};
 use redb::StorageBackend;
 
 use crate::application::Application;
-use crate::database::Place;
+use crate::database::Location;
 use crate::error::OpenError;
 use crate::reader::StateReader;
 pub use machine::GroupStateMachine;
@@ -103,7 +103,13 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         options: &GroupsOptions,
     ) -> Result<Self, OpenError> {
         let dir = dir.as_ref();
-        open::open(dir, Place::File(dir.join(StoreKind::RedbGroups.marker())), identity, application, options)
+        open::open(
+            dir,
+            Location::File(dir.join(StoreKind::RedbGroups.marker())),
+            identity,
+            application,
+            options,
+        )
     }
 
     /// As [`open_with`](Self::open_with), with the database on a custom backend, such as a simulated disk.
@@ -118,7 +124,7 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         let dir = dir.as_ref();
         open::open(
             dir,
-            Place::backend(dir.join(StoreKind::RedbGroups.marker()), backend),
+            Location::backend(dir.join(StoreKind::RedbGroups.marker()), backend),
             identity,
             application,
             options,

@@ -16,7 +16,7 @@ use openconsensus_store_common::worker::Worker;
 use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use redb::StorageBackend;
 
-use crate::database::Place;
+use crate::database::Location;
 use crate::error::{About, OpenError};
 use crate::options::Options;
 
@@ -78,8 +78,8 @@ impl<C: SendConfig> RedbLog<C> {
         _codec: K,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let place = Place::File(path.as_ref().into());
-        Self::start(CheckedLog::open(place, identity, Codec::of::<K>(), options.log_cache_bytes)?)
+        let location = Location::File(path.as_ref().into());
+        Self::start(CheckedLog::open(location, identity, Codec::of::<K>(), options.log_cache_bytes)?)
     }
 
     /// As [`open_on`](Self::open_on), with any codec.
@@ -90,8 +90,8 @@ impl<C: SendConfig> RedbLog<C> {
         _codec: K,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let place = Place::backend(name.as_ref(), backend);
-        Self::start(CheckedLog::open(place, identity, Codec::of::<K>(), options.log_cache_bytes)?)
+        let location = Location::backend(name.as_ref(), backend);
+        Self::start(CheckedLog::open(location, identity, Codec::of::<K>(), options.log_cache_bytes)?)
     }
 
     pub(crate) fn start(checked: CheckedLog<C>) -> Result<Self, OpenError> {

@@ -11,7 +11,7 @@ use openconsensus_store_state::{Codec, SendConfig};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use crate::application::Application;
-use crate::database::Place;
+use crate::database::Location;
 use crate::error::{About, OpenError};
 use crate::log::{CheckedLog, RedbLog};
 use crate::options::Options;
@@ -97,7 +97,8 @@ impl<K> StoresBuilder<K> {
     {
         let (Self { dir, identity, options, .. }, codec) = (self, Codec::of::<K>());
         open_both(dir, LogKind::Redb, identity, application, codec, options, |path, check| {
-            let log = CheckedLog::open(Place::File(path.into()), identity, codec, options.log_cache_bytes)?;
+            let log =
+                CheckedLog::open(Location::File(path.into()), identity, codec, options.log_cache_bytes)?;
             check(&log.state())?;
             RedbLog::start(log)
         })
@@ -139,8 +140,8 @@ fn open_both<C: SendConfig, A: Application<C>, L>(
         return Err(About(&state_path).damaged("the file is missing, though the log is there"));
     }
     // The state is created first: a crash between the two leaves an empty state without a log.
-    let place = Place::File(state_path.clone());
-    let state = CheckedState::open(place, &dir.join("snapshots"), identity, application, codec, options)?;
+    let location = Location::File(state_path.clone());
+    let state = CheckedState::open(location, &dir.join("snapshots"), identity, application, codec, options)?;
     // With a second, empty log the node would forget its vote and the entries that it has acknowledged.
     let other_log =
         |path, call| About(path).foreign(format!("it is the log of this node, which `{call}` opens"));

@@ -23,8 +23,8 @@ use openconsensus_store_state::{Codec, Opened, SendConfig, StoredConfig};
 use redb::StorageBackend;
 
 use crate::application::Application;
-use crate::database::Place;
-use crate::error::{About, OpenError, catch_damage};
+use crate::database::Location;
+use crate::error::{About, OpenError, catch_corruption};
 use crate::options::Options;
 use crate::reader::{Source, StateReader};
 use crate::verified::Integrity;
@@ -104,8 +104,8 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         _codec: K,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let (place, codec) = (Place::File(path.as_ref().into()), Codec::of::<K>());
-        Self::start(CheckedState::open(place, snapshots.as_ref(), identity, application, codec, options)?)
+        let (location, codec) = (Location::File(path.as_ref().into()), Codec::of::<K>());
+        Self::start(CheckedState::open(location, snapshots.as_ref(), identity, application, codec, options)?)
     }
 
     /// As [`open_on`](Self::open_on), with any codec.
@@ -118,8 +118,8 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         _codec: K,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let (place, codec) = (Place::backend(name.as_ref(), backend), Codec::of::<K>());
-        Self::start(CheckedState::open(place, snapshots.as_ref(), identity, application, codec, options)?)
+        let (location, codec) = (Location::backend(name.as_ref(), backend), Codec::of::<K>());
+        Self::start(CheckedState::open(location, snapshots.as_ref(), identity, application, codec, options)?)
     }
 
     pub(crate) fn start(checked: CheckedState<C, A>) -> Result<Self, OpenError> {
@@ -127,7 +127,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let about = About(&path);
         let (opened, codec, integrity) =
             (checked.opened.clone(), checked.codec, checked.verified.integrity());
-        let state = catch_damage(&path, || State::accept(checked))?;
+        let state = catch_corruption(&path, || State::accept(checked))?;
         let (database, has_uncommitted) = (Arc::downgrade(state.database()), state.has_uncommitted().clone());
         let name = path.display().to_string();
         let thread = StateThread::spawn("redb", &name, state).map_err(|error| about.io(error))?;

@@ -12,7 +12,7 @@ use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_decodable, verify_owned, walk};
 
-use crate::database::Place;
+use crate::database::Location;
 use crate::error::{About, OpenError};
 use crate::log::CheckedLog;
 use crate::state_machine::inspect_state;
@@ -112,7 +112,7 @@ impl<C: SendConfig> Survivor<C> {
             survivors.iter().position(|survivor| survivor.log_lost.is_none() && survivor.log.last == last)
         };
         Ok(latest_log(&logs)
-            .map(|latest| LatestLog { place: with_log(latest.last).unwrap_or(latest.place), ..latest }))
+            .map(|latest| LatestLog { location: with_log(latest.last).unwrap_or(latest.location), ..latest }))
     }
 
     /// Whether both nodes may have been members of the same cluster.
@@ -177,6 +177,6 @@ fn inspect_redb_log<C: SendConfig>(
     identity: &Identity,
     codec: &'static Codec<C>,
 ) -> Result<InspectedLog<C>, OpenError> {
-    let log = CheckedLog::open(Place::File(path.into()), identity, codec, CACHE_BYTES)?;
+    let log = CheckedLog::open(Location::File(path.into()), identity, codec, CACHE_BYTES)?;
     Ok((log.state(), log.last_cluster().map_err(|error| About(path).io(error))?))
 }

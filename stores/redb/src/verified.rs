@@ -13,7 +13,7 @@ use openconsensus_store_common::files;
 use redb::backends::FileBackend;
 use redb::{Builder, Database, RepairSession, StorageBackend, WriteTransaction};
 
-use crate::error::{About, AboutRedb, OpenError, catch_damage, io_error};
+use crate::error::{About, AboutRedb, OpenError, catch_corruption, io_error};
 use backend::Backend;
 use deferred::Deferred;
 pub use integrity::Integrity;
@@ -49,7 +49,7 @@ impl VerifiedDatabase {
     /// [`OpenError::Damaged`] if the file is corrupt or empty. See [`OpenError`] for the others.
     pub fn open(path: impl AsRef<Path>, cache_bytes: usize) -> Result<Self, OpenError> {
         let path = path.as_ref();
-        catch_damage(path, || Self::open_file(path, cache_bytes)?.verify())
+        catch_corruption(path, || Self::open_file(path, cache_bytes)?.verify())
     }
 
     /// As [`open`](Self::open), but creates a missing file with what `initialise` writes. Creation is atomic and durable, and does not

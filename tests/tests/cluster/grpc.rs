@@ -68,8 +68,9 @@ impl Nodes {
 
     async fn start_on(&self, id: u64, cluster: &str, server: GrpcServer) {
         let identity = Identity::new(cluster, id);
-        let (log, machine) =
-            StoresBuilder::new(self.data_dir(id), &identity).open(KvApplication).expect("failed to open the stores");
+        let (log, machine) = StoresBuilder::new(self.data_dir(id), &identity)
+            .open(KvApplication)
+            .expect("failed to open the stores");
         let reader = KvReader::new(&machine);
         // A handshake can take seconds on a busy machine.
         let grpc = GrpcConfig { connect_timeout_ms: 20_000, ..GrpcConfig::new(cluster) };

@@ -58,7 +58,7 @@ impl<C: TypeConfig> Presence<C> {
             self.registered = current;
             self.register(now, engine);
         }
-        if self.is_stalled != engine.hangs_on_its_disk(now) {
+        if self.is_stalled != engine.is_disk_stalled(now) {
             self.is_stalled = !self.is_stalled;
             self.host_state.set_stalled(self.group, self.is_stalled);
         }

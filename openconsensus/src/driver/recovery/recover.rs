@@ -54,7 +54,7 @@ where
         )));
     }
     if applied.first_hard_state(id, &state).is_none()
-        && let Some(contradiction) = state.unseen_term(applied.last_applied)
+        && let Some(contradiction) = state.stale_hard_state(applied.last_applied)
     {
         return Err(corruption(contradiction));
     }

@@ -63,7 +63,7 @@ impl<C: TypeConfig> Replica<C> {
 
     #[cold]
     pub(super) fn on_compare_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
-        if self.engine.accepts_aside(from, &message) {
+        if self.engine.accepts_driver_message(from, &message) {
             self.on_compare_body(now, from, message.body);
         }
     }
@@ -131,7 +131,7 @@ impl<C: TypeConfig> Replica<C> {
         if to == self.shared.id {
             self.on_compare_body(now, to, body);
         } else {
-            self.engine.send_aside(to, body);
+            self.engine.send_driver_message(to, body);
         }
     }
 

@@ -74,7 +74,7 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     fn receive(&mut self, now: Instant, input: Input<C>) {
         match input {
-            Input::Receive { from, message } if message.body.is_of_comparison() => {
+            Input::Receive { from, message } if message.body.is_comparison() => {
                 self.on_compare_message(now, from, message);
             }
             input => self.engine.step(now, input),

@@ -39,7 +39,7 @@ impl<C: TypeConfig> Peers<C> {
         peer: C::NodeId,
         message: &Message<C>,
     ) -> &'a mut Vec<Message<C>> {
-        let node = self.address(engine, peer).filter(|_| !message.goes_back());
+        let node = self.address(engine, peer).filter(|_| !message.needs_return_route());
         // An unreachable peer may have moved, so send a copy on its inbound route. For example, if node 1 moves while
         // node 3 is down, node 2's vote must reach node 1, or no leader can record the new address.
         if node.is_some() && self.unreachable.get(&peer).is_some_and(|until| now < *until) {

@@ -25,7 +25,7 @@ pub(crate) const PIECE_BYTES_MAX: usize = 64 << 10;
 
 /// How many sent bytes are retained for a resume. This exceeds what a connection buffers. A peer that lacks more must
 /// get the whole snapshot again.
-pub(crate) const KEPT_BYTES_MAX: usize = 24 << 20;
+pub(crate) const RESUME_BUFFER_BYTES_MAX: usize = 24 << 20;
 
 /// The snapshot that one transfer sends.
 ///
@@ -159,7 +159,7 @@ impl Source {
     fn retain(&mut self, piece: Bytes) {
         self.retained_bytes += piece.len();
         self.retained.push_back(piece);
-        while KEPT_BYTES_MAX < self.retained_bytes {
+        while RESUME_BUFFER_BYTES_MAX < self.retained_bytes {
             let first = self.retained.front().map_or(0, Bytes::len);
             self.discard(first);
         }
@@ -307,12 +307,12 @@ mod tests {
 
     #[test]
     fn resume_fails_on_old_offset_or_checksum_mismatch() {
-        let bytes = vec![7; KEPT_BYTES_MAX + 100_000];
+        let bytes = vec![7; RESUME_BUFFER_BYTES_MAX + 100_000];
         let (outgoing, _) = outgoing(vec![Ok(bytes.clone().into())], None);
         assert!(taken(outgoing.part()) == bytes);
         let error = outgoing.resume_at(&received(&bytes[..100])).unwrap_err();
         assert!(error.contains("the peer has 100 bytes"), "{error}");
-        let error = outgoing.resume_at(&received(&vec![8; KEPT_BYTES_MAX])).unwrap_err();
+        let error = outgoing.resume_at(&received(&vec![8; RESUME_BUFFER_BYTES_MAX])).unwrap_err();
         assert!(error.contains("checksum mismatch"), "{error}");
     }
 }

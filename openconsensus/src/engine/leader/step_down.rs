@@ -58,7 +58,7 @@ impl<C: TypeConfig> Engine<C> {
         let (node, term) = (self.id, self.term);
         if self.config.tuning.check_quorum && !self.has_quorum_contact(now) {
             tracing::warn!(name: "raft.quorum_lost", %node, term, "lost contact with a quorum; stepping down");
-        } else if self.hangs_on_its_disk(now) {
+        } else if self.is_disk_stalled(now) {
             tracing::warn!(name: "raft.disk_stalled", %node, term, "log storage is stalled; stepping down");
             self.hand_off_to_successor(now);
         } else if self.check_commit_stall(now) && self.hand_off_to_successor(now) {

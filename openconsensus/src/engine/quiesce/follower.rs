@@ -33,7 +33,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_quiet = self.activity.last_local + millis(self.config.heartbeat_interval_ms()) <= now;
         let is_idle = !self.has_local_work() && self.log.last() == last;
         let accepts = self.is_resting() || self.activity.is_watched && is_quiet && is_idle;
-        if !accepts || self.hangs_on_its_disk(now) || probation_end.is_some_and(|end| end <= now) {
+        if !accepts || self.is_disk_stalled(now) || probation_end.is_some_and(|end| end <= now) {
             self.wake(now, false);
             return self.respond_to_heartbeat(now, from, round);
         }

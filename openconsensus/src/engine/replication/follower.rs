@@ -126,7 +126,7 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(in crate::engine) fn respond_to_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
         // A response implies that this node can write. A leader without a quorum of such nodes steps down.
-        if !self.hangs_on_its_disk(now) {
+        if !self.is_disk_stalled(now) {
             let promise_ms = self.promise(now, from);
             let election_timeout_ms = self.config.election_timeout_ms;
             self.send(from, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms });

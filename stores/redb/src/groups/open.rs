@@ -20,8 +20,8 @@ use super::states::{SNAPSHOTS, States};
 use super::writer::Writer;
 use super::{GroupsOptions, RedbGroups, Store};
 use crate::application::{Application, StateTable};
-use crate::database::{Opening, Place};
-use crate::error::{About, AboutRedb, OpenError, catch_damage};
+use crate::database::{Location, Opening};
+use crate::error::{About, AboutRedb, OpenError, catch_corruption};
 use crate::group_commit::{Fault, GroupCommit};
 use crate::options::Options;
 use crate::scope::Scope;
@@ -34,27 +34,32 @@ const KIND: &str = "openconsensus groups";
 
 pub(super) fn open<C: SendConfig, K: EntryCodec<C>>(
     dir: &Path,
-    place: Place,
+    location: Location,
     identity: &Identity,
     application: impl Application<C>,
     options: &GroupsOptions,
 ) -> Result<RedbGroups<C, K>, OpenError> {
-    let (path, log_dir) = (place.path().to_path_buf(), dir.join("log"));
+    let (path, log_dir) = (location.path().to_path_buf(), dir.join("log"));
     options.wal.check().map_err(|error| About(&log_dir).io(error))?;
     let has_log = inspect::exists(&log_dir).map_err(|error| About(&log_dir).io(error))?;
     StoreKind::RedbGroups.check_directory(dir)?;
     // The database is created first, so a crash leaves it without a log, but never the reverse.
-    if matches!(place, Place::File(_)) && files::len(&path)?.is_none() && (has_log || has_snapshots(dir)?) {
+    if matches!(location, Location::File(_))
+        && files::len(&path)?.is_none()
+        && (has_log || has_snapshots(dir)?)
+    {
         return Err(About(&path).damaged("the file is missing, though its log or snapshots are there"));
     }
     let tables = declared_tables(&application);
-    let checked = catch_damage(&path, || Checked::open::<K>(dir, place, identity, tables, &options.state))?;
+    let checked =
+        catch_corruption(&path, || Checked::open::<K>(dir, location, identity, tables, &options.state))?;
     if !has_log && !checked.groups.is_empty() {
         return Err(About(&log_dir).damaged("the log is missing, though the database has groups"));
     }
     let log =
         HostLog::open_checked(&log_dir, identity, &options.wal, |logs| checked.check_logs(&log_dir, logs))?;
-    let store = catch_damage(&path, || checked.accept(Box::new(application), &identity.cluster, options))?;
+    let store =
+        catch_corruption(&path, || checked.accept(Box::new(application), &identity.cluster, options))?;
     Ok(RedbGroups { store: Arc::new(store), log, owner: Owner::new(&identity.cluster, &identity.node) })
 }
 
@@ -74,16 +79,16 @@ struct Checked<C: SendConfig> {
 impl<C: SendConfig> Checked<C> {
     fn open<K: EntryCodec<C>>(
         dir: &Path,
-        place: Place,
+        location: Location,
         identity: &Identity,
         tables: Arc<[StateTable]>,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let (path, codec) = (place.path().to_path_buf(), Codec::of::<K>());
+        let (path, codec) = (location.path().to_path_buf(), Codec::of::<K>());
         let about = About(&path);
         let Options { state_cache_bytes: cache_bytes, check_state_at_open: is_checked, .. } = *options;
         let opening = Opening { kind: KIND, codec: codec.name, identity, cache_bytes, is_checked };
-        let verified = opening.open(place, |transaction| HostIds::random().put(transaction))?;
+        let verified = opening.open(location, |transaction| HostIds::random().put(transaction))?;
         let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
         let ids = HostIds::get(&transaction).map_err(|error| about.io(error))?;
         let registry = Registry::read::<K>(&transaction).map_err(|error| about.io(error))?;

@@ -17,8 +17,8 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::database::{self, Opening, Place};
-use crate::error::{About, AboutRedb, OpenError, catch_damage, invalid_data, io_error};
+use crate::database::{self, Location, Opening};
+use crate::error::{About, AboutRedb, OpenError, catch_corruption, invalid_data, io_error};
 use crate::verified::{Integrity, VerifiedDatabase};
 
 pub(super) const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("openconsensus.entries");
@@ -69,17 +69,17 @@ pub(crate) struct CheckedLog<C: SendConfig> {
 impl<C: SendConfig> CheckedLog<C> {
     /// Checks pages, format, owner and every entry. Creates the database if there is none.
     pub(crate) fn open(
-        place: Place,
+        location: Location,
         identity: &Identity,
         codec: &'static Codec<C>,
         cache_bytes: usize,
     ) -> Result<Self, OpenError> {
-        let path = place.path().to_path_buf();
+        let path = location.path().to_path_buf();
         let about = About(&path);
         let opening =
             Opening { kind: "openconsensus log", codec: codec.name, identity, cache_bytes, is_checked: true };
-        catch_damage(&path, || {
-            let verified = opening.open(place, |transaction| {
+        catch_corruption(&path, || {
+            let verified = opening.open(location, |transaction| {
                 put_hard_state(transaction, codec, &HardState::default())?;
                 database::put(transaction, CURSORS, &Cursors::default())?;
                 transaction.open_table(ENTRIES).map_err(io_error)?;

@@ -10,8 +10,8 @@ use openconsensus_store_state::{Codec, Opened, SendConfig};
 use redb::ReadableDatabase;
 
 use crate::application::{Application, StateTable};
-use crate::database::{Opening, Place};
-use crate::error::{About, AboutRedb, OpenError, catch_damage, io_error};
+use crate::database::{Location, Opening};
+use crate::error::{About, AboutRedb, OpenError, catch_corruption, io_error};
 use crate::options::Options;
 use crate::scope::Scope;
 use crate::verified::VerifiedDatabase;
@@ -37,22 +37,22 @@ pub(crate) struct CheckedState<C: SendConfig, A> {
 impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
     /// Checks pages, format, owner, tables, sessions and the current snapshot. Creates the database if there is none.
     pub(crate) fn open(
-        place: Place,
+        location: Location,
         snapshots: &Path,
         identity: &Identity,
         application: A,
         codec: &'static Codec<C>,
         options: &Options,
     ) -> Result<Self, OpenError> {
-        let path = place.path().to_path_buf();
+        let path = location.path().to_path_buf();
         let about = About(&path);
-        catch_damage(&path, || {
+        catch_corruption(&path, || {
             let tables = declared_tables::<C, A>(&application);
             let folder = Folder::new(snapshots, options.free_bytes_min);
-            check_not_lost(&place, &folder)?;
+            check_not_lost(&location, &folder)?;
             let Options { state_cache_bytes: cache_bytes, check_state_at_open: is_checked, .. } = *options;
             let opening = Opening { kind: KIND, codec: codec.name, identity, cache_bytes, is_checked };
-            let verified = opening.open(place, |transaction| {
+            let verified = opening.open(location, |transaction| {
                 put_applied(transaction, Scope::Whole, codec, &AppliedState::default())?;
                 tables.iter().try_for_each(|table| table.create(transaction, Scope::Whole).map_err(io_error))
             })?;
@@ -86,8 +86,8 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
 }
 
 /// Rejects a missing state that has snapshots: it was lost, and must not be created again.
-fn check_not_lost(place: &Place, folder: &Folder) -> Result<(), OpenError> {
-    let Place::File(path) = place else { return Ok(()) };
+fn check_not_lost(location: &Location, folder: &Folder) -> Result<(), OpenError> {
+    let Location::File(path) = location else { return Ok(()) };
     let about = About(path);
     if files::len(path)?.is_none() && folder.has_snapshot().map_err(|error| about.io(error))? {
         return Err(about.damaged("the file is missing, though there are snapshots of it"));

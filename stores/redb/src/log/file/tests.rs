@@ -19,7 +19,7 @@ fn identity() -> Identity {
 }
 
 fn open(path: &Path) -> Result<LogFile<Kv>, OpenError> {
-    CheckedLog::open(Place::File(path.into()), &identity(), postcard(), 1 << 20)?.accept()
+    CheckedLog::open(Location::File(path.into()), &identity(), postcard(), 1 << 20)?.accept()
 }
 
 fn entry(term: u64, index: Index) -> Entry<Kv> {
