@@ -7,9 +7,7 @@ mod serialized;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::entry::Index;
-use crate::membership::Membership;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, Membership, TypeConfig};
 
 pub use digest::StateDigest;
 

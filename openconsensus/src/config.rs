@@ -153,6 +153,17 @@ pub struct Tuning {
     pub metrics_interval_ms: u64,
 }
 
+/// Larger snapshot chunks are split into pieces of this size, so that progress is visible.
+pub(crate) const PIECE_BYTES_MAX: usize = 64 << 10;
+
+/// How many sent snapshot bytes are retained for a resume. This exceeds what a connection buffers. A peer that lacks more must
+/// get the whole snapshot again.
+pub(crate) const RESUME_BUFFER_BYTES_MAX: usize = 24 << 20;
+
+/// The memory that a write needs in addition to its command: its entry, its place in the queue and its response slot. A
+/// million empty commands thus count as 256 MB instead of zero.
+pub(crate) const WRITE_OVERHEAD_BYTES: u64 = 256;
+
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const TIB: u64 = 1 << 40;

@@ -21,13 +21,12 @@ mod write;
 pub(crate) use hosting::host_context::{HostContext, HostState};
 pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;
-pub(crate) use snapshot::outgoing::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
 pub(crate) use start::{Workers, start_standalone};
 pub(crate) use state::event::{CompareCall, Event, Reader, Recall, Request, SchemaQuery, Schemas};
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::shared::Shared;
 pub(crate) use state::task::panic_text;
-pub(crate) use write::queue::{EnqueueError, EnqueueMode, WRITE_OVERHEAD_BYTES, write_bytes};
+pub(crate) use write::queue::{EnqueueError, EnqueueMode, write_bytes};
 pub(crate) use write::responders::{BatchResponse, ResponseHandle};
 
 #[cfg(test)]

@@ -45,13 +45,10 @@ pub use log::recovered::Recovered;
 pub use quiesce::host_heartbeats::{Beats, Silent, Tick};
 
 use crate::config::ValidConfig;
-use crate::entry::{HardState, Index, Term};
 use crate::error::LeaderHint;
-use crate::identity::StoreId;
-use crate::membership::Membership;
 use crate::message::{Body, Message, VoteKind};
 use crate::metrics::{Counters, Stranger};
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, Index, Membership, StoreId, Term, TypeConfig};
 
 use collect::{Dirty, Outbox};
 use election::Campaign;

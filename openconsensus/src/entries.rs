@@ -4,9 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::entry::{Entry, Index, LogId, LogTime, Payload};
-use crate::session::Commands;
-use crate::type_config::TypeConfig;
+use crate::types::{Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
 
 mod batch;
 mod encoded;
@@ -394,8 +392,8 @@ mod with_serde {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Payload;
     use crate::testing::U64;
+    use crate::types::Payload;
 
     fn entries(range: Range<Index>) -> Entries<U64> {
         range

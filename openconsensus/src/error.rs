@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 
 use anyerror::AnyError;
 
-use crate::entry::{Index, LogId, Term};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, Term, TypeConfig};
 
 pub(crate) use change::check_member;
 pub use change::{ChangeMembershipError, TransferError};

@@ -23,7 +23,7 @@ use metrics_facade::with_recorder;
 use crate::metrics::{PeerMetrics, RaftMetrics};
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use out::{Out, ROLES, STANDINGS, flag, seconds};
 pub use series::{SERIES, Series, SeriesKind};

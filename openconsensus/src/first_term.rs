@@ -5,9 +5,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::entry::Term;
 use crate::error::RepairError;
 use crate::message::TERM_LEAP_MAX;
+use crate::types::Term;
 
 /// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time of the year 2097.
 const FIRST_TERM_MAX: Term = TERM_LEAP_MAX - (1 << 28);

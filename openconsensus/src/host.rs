@@ -26,12 +26,11 @@ use crate::config::Config;
 use crate::driver::monitor::Monitor;
 use crate::driver::{HostState, Workers};
 use crate::error::{OpenError, StartError};
-use crate::identity::HostIdentity;
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, HostIdentity, TypeConfig};
 
 pub use crate::driver::monitor::PeerHost;
 pub use groups::Groups;

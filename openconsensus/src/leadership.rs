@@ -1,6 +1,6 @@
 //! Leadership events.
 
-use crate::entry::{Index, Term};
+use crate::types::{Index, Term};
 
 /// A change in this node's leadership. Each term that it wins has one `Started`, at most one `Ready` and one `Stopped`,
 /// in that order. [`Raft::leadership`](crate::Raft::leadership) skips terms that end before they are observed.

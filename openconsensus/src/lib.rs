@@ -32,16 +32,13 @@ mod config;
 pub mod driver;
 pub mod engine;
 mod entries;
-mod entry;
 mod error;
 #[cfg(feature = "metrics")]
 pub mod export;
 mod first_term;
 pub mod guide;
 mod host;
-mod identity;
 mod leadership;
-mod membership;
 mod message;
 mod metrics;
 mod network;
@@ -50,19 +47,19 @@ mod raft;
 mod receiver;
 mod request_network;
 mod runtime;
-mod schema;
+mod schema_rules;
 mod session;
 mod split;
 mod storage;
 mod sync;
 #[cfg(test)]
 mod testing;
-mod type_config;
+mod types;
 
 pub use anyerror::AnyError;
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
-pub use codec::{CodecError, CommandGuard, EntryCodec};
+pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use compare::{Comparison, NoDigest, StateDigest};
@@ -71,7 +68,6 @@ pub use driver::repair::{
     LatestLog, latest_log, recover_cluster, recover_cluster_with, restore_cluster, restore_cluster_with,
 };
 pub use entries::{EncodedEntries, Entries};
-pub use entry::{Entry, HardState, Index, LogId, LogTime, Payload, Stamp, Term};
 pub use error::{
     ChangeMembershipError, CompareError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError,
     LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,
@@ -79,12 +75,10 @@ pub use error::{
 };
 pub use first_term::RepairOptions;
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
-pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
 pub use leadership::LeadershipEvent;
-pub use membership::{Membership, MembershipAt, MembershipChange};
 pub use message::{
-    AppendResult, Between, Body, Compare, Condition, DigestStatus, InstallSnapshot, InstallSnapshotResponse,
-    Message, ReceivedSnapshot, Rest, SnapshotMeta, SnapshotPart, TransferAnswer, TransferRefusal, VoteKind,
+    AppendResult, Between, Body, Compare, DigestStatus, InstallSnapshot, InstallSnapshotResponse, Message,
+    ReceivedSnapshot, Rest, SnapshotMeta, SnapshotPart, TransferAnswer, TransferRefusal, VoteKind,
     WriteAnswer,
 };
 pub use metrics::{
@@ -103,12 +97,13 @@ pub use runtime::TokioRuntime;
 pub use runtime::{
     AsyncRuntime, BoxFuture, BoxStream, MaybeSend, MaybeSync, SnapshotStream, snapshot_stream,
 };
-pub use schema::{Schema, SchemaMismatch};
-pub use session::{
-    Commands, NumberedWrite, SessionCommand, SessionId, SessionNumbers, SessionRow, SessionWrite, Sessions,
-};
+pub use session::{NumberedWrite, SessionNumbers, SessionRow, Sessions};
 pub use split::begin_split_off;
 pub use storage::{
     AppliedState, ApplyBatch, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
-pub use type_config::{GroupId, TypeConfig};
+pub use types::{
+    ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, HostIdentity, Index,
+    Introduction, LogId, LogTime, Membership, MembershipAt, MembershipChange, Payload, Recipient, Schema,
+    SchemaMismatch, SessionCommand, SessionId, SessionWrite, Stamp, StoreId, Term, TypeConfig,
+};

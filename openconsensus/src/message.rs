@@ -11,17 +11,14 @@ mod transfer;
 mod write;
 
 use crate::entries::Entries;
-use crate::entry::{Index, LogId, Term};
 use crate::error::ChangeMembershipError;
-use crate::identity::{Introduction, Recipient};
-use crate::membership::MembershipChange;
-use crate::type_config::TypeConfig;
+use crate::types::{Condition, Index, Introduction, LogId, MembershipChange, Recipient, Term, TypeConfig};
 
 pub use compare::{Compare, DigestStatus};
 pub use quiesce::Rest;
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
 pub use transfer::{TransferAnswer, TransferRefusal};
-pub use write::{Condition, WriteAnswer};
+pub use write::WriteAnswer;
 
 /// A message between two nodes. The network knows its sender and receiver.
 #[derive(Clone, Debug)]

@@ -12,11 +12,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::entry::{Index, LogId, Term};
 use crate::error::Fatal;
-use crate::identity::{ClusterId, Recipient, StoreId};
-use crate::membership::MembershipAt;
-use crate::type_config::TypeConfig;
+use crate::types::{ClusterId, Index, LogId, MembershipAt, Recipient, StoreId, Term, TypeConfig};
 
 pub use counters::{Counters, MessageCounters};
 pub use histogram::Histogram;

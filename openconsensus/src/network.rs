@@ -7,8 +7,7 @@ use anyerror::AnyError;
 use crate::codec::CommandGuard;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
-use crate::schema::Schema;
-use crate::type_config::TypeConfig;
+use crate::types::{Schema, TypeConfig};
 
 /// Sends messages and snapshots to peers.
 ///

@@ -3,9 +3,7 @@
 use std::fmt;
 
 use crate::error::StartError;
-use crate::identity::StoreId;
-use crate::membership::Membership;
-use crate::type_config::TypeConfig;
+use crate::types::{Membership, StoreId, TypeConfig};
 
 /// The cluster name and node id that a store or network was created with. A node or host compares them when it starts.
 ///

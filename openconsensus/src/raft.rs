@@ -25,9 +25,8 @@ use crate::error::{Fatal, StartError};
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{RaftLogStorage, RaftStateMachine};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
-pub(crate) use crate::driver::WRITE_OVERHEAD_BYTES;
 pub use leadership::LeadershipWatch;
 pub use read::Freshness;
 pub use session::Session;

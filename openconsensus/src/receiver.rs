@@ -7,7 +7,7 @@ use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::raft::{Raft, WeakRaft};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// The destination of a network's incoming traffic. Implemented by [`Raft`], [`Host`] and [`WeakRaft`], and by tests or
 /// proxies.

@@ -16,9 +16,8 @@ use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
-use crate::schema::Schema;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{Schema, TypeConfig};
 
 use lane::Lane;
 

@@ -8,11 +8,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::entry::{HardState, LogId, Stamp};
-use crate::membership::{Membership, MembershipAt};
 use crate::session::SessionRow;
 use crate::storage::{AppliedState, ApplyBatch, LogState, RaftLogStorage};
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, LogId, Membership, MembershipAt, Stamp, TypeConfig};
 
 impl<C: TypeConfig> AppliedState<C> {
     /// The initial applied state of a group that splits off while the command `at` is applied. `membership` is the
@@ -86,10 +84,8 @@ mod tests {
     use super::*;
     use crate::driver::fakes::{FakeLog, FakeRuntime, FakeStateMachine};
     use crate::driver::repair::recover_cluster;
-    use crate::entry::LogTime;
-    use crate::identity::{ClusterId, StoreId};
-    use crate::membership::Membership;
     use crate::testing::U64;
+    use crate::types::{ClusterId, LogTime, Membership, StoreId};
 
     fn parent() -> Membership<U64> {
         let nodes = BTreeMap::from([(1, ()), (2, ()), (3, ())]);

@@ -10,12 +10,10 @@ use std::ops::Range;
 use crate::codec::CommandGuard;
 use crate::compare::StateDigest;
 use crate::entries::Entries;
-use crate::entry::{HardState, Index, LogId, LogTime};
-use crate::membership::MembershipAt;
 use crate::message::SnapshotMeta;
 use crate::runtime::{BoxFuture, MaybeSend, SnapshotStream};
 use crate::session::Sessions;
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, Index, LogId, LogTime, MembershipAt, TypeConfig};
 
 pub use batch::ApplyBatch;
 

@@ -4,9 +4,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::codec::{CodecError, EntryCodec};
-use crate::membership::Membership;
-use crate::type_config::TypeConfig;
+use crate::codec::EntryCodec;
+use crate::types::{CodecError, Membership, TypeConfig};
 
 /// Commands and responses are numbers, and nodes have no address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,28 +1,29 @@
-//! Checks of the source text: architecture invariants, sizes, forbidden words, and documents that must not drift.
+//! Lints over the source text: architecture invariants, function length, forbidden words, and documents that must not
+//! drift.
 //!
-//! Each check is a rule over one file and names the lines that break it. Each is also shown a sample that it must
-//! catch and one that it must let pass, so that a rule that has gone blind is noticed.
+//! Each rule checks one file and reports the offending lines. It also runs on samples that it must reject and accept,
+//! so that a rule that no longer matches anything fails.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// A function outside tests may have so many lines.
+/// The maximum length of a function outside tests.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Who else may call the log's write methods or touch the state machine, and why.
+/// The calls with which recovery may write the log or change the state machine, and why.
 const RECOVERY: &[(&str, &str, &str)] = &[
-    (RECOVER, ".applied_state(", "it asks how far the state machine has come"),
-    (RECOVER, ".current_snapshot(", "it looks for a snapshot that the state machine could start from"),
+    (RECOVER, ".applied_state(", "it reads the state machine's applied index"),
+    (RECOVER, ".current_snapshot(", "it checks for a snapshot that the state machine could start from"),
     (RECOVER, ".install_snapshot(", "a volatile state machine starts from its own snapshot"),
-    (RECOVER, ".truncate(", "a log that contradicts an installed snapshot is cut before the loops run"),
-    (RECOVER, ".purge(", "a log that ends before an installed snapshot begins anew before the loops run"),
-    (RECOVER, ".save_hard_state(", "a new store is named before anybody hears of it"),
-    (REPAIR, ".save_hard_state(", "a store of a new cluster is named, and no node runs on it"),
+    (RECOVER, ".truncate(", "a log that contradicts an installed snapshot is truncated before the node runs"),
+    (RECOVER, ".purge(", "a log that ends before an installed snapshot is reset before the node runs"),
+    (RECOVER, ".save_hard_state(", "a new store saves its id before any peer learns it"),
+    (REPAIR, ".save_hard_state(", "a store of a new cluster gets its id, and no node runs on it"),
     (REPAIR, ".append(", "a new cluster begins with a membership, and no node runs"),
     (REPAIR, ".applied_state(", "a backup is restored into empty stores only"),
-    (REPAIR, ".build_snapshot(", "a new log begins behind a snapshot of the state, and no node runs"),
+    (REPAIR, ".build_snapshot(", "a new log begins after a snapshot of the state, and no node runs"),
     (REPAIR, ".install_snapshot(", "a backup is restored, and no node runs"),
 ];
 const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
@@ -66,7 +67,7 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
     fn rule(source: &Source, found: &mut Findings) {
         if source.is_under("openconsensus/src/engine/") {
             source.words(&source.code, FOREIGN, |word, line| {
-                found.add(source, line, format!("`{word}` in the engine, which is pure"));
+                found.add(source, line, format!("`{word}` in the engine, which is sans-I/O"));
             });
         }
     }
@@ -88,8 +89,24 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
 #[test]
 fn layers_import_only_from_lower_layers() {
     const LAYERS: &[&str] = &[
+        "runtime",
+        "types",
         "sync",
         "clock",
+        "codec",
+        "compare",
+        "error",
+        "config",
+        "entries",
+        "session",
+        "message",
+        "metrics",
+        "owner",
+        "storage",
+        "network",
+        "schema_rules",
+        "first_term",
+        "split",
         "engine",
         "driver::write",
         "driver::state",
@@ -103,14 +120,21 @@ fn layers_import_only_from_lower_layers() {
         "driver::start",
         "raft",
         "host",
+        "receiver",
+        "request_network",
+        "export",
     ];
     fn rule(source: &Source, found: &mut Findings) {
         let is_in =
-            |layer: &&str| source.is_under(&format!("openconsensus/src/{}", layer.replace("::", "/")));
+            |layer: &&str| source.is_under(&format!("openconsensus/src/{}/", layer.replace("::", "/")));
         let Some(own) = LAYERS.iter().position(is_in) else { return };
         for (line, text) in source.lines(&source.code).filter(|(line, _)| !source.is_test(*line)) {
-            for higher in LAYERS[own + 1..].iter().filter(|layer| text.contains(&format!("crate::{layer}::")))
-            {
+            // The driver re-exports its layers, so `crate::driver::` counts as the lowest of them.
+            let imports = |layer: &&&str| {
+                text.contains(&format!("crate::{layer}::"))
+                    || (**layer == "driver::write" && text.contains("crate::driver::"))
+            };
+            for higher in LAYERS[own + 1..].iter().filter(imports) {
                 found.add(source, line, format!("`{}` imports the higher layer `{higher}`", LAYERS[own]));
             }
         }
@@ -118,10 +142,36 @@ fn layers_import_only_from_lower_layers() {
     check(
         rule,
         &[
+            ("openconsensus/src/types/entry.rs", "//! Entry.\nuse crate::session::Sessions;\n"),
+            ("openconsensus/src/config.rs", "//! Config.\nuse crate::driver::LIMIT;\n"),
             ("openconsensus/src/driver/state/shared.rs", "//! Shared.\nuse crate::raft::Raft;\n"),
             ("openconsensus/src/driver/replica.rs", "//! Replica.\nuse crate::driver::worker::Event;\n"),
         ],
         &[("openconsensus/src/host.rs", "//! Host.\nuse crate::raft::Raft;\n")],
+    );
+}
+
+#[test]
+fn base_types_import_only_modules_declared_before_them() {
+    fn rule(source: &Source, found: &mut Findings) {
+        let Some(file) = source.path.strip_prefix("openconsensus/src/types/") else { return };
+        let root = read("openconsensus/src/types.rs");
+        let modules = root.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        let own = file.split(['.', '/']).next();
+        // `crate::types` would hide the direction.
+        for later in modules.skip_while(|module| Some(*module) != own).chain(["types"]) {
+            for (line, text) in source.lines(&source.code).filter(|(line, _)| !source.is_test(*line)) {
+                if text.contains(&format!("::{later}::")) {
+                    found.add(source, line, format!("imports `{later}`, which is declared later"));
+                }
+            }
+        }
+    }
+    let path = "openconsensus/src/types/membership.rs";
+    check(
+        rule,
+        &[(path, "use super::entry::Entry;\n"), (path, "use crate::types::Entry;\n")],
+        &[(path, "use super::ids::LogId;\n")],
     );
 }
 
@@ -133,7 +183,7 @@ fn the_driver_compares_no_terms() {
         let parts = operand.split(|c: char| !c.is_alphanumeric());
         parts.map(str::to_lowercase).any(|part| part == "term" || part == "terms")
     }
-    /// The piece of an expression that ends `before`, and the one that begins `after`, an operator.
+    /// The operands of an operator, given the text `before` and `after` it.
     fn operands<'a>(before: &'a str, after: &'a str) -> (&'a str, &'a str) {
         const ENDS: &[char] = &[';', '{', '}', ',', '&', '|', '=', '('];
         let left = before.rfind(ENDS).map_or(before, |at| &before[at + 1..]);
@@ -160,20 +210,20 @@ fn the_driver_compares_no_terms() {
     check(
         rule,
         &[
-            ("openconsensus/src/driver/answers.rs", "//! Pending.\nfn f() { if a.term < b.term {} }\n"),
+            ("openconsensus/src/driver/responders.rs", "//! Pending.\nfn f() { if a.term < b.term {} }\n"),
             (
-                "openconsensus/src/driver/answers.rs",
+                "openconsensus/src/driver/responders.rs",
                 "//! Pending.\nfn f() -> bool { x && old_term\n >= term }\n",
             ),
-            ("openconsensus/src/driver/answers.rs", "//! Pending.\nfn f() { let t = term.max(other); }\n"),
+            ("openconsensus/src/driver/responders.rs", "//! Pending.\nfn f() { let t = term.max(other); }\n"),
         ],
         &[
             (
-                "openconsensus/src/driver/answers.rs",
+                "openconsensus/src/driver/responders.rs",
                 "//! Pending.\nfn f() { if a.index < b.index && a.term == t {} }\n",
             ),
             (
-                "openconsensus/src/driver/answers.rs",
+                "openconsensus/src/driver/responders.rs",
                 "//! Pending.\nfn f(x: Vec<Term>) -> bool { terminal < 3 }\n",
             ),
             ("openconsensus/src/engine/log.rs", "//! Log.\nfn f() { if a.term < b.term {} }\n"),
@@ -183,7 +233,7 @@ fn the_driver_compares_no_terms() {
 
 #[test]
 fn only_the_runtime_file_knows_about_send_modes() {
-    /// Whether `Send` at `at` of a line is a bound and not the variant of an enum.
+    /// Whether the `Send` at offset `at` is a bound rather than an enum variant.
     fn is_bound(text: &str, at: usize) -> bool {
         let (before, after) = (text[..at].trim(), &text[at + "Send".len()..]);
         let is_variant = before.ends_with("SnapshotEffect::") || before.ends_with("Self::");
@@ -230,7 +280,7 @@ fn only_the_runtime_file_knows_about_send_modes() {
     );
 }
 
-/// Finds calls of `methods` in the driver and the handle, outside `owner` and what recovery may do.
+/// Reports calls of `methods` in the driver and the handle, except in `owner` and those that [`RECOVERY`] allows.
 fn calls(source: &Source, found: &mut Findings, owner: &str, methods: &[&str], what: &str) {
     let is_driven =
         source.is_under("openconsensus/src/driver/") || source.is_under("openconsensus/src/raft/");
@@ -307,7 +357,7 @@ fn only_the_applier_touches_the_state_machine() {
 }
 
 #[test]
-fn recovery_is_excused_only_with_a_reason() {
+fn every_recovery_exception_has_a_reason() {
     for (path, call, reason) in RECOVERY {
         assert!(reason.len() > 20, "{path} may call {call}: say why");
     }
@@ -352,7 +402,7 @@ fn engine_and_driver_are_deterministic() {
             ("openconsensus/src/engine/timer.rs", "//! Timer.\nfn f() { let now = Instant::now(); }\n"),
             ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { SystemTime::now() }\n"),
             ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { begun.elapsed() }\n"),
-            ("openconsensus/src/driver/answers.rs", "//! Pending.\nuse std::collections::HashMap;\n"),
+            ("openconsensus/src/driver/responders.rs", "//! Pending.\nuse std::collections::HashMap;\n"),
             ("openconsensus/src/driver/worker.rs", "//! Core.\nfn f() { futures::select! {} }\n"),
             ("openconsensus/src/engine/timer.rs", "//! Timer.\nfn f() { rand::random() }\n"),
             ("openconsensus/src/driver.rs", "//! Driver.\nfn f() { std::thread::sleep(d) }\n"),
@@ -459,7 +509,7 @@ fn nothing_is_left_unfinished() {
     fn rule(source: &Source, found: &mut Findings) {
         if source.is_rust() {
             for ((line, text), original) in source.lines(&source.code).zip(source.text.split('\n')) {
-                // A test that needs something from the machine says what, and is reported as ignored by default.
+                // An ignored test must state what it needs.
                 if original.trim_start().starts_with("#[ignore = \"needs ") {
                     continue;
                 }
@@ -494,7 +544,7 @@ fn tests_wait_for_conditions_and_do_not_sleep() {
         let is_harness = source.is_under("tests/src/");
         for ((line, code), text) in source.lines(&source.code).zip(source.text.split('\n')) {
             let sleeps = ["thread::sleep", "time::sleep(", " sleep("].iter().any(|call| code.contains(call));
-            // The comment says that the sleep sets a pace and that nothing is expected to have happened after it.
+            // `// paces` marks a sleep that only limits a rate: the test expects nothing to have happened after it.
             let paces = text.contains("// paces");
             if source.is_rust() && (is_harness || source.is_test(line)) && sleeps && !paces {
                 found.add(source, line, "sleeps in a test; wait for a condition with a deadline");
@@ -544,7 +594,7 @@ fn text_is_clean() {
 }
 
 #[test]
-fn every_rust_file_says_what_it_is() {
+fn every_rust_file_has_a_module_comment() {
     fn rule(source: &Source, found: &mut Findings) {
         // `include!` allows no inner doc comment.
         let comment = if source.path == "network-grpc/src/modules.rs" { "// " } else { "//! " };
@@ -561,7 +611,7 @@ fn every_rust_file_says_what_it_is() {
 
 #[test]
 fn the_project_speaks_of_itself_only() {
-    // In halves, so that this file does not trip over itself. A space at an end stands for the end of a word.
+    // The words are split so that this file does not match them. A leading or trailing space marks a word boundary.
     const HALVES: &[(&str, &str)] = &[
         ("/wo", "rk/"),
         ("../sha", "red"),
@@ -595,11 +645,11 @@ fn the_project_speaks_of_itself_only() {
 }
 
 #[test]
-fn every_crate_takes_its_form_from_the_workspace() {
+fn every_crate_inherits_workspace_settings() {
     const LINES: &[&str] = &[
         "version.workspace = true",
         "edition.workspace = true",
-        // From the workspace, or a later one that a dependency asks for.
+        // Inherited from the workspace, or a later version that a dependency requires.
         "\nrust-version",
         "license.workspace = true",
         "description = ",
@@ -651,14 +701,14 @@ fn the_minimum_version_of_each_dependency_is_the_locked_one() {
 
 // ---- documents ---------------------------------------------------------------------------------------------------
 
-/// The settings with which a manifest has tests built.
+/// The lines of a manifest's dev profile.
 fn dev_profile(manifest: &str) -> Vec<&str> {
     let lines = manifest.lines().skip_while(|line| *line != "[profile.dev]");
     let lines = lines.take_while(|line| !line.starts_with('[') || line.starts_with("[profile.dev"));
     lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
 }
 
-/// They had drifted apart, and everything that both workspaces need was compiled twice.
+/// With different profiles, the dependencies that both workspaces share are compiled twice.
 #[test]
 fn the_workspace_of_the_peers_is_built_like_this_one() {
     let [ours, theirs] = ["Cargo.toml", "tests/bench/versus/Cargo.toml"].map(read);
@@ -711,22 +761,22 @@ fn the_readme_program_is_the_map_example() {
 }
 
 #[test]
-fn every_link_in_a_document_leads_somewhere() {
-    /// Whether a target is a page of the web or an item of the documentation, where rustdoc looks for it.
-    fn is_elsewhere(target: &str) -> bool {
+fn every_markdown_link_resolves() {
+    /// Whether a target is a URL, or an item path that rustdoc checks.
+    fn is_external(target: &str) -> bool {
         target.contains("::") || target.starts_with("https://") || target.starts_with("http://")
     }
     fn rule(source: &Source, found: &mut Findings) {
         if !source.path.ends_with(".md") {
             return;
         }
-        let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let directory = source.path.rsplit_once('/').map_or("", |(directory, _)| directory);
         let links = links(&source.text);
         for (line, target) in &links.targets {
             let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-            let path = root().join(folder).join(file);
+            let path = root().join(directory).join(file);
             let leads = match (file, heading) {
-                _ if is_elsewhere(target) => true,
+                _ if is_external(target) => true,
                 ("", _) => headings(&source.text).contains(heading),
                 (_, "") => path.exists(),
                 _ => fs::read_to_string(path).is_ok_and(|text| headings(&text).contains(heading)),
@@ -769,32 +819,32 @@ fn every_link_in_a_document_leads_somewhere() {
 #[derive(Default)]
 struct Links {
     targets: Vec<(usize, String)>,
-    /// The names of links whose targets stand elsewhere in the document: `[text][name]`.
+    /// The labels of reference-style links: `[text][name]`.
     names: Vec<(usize, String)>,
-    /// The names whose targets are told: `[name]: target`.
+    /// The labels that have a definition: `[name]: target`.
     defined: BTreeSet<String>,
 }
 
 fn links(document: &str) -> Links {
     let mut links = Links::default();
     for (line, text) in prose(document) {
-        // What stands in code is no link. A link may have code as its text.
+        // Code spans contain no links, but a link's text may be a code span.
         let text: String = text.split('`').step_by(2).collect();
         if let Some((name, target)) = text.strip_prefix('[').and_then(|rest| rest.split_once("]: ")) {
             links.defined.insert(name.to_owned());
             links.targets.push((line, target.to_owned()));
         }
-        let behind = |begin: &str, end: char| -> Vec<(usize, String)> {
+        let after = |begin: &str, end: char| -> Vec<(usize, String)> {
             let found = text.split(begin).skip(1).filter_map(|rest| rest.split_once(end));
             found.map(|(found, _)| (line, found.to_owned())).collect()
         };
-        links.targets.extend(behind("](", ')'));
-        links.names.extend(behind("][", ']'));
+        links.targets.extend(after("](", ')'));
+        links.names.extend(after("][", ']'));
     }
     links
 }
 
-/// The names under which the headings of a document can be reached.
+/// The anchors of a document's headings.
 fn headings(document: &str) -> BTreeSet<String> {
     let headings = prose(document).filter(|(_, line)| line.starts_with('#'));
     let names = headings.map(|(_, line)| {
@@ -834,7 +884,7 @@ fn fenced(document: &str, language: &str) -> Vec<String> {
 
 type Rule = fn(&Source, &mut Findings);
 
-/// What rules have found: lines, each with its place.
+/// Rule violations, each with its file and line.
 #[derive(Default)]
 struct Findings(Vec<String>);
 
@@ -876,7 +926,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Every text file of the workspace that people write, in order of path.
+/// Every hand-written text file of the workspace, sorted by path.
 fn workspace() -> &'static [Source] {
     static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(load);
     &SOURCES
@@ -902,11 +952,11 @@ fn load() -> Vec<Source> {
     sources
 }
 
-/// Collects the files under `folder`, but neither what is built, nor what is hidden, nor the bytes of fuzz targets.
-fn walk(folder: &Path, path: String, paths: &mut Vec<String>) {
-    let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+/// Collects the files under `directory`, except build output, hidden files and fuzz corpora.
+fn walk(directory: &Path, path: String, paths: &mut Vec<String>) {
+    let entries = fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     for entry in entries {
-        let entry = entry.expect("a folder that was listed can be read");
+        let entry = entry.expect("a directory that was listed can be read");
         let name = entry.file_name().into_string().expect("file names are UTF-8");
         let is_hidden = name.starts_with('.') && name != ".ci" && name != ".gitignore";
         if is_hidden || name == "target" || name == "corpus" {
@@ -921,7 +971,7 @@ fn walk(folder: &Path, path: String, paths: &mut Vec<String>) {
     }
 }
 
-/// A file, and what rules ask of it. Lines are counted from 1.
+/// A file, with the views that rules need. Lines count from 1.
 struct Source {
     /// From the root of the workspace, with `/`.
     path: String,
@@ -930,9 +980,9 @@ struct Source {
     uncommented: String,
     /// `text` with comments and the insides of literals blanked.
     code: String,
-    /// For every line of `code` where it begins.
+    /// The offset in `code` of each line.
     line_starts: Vec<usize>,
-    /// For every line whether it belongs to a test.
+    /// Whether each line belongs to a test.
     tests: Vec<bool>,
 }
 
@@ -953,9 +1003,9 @@ impl Source {
         self.path.ends_with(".rs")
     }
 
-    fn is_under(&self, folder: &str) -> bool {
-        self.path.starts_with(folder)
-            || self.path.strip_suffix(".rs") == folder.strip_suffix('/').or(Some(folder))
+    fn is_under(&self, directory: &str) -> bool {
+        self.path.starts_with(directory)
+            || self.path.strip_suffix(".rs") == directory.strip_suffix('/').or(Some(directory))
     }
 
     fn is_test(&self, line: usize) -> bool {
@@ -966,7 +1016,7 @@ impl Source {
         (1..).zip(text.split('\n')).take(self.tests.len() - 1)
     }
 
-    /// The line of a place in `code`.
+    /// The line of an offset in `code`.
     fn line_at(&self, at: usize) -> usize {
         self.line_starts.partition_point(|start| *start <= at)
     }
@@ -980,14 +1030,14 @@ impl Source {
         }
     }
 
-    /// The lines of a section of a manifest that say something.
+    /// The lines of a manifest section, without blank lines and comments.
     fn section<'a>(&'a self, header: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
         let inside = self.lines(&self.text).skip_while(move |(_, text)| *text != header).skip(1);
         let inside = inside.take_while(|(_, text)| !text.starts_with('['));
         inside.filter(|(_, text)| !text.is_empty() && !text.starts_with('#'))
     }
 
-    /// Every function with a body: its name, its first line, and how many it has.
+    /// The name, first line and length of every function with a body.
     fn functions(&self) -> Vec<(String, usize, usize)> {
         let mut functions = Vec::new();
         let mut names = identifiers(&self.code).peekable();
@@ -1009,10 +1059,10 @@ impl Source {
 
     /// The paths, without `.rs`, of the modules that this file declares for tests only.
     fn test_modules(&self) -> Vec<String> {
-        let (folder, file) = self.path.rsplit_once('/').unwrap_or(("", &self.path));
-        let folder = match file {
-            "mod.rs" | "lib.rs" | "main.rs" => folder.to_owned(),
-            _ => format!("{folder}/{}", file.trim_end_matches(".rs")),
+        let (directory, file) = self.path.rsplit_once('/').unwrap_or(("", &self.path));
+        let directory = match file {
+            "mod.rs" | "lib.rs" | "main.rs" => directory.to_owned(),
+            _ => format!("{directory}/{}", file.trim_end_matches(".rs")),
         };
         let declared = test_items(&self.code).into_iter().filter_map(|(first, last, item)| {
             let name = item.rsplit_once("mod ")?.1.strip_suffix(';')?.trim().to_owned();
@@ -1022,7 +1072,7 @@ impl Source {
                 .next();
             Some(match path {
                 Some(path) => format!("{}/{path}", self.path.rsplit_once('/')?.0),
-                None => format!("{folder}/{name}"),
+                None => format!("{directory}/{name}"),
             })
         });
         declared.collect()
@@ -1033,7 +1083,7 @@ fn line_at(text: &str, at: usize) -> usize {
     text[..at].matches('\n').count() + 1
 }
 
-/// The identifiers and keywords of a text, each with its place.
+/// The identifiers and keywords of a text, with their offsets.
 fn identifiers(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_part = |c: char| c.is_alphanumeric() || c == '_';
     text.split(move |c| !is_part(c))
@@ -1060,7 +1110,7 @@ fn test_items(code: &str) -> Vec<(usize, usize, String)> {
     items
 }
 
-/// The braces that follow `from`: where they begin and where they end. `None` when the item ends without a body.
+/// The offsets of the pair of braces that follows `from`, or `None` if the item has no body.
 fn body(code: &str, from: usize) -> Option<(usize, usize)> {
     let (mut depth, mut begin) = (0_i64, None);
     for (at, c) in code[from..].char_indices().map(|(at, c)| (from + at, c)) {
@@ -1091,8 +1141,8 @@ enum Kind {
     Literal,
 }
 
-/// `text` without its comments, and without the insides of literals too. What is left out becomes spaces; lines and the
-/// quotes of literals stay.
+/// Returns `text` without comments, and also without the contents of literals. Removed characters become spaces;
+/// newlines and the quotes of literals stay.
 fn blanked(text: &str) -> (String, String) {
     let chars: Vec<char> = text.chars().collect();
     let mut uncommented = String::with_capacity(text.len());
@@ -1100,8 +1150,8 @@ fn blanked(text: &str) -> (String, String) {
     let mut at = 0;
     while at < chars.len() {
         let (kind, end) = span(&chars, at);
-        for (place, c) in (at..).zip(&chars[at..end]) {
-            let is_edge = place == at || place + 1 == end;
+        for (offset, c) in (at..).zip(&chars[at..end]) {
+            let is_edge = offset == at || offset + 1 == end;
             let is_code = kind == Kind::Code || kind == Kind::Literal && is_edge || *c == '\n';
             code.push(if is_code { *c } else { ' ' });
             uncommented.push(if is_code || kind == Kind::Literal { *c } else { ' ' });
@@ -1111,12 +1161,12 @@ fn blanked(text: &str) -> (String, String) {
     (uncommented, code)
 }
 
-/// What begins at `at`, and where it ends.
+/// The kind and the end of the token at `at`.
 fn span(chars: &[char], at: usize) -> (Kind, usize) {
     let next = |offset: usize| chars.get(at + offset).copied().unwrap_or('\0');
     let find = |from: usize, end: &[char]| {
-        let place = chars[from.min(chars.len())..].windows(end.len()).position(|window| window == end);
-        place.map_or(chars.len(), |place| from + place + end.len())
+        let offset = chars[from.min(chars.len())..].windows(end.len()).position(|window| window == end);
+        offset.map_or(chars.len(), |offset| from + offset + end.len())
     };
     let follows_name = at > 0 && (chars[at - 1].is_alphanumeric() || chars[at - 1] == '_');
     let raw = usize::from(next(0) == 'b') + 1;
@@ -1147,7 +1197,7 @@ fn quoted(chars: &[char], at: usize, quote: char) -> usize {
 }
 
 #[test]
-fn comments_and_literals_are_told_from_code() {
+fn lexer_separates_comments_and_literals() {
     let text = "a // b\nc /* d\n */ e \"f \\\" g\" 'h' '\\'' &'i j r#\"k \" l\"# br\"m\" n\n";
     let (uncommented, code) = blanked(text);
     assert!(uncommented.contains("f \\\" g") && !uncommented.contains("// b"));
@@ -1157,7 +1207,7 @@ fn comments_and_literals_are_told_from_code() {
 }
 
 #[test]
-fn test_code_is_told_from_the_rest() {
+fn lexer_identifies_test_code() {
     let text = "//! A.\nfn a() {}\n#[cfg(test)]\nmod tests {\n    fn b() {}\n}\n#[cfg(not(test))]\nfn c() {}\n#[cfg(test)]\nmod d;\n";
     let source = Source::new("memstore/src/e.rs", text);
     let tests: Vec<usize> = (1..=10).filter(|line| source.is_test(*line)).collect();

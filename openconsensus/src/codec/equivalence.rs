@@ -8,7 +8,7 @@ use std::mem::discriminant;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::CodecError;
+use crate::types::CodecError;
 
 /// How much of a value an error shows.
 const SHOWN_CHARS_MAX: usize = 200;

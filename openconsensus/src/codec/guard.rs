@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{CodecError, EntryCodec};
-use crate::membership::Membership;
-use crate::type_config::TypeConfig;
+use super::EntryCodec;
+use crate::types::{CodecError, Membership, TypeConfig};
 
 /// Space for variant and field names, so that the encoding buffer rarely grows.
 const SLACK_BYTES: u64 = 64;

@@ -5,9 +5,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::options::{MessagePackOptions, UnknownFields, read};
-use super::{CodecError, EntryCodec, depth, equivalence};
-use crate::membership::Membership;
-use crate::type_config::TypeConfig;
+use super::{EntryCodec, depth, equivalence};
+use crate::types::{CodecError, Membership, TypeConfig};
 
 /// The codec for new applications: [MessagePack](https://msgpack.org) with named fields and variants.
 ///

@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::notes::Notes;
-use super::{CodecError, depth, encode_depth, equivalence, fields};
+use super::{depth, encode_depth, equivalence, fields};
+use crate::types::CodecError;
 
 /// Encodes and decodes values in the format of [`MessagePackCodec`](crate::MessagePackCodec), for stores, state machines and networks.
 /// Unlike [`MessagePackCodec::decode`](crate::MessagePackCodec::decode), it rejects a field that the type does not know.

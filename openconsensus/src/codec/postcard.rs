@@ -6,9 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{CodecError, EntryCodec, depth, encode_depth, equivalence};
-use crate::membership::Membership;
-use crate::type_config::TypeConfig;
+use super::{EntryCodec, depth, encode_depth, equivalence};
+use crate::types::{CodecError, Membership, TypeConfig};
 
 /// A codec based on [postcard](https://postcard.jamesmunns.com/wire-format), which is compact and fast but not
 /// self-describing.
@@ -158,8 +157,8 @@ impl postcard::ser_flavors::Flavor for Appended<'_> {
 mod tests {
     use super::*;
     use crate::entries::Entries;
-    use crate::entry::{Entry, LogId, Payload};
     use crate::testing::U64;
+    use crate::types::{Entry, LogId, Payload};
 
     #[test]
     fn entries_round_trip() {

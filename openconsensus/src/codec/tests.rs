@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::identity::{ClusterId, StoreId};
-use crate::schema::Schema;
+use crate::types::{ClusterId, Schema, StoreId};
 
 macro_rules! config {
     ($name:ident, $command:ty, $node:ty $(, $item:item)*) => {

@@ -2,12 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use crate::driver::PIECE_BYTES_MAX;
 use crate::error::ConfigError;
 
 use std::sync::Arc;
 
-use super::{Config, KIB, TIB, Tuning, ValidConfig};
+use super::{Config, KIB, PIECE_BYTES_MAX, TIB, Tuning, ValidConfig};
 
 impl Config {
     /// Checks every value, and the relations between them.

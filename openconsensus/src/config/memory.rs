@@ -1,9 +1,6 @@
 //! The memory bound that a configuration implies.
 
-use crate::driver::RESUME_BUFFER_BYTES_MAX;
-use crate::raft::WRITE_OVERHEAD_BYTES;
-
-use super::Config;
+use super::{Config, RESUME_BUFFER_BYTES_MAX, WRITE_OVERHEAD_BYTES};
 
 impl Config {
     /// An upper bound on the memory of a node with `peers` peers: the sum of its limits.

@@ -16,8 +16,6 @@ use futures::{FutureExt, StreamExt};
 use crate::config::Config;
 use crate::driver::state::shared::{Resources, Shared};
 use crate::entries::Entries;
-use crate::entry::{Entry, HardState, Index, LogId, Payload, Term};
-use crate::membership::MembershipAt;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
 use crate::metrics::{Counters, RaftMetrics, RoleName};
 use crate::network::{NetworkError, RaftNetwork};
@@ -28,6 +26,7 @@ use crate::storage::{
 };
 use crate::sync::{TaskGuard, lock};
 use crate::testing::{U64, start};
+use crate::types::{Entry, HardState, Index, LogId, MembershipAt, Payload, Term};
 
 /// Entries whose command equals their index.
 pub(crate) fn entries(term: Term, range: Range<Index>) -> Entries<U64> {

@@ -33,7 +33,7 @@ use crate::driver::write::pending::Pending;
 use crate::engine::{Effects, Engine, Input, SnapshotId};
 use crate::error::Fatal;
 use crate::sync::{Reasons, TaskGuard};
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use compare::Comparisons;
 use peers::Peers;

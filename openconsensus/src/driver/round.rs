@@ -13,7 +13,7 @@ use crate::driver::state::task::guarded;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
 use crate::sync::Latest;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use clock_watch::ClockWatch;
 use environment::Environment;

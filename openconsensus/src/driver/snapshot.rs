@@ -17,14 +17,12 @@ use crate::driver::state::event::Event;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::throttle::Permit;
 use crate::engine::{Input, SnapshotId};
-use crate::entry::{LogId, Term};
 use crate::error::Fatal;
-use crate::identity::Recipient;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotMeta, SnapshotPart};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::{BoxFuture, snapshot_stream};
 use crate::storage::{AppliedState, Snapshot};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, Recipient, Term, TypeConfig};
 
 use outgoing::Outgoing;
 

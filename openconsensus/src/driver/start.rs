@@ -14,7 +14,7 @@ use crate::owner;
 use crate::runtime::AsyncRuntime;
 use crate::session::Sessions;
 use crate::storage::{RaftLogStorage, RaftStateMachine};
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use super::hosting::host_context::HostContext;
 use super::recovery::log_sizes;

@@ -11,19 +11,17 @@ use futures::FutureExt;
 
 use super::fakes::{FakeLog, FakeNetwork, FakeRuntime, FakeStateMachine, Fault};
 use crate::config::{Config, Tuning};
-use crate::entry::{Entry, LogId, Payload};
 use crate::error::{
     ChangeMembershipError, Fatal, InitializeError, JoinError, ReadError, SnapshotError, TransferError,
     WaitError, WriteError,
 };
-use crate::identity::{ClusterId, Introduction, Recipient, StoreId};
-use crate::membership::Membership;
 use crate::message::{AppendResult, Body, InstallSnapshot, Message, SnapshotMeta};
 use crate::metrics::{RaftMetrics, RoleName};
 use crate::network::NetworkError;
 use crate::raft::Raft;
 use crate::runtime::snapshot_stream;
 use crate::testing::U64;
+use crate::types::{ClusterId, Entry, Introduction, LogId, Membership, Payload, Recipient, StoreId};
 
 type PendingWrite<'a> = Pin<Box<dyn Future<Output = Result<u64, WriteError<U64>>> + 'a>>;
 

@@ -20,7 +20,7 @@ use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
 use crate::sync::{RunQueue, lock};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use pacing::Pacing;
 use slots::Slots;

@@ -1,8 +1,7 @@
 //! Passes committed entries to the state machine, with backpressure.
 
-use crate::entry::LogId;
 use crate::leadership::LeadershipEvent;
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 use super::{Apply, Dirty, Engine, Role};
 

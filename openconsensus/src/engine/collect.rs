@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::leadership::LeadershipEvent;
 use crate::message::{Body, Message};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Effects, Engine, Input, LogRead, Reply, RequestId, Role, SnapshotEffect};
 

@@ -3,10 +3,8 @@
 use std::hash::Hash;
 use std::time::Instant;
 
-use crate::entry::Entry;
-use crate::membership::Membership;
 use crate::message::{InstallSnapshot, Message};
-use crate::type_config::TypeConfig;
+use crate::types::{Entry, Membership, TypeConfig};
 
 use super::{Effects, Engine, Fingerprint};
 

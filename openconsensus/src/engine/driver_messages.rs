@@ -1,7 +1,7 @@
 //! Carries the driver's own messages, which change no Raft state, under the engine's addressing and identity checks.
 
 use crate::message::{Body, Message};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Dirty, Engine};
 

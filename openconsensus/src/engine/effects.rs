@@ -3,15 +3,13 @@
 use std::ops::Range;
 
 use crate::entries::Entries;
-use crate::entry::{HardState, Index, LogId, Term};
 use crate::error::{
     ChangeMembershipError, ForgetLeaderError, InitializeError, LeaderHint, PurgeError, SnapshotError,
     TransferError,
 };
-use crate::identity::Recipient;
 use crate::leadership::LeadershipEvent;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, Index, LogId, Recipient, Term, TypeConfig};
 
 use super::input::RequestId;
 

@@ -6,11 +6,9 @@ pub(super) mod transfer;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use crate::entry::{LogId, Term};
 use crate::error::ForgetLeaderError;
-use crate::membership::Membership;
 use crate::message::{Body, VoteKind};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, Membership, Term, TypeConfig};
 
 use super::timer::Timer;
 use super::{Engine, Reply, RequestId, Role, fingerprint, millis};

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::message::{Body, Message};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Engine, Input, Reply, millis};
 

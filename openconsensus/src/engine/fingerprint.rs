@@ -5,10 +5,8 @@ use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use crate::entries::Entries;
-use crate::entry::{Entry, Payload};
-use crate::membership::{Membership, MembershipAt};
 use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferAnswer, TransferRefusal};
-use crate::type_config::TypeConfig;
+use crate::types::{Entry, Membership, MembershipAt, Payload, TypeConfig};
 
 use super::effects::WriteId;
 use super::progress::peers::Peers;

@@ -7,11 +7,9 @@ use crate::engine::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, LeaderContact, Reply, RequestId, Role, fingerprint, millis};
 use crate::entries::Entries;
-use crate::entry::Term;
 use crate::error::{ChangeMembershipError, JoinError};
-use crate::message::{Body, Condition, WriteAnswer};
-use crate::session::Commands;
-use crate::type_config::TypeConfig;
+use crate::message::{Body, WriteAnswer};
+use crate::types::{Commands, Condition, Term, TypeConfig};
 
 /// Marks the number of a `ChangeResponse` that carries the reason for a rejected write. No request number has this bit.
 const REASON: u64 = 1 << 63;

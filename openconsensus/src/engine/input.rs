@@ -8,12 +8,8 @@ use anyerror::AnyError;
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId, WriteId};
 use crate::entries::Entries;
-use crate::entry::{Index, LogId, LogTime};
-use crate::identity::ClusterId;
-use crate::membership::MembershipChange;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
-use crate::session::Commands;
-use crate::type_config::TypeConfig;
+use crate::types::{ClusterId, Commands, Index, LogId, LogTime, MembershipChange, TypeConfig};
 
 /// Identifies a client request. The driver chooses it, and gets it back with the [`Reply`](super::Reply).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,8 +2,7 @@
 
 use std::time::Instant;
 
-use crate::entry::{Index, Term};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, Term, TypeConfig};
 
 use super::timer::Timer;
 use super::{Engine, Role};

@@ -25,12 +25,10 @@ use crate::engine::snapshot::Snapshots;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect};
 use crate::entries::NewEntries;
-use crate::entry::{Entry, Index, LogId, Payload, Term};
 use crate::leadership::LeadershipEvent;
-use crate::membership::Membership;
 use crate::message::{Body, Message};
 use crate::metrics::Counters;
-use crate::type_config::TypeConfig;
+use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;
 use step_down::CommitStall;

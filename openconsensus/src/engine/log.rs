@@ -9,11 +9,10 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::entries::{Entries, check_order};
-use crate::entry::{Entry, Index, LogId, LogTime, Payload, Term};
-use crate::identity::StoreId;
-use crate::membership::{Membership, MembershipAt};
 use crate::storage::AppliedState;
-use crate::type_config::TypeConfig;
+use crate::types::{
+    Entry, Index, LogId, LogTime, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig,
+};
 
 use super::fingerprint;
 use tail::{Sizes, Tail};

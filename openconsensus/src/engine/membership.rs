@@ -11,13 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::entry::{LogId, Payload};
 use crate::error::{ChangeMembershipError, JoinError, check_member};
-use crate::identity::StoreId;
-use crate::membership::{Membership, MembershipChange};
 use crate::message::{Body, Rest};
 use crate::metrics::Standing;
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig};
 
 use super::leader::{Context, Leader};
 use super::{Engine, millis};

@@ -1,6 +1,6 @@
 //! Releases memory that an engine no longer needs, since a host may run thousands of engines.
 
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Engine, Role};
 

@@ -8,9 +8,8 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::{fingerprint, millis};
-use crate::entry::Index;
-use crate::identity::ClusterId;
 use crate::metrics::ProgressName;
+use crate::types::{ClusterId, Index};
 
 /// The back-off before resending a snapshot or lost entries doubles at most this often.
 const DOUBLINGS_MAX: u32 = 4;

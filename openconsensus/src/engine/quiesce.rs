@@ -17,7 +17,7 @@ mod leader;
 use std::time::Instant;
 
 use crate::message::{Body, Message, Rest};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::progress::Presence;
 use super::{Engine, Input, Role, fingerprint};

@@ -6,9 +6,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::entry::Index;
 use crate::message::Body;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::fingerprint::fingerprint;
 use super::leader::{Context, Leader, Requester};

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::message::{AppendResult, Body, Message, Rest};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::election::priority::is_probation_id;
 use super::leader::Requester;

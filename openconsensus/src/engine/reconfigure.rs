@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::timer::Timer;
 use super::{Engine, Role};

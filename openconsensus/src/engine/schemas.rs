@@ -7,11 +7,9 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::entries::Entries;
-use crate::entry::LogId;
-use crate::message::{Condition, WriteAnswer};
-use crate::schema::rules;
-use crate::session::Commands;
-use crate::type_config::TypeConfig;
+use crate::message::WriteAnswer;
+use crate::schema_rules as rules;
+use crate::types::{Commands, Condition, LogId, TypeConfig};
 
 use super::leader::Requester;
 use super::{Engine, Input, Reply};

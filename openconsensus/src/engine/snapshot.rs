@@ -8,10 +8,9 @@ use std::time::Instant;
 use anyerror::AnyError;
 
 use crate::config::ValidConfig;
-use crate::entry::{Index, LogId};
 use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, TypeConfig};
 
 use super::progress::{Progress, ProgressState};
 use super::timer::{Rng, Timer};

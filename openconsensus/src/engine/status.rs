@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::entry::{Index, LogId, Term};
-use crate::membership::MembershipAt;
 use crate::metrics::{Counters, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, MembershipAt, Term, TypeConfig};
 
 use super::leader::Leader;
 use super::{Engine, Role};

@@ -2,10 +2,8 @@
 
 use std::time::Instant;
 
-use crate::entry::LogId;
-use crate::message::{Body, Condition, WriteAnswer};
-use crate::session::Commands;
-use crate::type_config::TypeConfig;
+use crate::message::{Body, WriteAnswer};
+use crate::types::{Commands, Condition, LogId, TypeConfig};
 
 use super::leader::Requester;
 use super::{Engine, Reply, RequestId, WriteHold};

@@ -2,8 +2,7 @@
 
 use std::ops::Deref;
 
-use crate::entry::{Entry, Payload};
-use crate::type_config::TypeConfig;
+use crate::types::{Entry, Payload, TypeConfig};
 
 use super::{Chunk, Entries, Repr, check_order, encoded};
 
@@ -147,8 +146,8 @@ impl<C: TypeConfig> From<NewEntries<C>> for Entries<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Index, LogId};
     use crate::testing::U64;
+    use crate::types::{Index, LogId};
 
     fn entry(index: Index) -> Entry<U64> {
         Entry::new(LogId::new(1, index), Payload::Command(index))

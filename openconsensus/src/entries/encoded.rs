@@ -5,10 +5,10 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::{Chunk, Entries, NewEntries};
-use crate::codec::{CodecError, EntryCodec};
-use crate::entry::{Entry, Index, LogId, LogTime, Payload};
-use crate::session::{SessionCommand, SessionWrite};
-use crate::type_config::TypeConfig;
+use crate::codec::EntryCodec;
+use crate::types::{
+    CodecError, Entry, Index, LogId, LogTime, Payload, SessionCommand, SessionWrite, TypeConfig,
+};
 
 /// The encoding of one batch, computed on first use.
 pub(super) type Cache = OnceLock<Records>;
@@ -216,9 +216,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::membership::Membership;
-    use crate::session::SessionId;
     use crate::testing::U64;
+    use crate::types::{Membership, SessionId};
 
     static ENCODED: AtomicUsize = AtomicUsize::new(0);
 

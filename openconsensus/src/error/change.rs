@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::entry::{Index, LogId};
-use crate::membership::Membership;
-use crate::message::TransferRefusal;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, Membership, TypeConfig};
 
 use super::{Fatal, JoinError, LeaderHint, entry_or, hint};
 
@@ -269,25 +266,6 @@ pub enum TransferError<C: TypeConfig> {
     /// The node has stopped. Ask another node for the outcome.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-}
-
-impl<C: TypeConfig> TransferError<C> {
-    /// Converts a leader's rejection into the caller's error. `membership` is the leader's effective membership.
-    pub(crate) fn of(refusal: TransferRefusal<C>, membership: &Membership<C>) -> Self {
-        match refusal {
-            TransferRefusal::InProgress { target } => Self::InProgress { target },
-            TransferRefusal::NotAVoter { target } => {
-                Self::NotAVoter { target, voters: membership.voters().clone() }
-            }
-            TransferRefusal::NoTarget => Self::NoTarget,
-            TransferRefusal::NotActive { target } => Self::NotActive { target },
-            TransferRefusal::TooFarBehind { target, behind, limit } => {
-                Self::TooFarBehind { target, behind, limit }
-            }
-            TransferRefusal::TimedOut { target } => Self::TimedOut { target },
-            TransferRefusal::Declined { target } => Self::Declined { target },
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The error of a replica comparison.
 
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Fatal, LeaderHint, hint};
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::identity::ClusterId;
-use crate::type_config::TypeConfig;
+use crate::types::{ClusterId, TypeConfig};
 
 /// Why a node cannot join a new or running cluster. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -2,13 +2,11 @@
 
 use metrics_facade::{Key, Label, Level, Metadata, with_recorder};
 
-use crate::entry::Index;
-use crate::membership::Membership;
 use crate::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, WriteTimes,
 };
-use crate::type_config::TypeConfig;
+use crate::types::{Index, Membership, TypeConfig};
 
 pub(super) const ROLES: [RoleName; 4] =
     [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];

@@ -7,7 +7,7 @@ use futures::{StreamExt, stream};
 
 use crate::engine::{Input, Silent};
 use crate::raft::Raft;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use super::Inner;
 

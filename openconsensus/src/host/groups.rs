@@ -5,7 +5,7 @@ use std::io;
 
 use crate::runtime::{MaybeSend, MaybeSync};
 use crate::storage::{RaftLogStorage, RaftStateMachine};
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 /// Lists, opens and deletes the log and state machine of each group on a host. `HostLog` in `openconsensus-wal`
 /// provides one shared log for all groups.

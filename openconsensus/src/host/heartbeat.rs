@@ -9,7 +9,7 @@ use crate::engine::Input;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use super::{Inner, stall};
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::identity::{DeploymentId, HostIdentity, StoreId};
 use crate::message::Message;
 use crate::message::host::HostMessage;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{DeploymentId, HostIdentity, StoreId, TypeConfig};
 
 use super::{Host, PeerHost};
 

@@ -1,6 +1,6 @@
 //! The settings of a host as a whole.
 
-use crate::identity::{DeploymentId, StoreId};
+use crate::types::{DeploymentId, StoreId};
 
 /// Options for [`Host::start_with`](crate::Host::start_with).
 ///

@@ -13,11 +13,10 @@ use futures::{StreamExt, TryFutureExt, stream};
 
 use crate::driver::watchers::Unread;
 use crate::error::{ChangeMembershipError, TransferError};
-use crate::membership::{Membership, MembershipChange};
 use crate::metrics::Standing;
 use crate::raft::Raft;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, Membership, MembershipChange, TypeConfig};
 
 use super::Host;
 

@@ -4,7 +4,7 @@ use crate::error::Fatal;
 use crate::message::{Between, Body, InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::runtime::SnapshotStream;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use super::removal::is_unused;
 use super::{Found, Host};

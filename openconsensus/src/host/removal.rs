@@ -11,7 +11,7 @@ use futures::channel::oneshot;
 use crate::driver::panic_text;
 use crate::raft::Raft;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use super::{Host, Inner, Stored};
 

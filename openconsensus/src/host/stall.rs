@@ -9,7 +9,7 @@ use crate::clock::reached;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 use super::failover::CONCURRENT_ELECTIONS_MAX;
 use super::{Host, Inner};

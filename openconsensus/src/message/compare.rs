@@ -1,8 +1,7 @@
 //! The messages of a replica comparison.
 
 use crate::compare::StateDigest;
-use crate::entry::Index;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::Body;
 

@@ -11,9 +11,9 @@
 
 use std::fmt::{self, Write};
 
-use crate::entry::Term;
-use crate::identity::{ClusterId, DeploymentId, HostIdentity, Recipient, StoreId, mixed};
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{
+    ClusterId, DeploymentId, GroupId, HostIdentity, Recipient, StoreId, Term, TypeConfig, mixed,
+};
 
 use super::{Body, Message, Rest};
 

@@ -1,6 +1,6 @@
 //! The messages of quiescence, and host heartbeats.
 
-use crate::entry::LogId;
+use crate::types::LogId;
 
 /// The quiescence protocol of a [`Host`](crate::Host). A quiesced group sends nothing until it has work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

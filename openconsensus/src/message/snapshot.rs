@@ -1,9 +1,6 @@
 //! Snapshot headers and responses. The bytes travel in a separate stream.
 
-use crate::entry::{Index, LogId, LogTime, Term};
-use crate::identity::Recipient;
-use crate::membership::MembershipAt;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, LogTime, MembershipAt, Recipient, Term, TypeConfig};
 
 use super::{are_possible, is_in_reach, is_possible};
 

@@ -1,6 +1,7 @@
 //! Responses to a forwarded leadership transfer.
 
-use crate::type_config::TypeConfig;
+use crate::error::TransferError;
+use crate::types::{Membership, TypeConfig};
 
 /// The status of a forwarded leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,4 +77,23 @@ pub enum TransferRefusal<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
+}
+
+impl<C: TypeConfig> TransferError<C> {
+    /// Converts a leader's rejection into the caller's error. `membership` is the leader's effective membership.
+    pub(crate) fn of(refusal: TransferRefusal<C>, membership: &Membership<C>) -> Self {
+        match refusal {
+            TransferRefusal::InProgress { target } => Self::InProgress { target },
+            TransferRefusal::NotAVoter { target } => {
+                Self::NotAVoter { target, voters: membership.voters().clone() }
+            }
+            TransferRefusal::NoTarget => Self::NoTarget,
+            TransferRefusal::NotActive { target } => Self::NotActive { target },
+            TransferRefusal::TooFarBehind { target, behind, limit } => {
+                Self::TooFarBehind { target, behind, limit }
+            }
+            TransferRefusal::TimedOut { target } => Self::TimedOut { target },
+            TransferRefusal::Declined { target } => Self::Declined { target },
+        }
+    }
 }

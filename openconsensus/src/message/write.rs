@@ -1,17 +1,6 @@
 //! Write preconditions, and responses to forwarded writes.
 
-use crate::entry::{Index, LogId, Term};
-
-/// A precondition that the leader checks when it appends a command. See [`Raft::write_if`](crate::Raft::write_if).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[doc(alias = "Precondition")]
-pub enum Condition {
-    /// The leader is in this term. This fences the work of a deposed leader.
-    Term(Term),
-    /// The log has no entry after this index, not even a new leader's no-op.
-    NothingAfter(Index),
-}
+use crate::types::{Index, LogId, Term};
 
 /// Whether a leader has appended commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,7 +1,7 @@
 //! `Counters`: event and message counts.
 
 use crate::message::{Body, Message};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// Event counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -50,7 +50,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::identity::mixed;
+    use crate::types::mixed;
 
     #[test]
     fn a_deserialized_histogram_has_the_same_summary() {

@@ -9,17 +9,15 @@ use futures::channel::oneshot;
 use crate::config::Config;
 use crate::driver::{Event, Request};
 use crate::engine::{Input, Reply, RequestId};
-use crate::entry::{Index, LogId};
 use crate::error::{
     ConfigError, Fatal, ForgetLeaderError, InitializeError, PurgeError, SnapshotError, TransferError,
     WaitError,
 };
-use crate::identity::ClusterId;
 use crate::message::SnapshotMeta;
 use crate::metrics::RaftMetrics;
 use crate::runtime::SnapshotStream;
 use crate::storage::Snapshot;
-use crate::type_config::TypeConfig;
+use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 use super::Raft;
 

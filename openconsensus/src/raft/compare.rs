@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 use crate::compare::Comparison;
 use crate::driver::{CompareCall, Event};
 use crate::error::CompareError;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::Raft;
 

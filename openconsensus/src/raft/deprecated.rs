@@ -1,8 +1,7 @@
 //! Deprecated methods, kept for compatibility.
 
-use crate::entry::Index;
 use crate::error::ReadError;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::{Freshness, Raft};
 

@@ -118,7 +118,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::entry::Term;
+    use crate::types::Term;
 
     fn started(term: Term) -> LeadershipEvent {
         LeadershipEvent::Started { term, ready_at: 10 * term }

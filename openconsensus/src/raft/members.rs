@@ -6,12 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::{Input, Reply};
-use crate::entry::LogId;
 use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, check_member};
-use crate::membership::{MembershipAt, MembershipChange};
 use crate::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, MembershipAt, MembershipChange, TypeConfig};
 
 use super::Raft;
 use super::admin::{UNASSIGNED_ID, unexpected};

@@ -5,10 +5,9 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use crate::driver::{Event, Reader};
-use crate::entry::Index;
 use crate::error::ReadError;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::Raft;
 

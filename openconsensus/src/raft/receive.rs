@@ -8,7 +8,7 @@ use crate::error::Fatal;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::Raft;
 use super::admin::{UNASSIGNED_ID, unexpected};

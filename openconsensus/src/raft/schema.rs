@@ -11,10 +11,9 @@ use futures::channel::oneshot;
 use crate::clock::reached;
 use crate::driver::{Event, SchemaQuery, Schemas};
 use crate::error::{ChangeMembershipError, Fatal, WriteError};
-use crate::membership::MembershipChange;
 use crate::network::NetworkError;
-use crate::schema::{Schema, rules};
-use crate::type_config::TypeConfig;
+use crate::schema_rules as rules;
+use crate::types::{MembershipChange, Schema, TypeConfig};
 
 use super::Raft;
 

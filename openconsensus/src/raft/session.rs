@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crate::clock::reached;
 use crate::error::WriteError;
-use crate::session::{NumberedWrite, SessionId, SessionNumbers, SessionWrite};
+use crate::session::{NumberedWrite, SessionNumbers};
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{SessionId, SessionWrite, TypeConfig};
 
 use super::Raft;
 

@@ -8,10 +8,9 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use crate::clock::{Clock, reached};
-use crate::entry::Index;
 use crate::error::WaitError;
 use crate::metrics::{RaftMetrics, RoleName};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::MetricsWatch;
 

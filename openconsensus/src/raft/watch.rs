@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use crate::driver::Shared;
 use crate::metrics::{Histograms, RaftMetrics};
 use crate::sync::{Latest, Watch, lock};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node alive.
 pub struct MetricsWatch<C: TypeConfig> {

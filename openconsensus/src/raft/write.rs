@@ -6,11 +6,8 @@ use std::iter::Peekable;
 use futures::channel::oneshot;
 
 use crate::driver::{BatchResponse, EnqueueError, EnqueueMode, Event, Recall, ResponseHandle, write_bytes};
-use crate::entry::{Index, LogId};
 use crate::error::WriteError;
-use crate::message::Condition;
-use crate::session::{Commands, IntoIter, SessionWrite};
-use crate::type_config::TypeConfig;
+use crate::types::{Commands, Condition, Index, IntoIter, LogId, SessionWrite, TypeConfig};
 
 use super::{Freshness, Raft};
 

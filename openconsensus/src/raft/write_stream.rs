@@ -7,9 +7,10 @@ use std::task::{Context, Poll, ready};
 use futures::channel::oneshot;
 use futures::{FutureExt, Stream};
 
-use crate::driver::{ResponseHandle, Schemas, WRITE_OVERHEAD_BYTES, write_bytes};
+use crate::config::WRITE_OVERHEAD_BYTES;
+use crate::driver::{ResponseHandle, Schemas, write_bytes};
 use crate::error::WriteError;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::Raft;
 

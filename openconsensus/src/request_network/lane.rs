@@ -17,7 +17,7 @@ use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::AsyncRuntime;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Reporter, RequestNetworkLimits, RequestTransport, backoff};
 

@@ -7,9 +7,9 @@ use futures::channel::oneshot;
 
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
-use crate::entry::LogId;
 use crate::message::Body;
 use crate::testing::U64;
+use crate::types::LogId;
 
 /// A transport whose requests the test completes.
 #[derive(Clone, Default)]

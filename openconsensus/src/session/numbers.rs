@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use super::table::OPEN_WRITES_MAX;
-use super::{SessionId, SessionWrite};
+use crate::types::{SessionId, SessionWrite};
 
 /// The client side of a session, which assigns sequence numbers.
 ///

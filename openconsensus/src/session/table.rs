@@ -7,12 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::entries::Entries;
-use crate::entry::{Index, LogTime, Payload, Stamp};
 use crate::error::WriteError;
-use crate::storage::ApplyBatch;
-use crate::type_config::TypeConfig;
-
-use super::{SessionId, SessionWrite};
+use crate::types::{Index, LogTime, Payload, SessionId, SessionWrite, Stamp, TypeConfig};
 
 /// The session table: recent sessions and the responses that their clients may request again.
 ///
@@ -244,18 +240,17 @@ impl<C: TypeConfig> Sessions<C> {
         changes.has_evictions = true;
     }
 
-    /// The response for each command entry of `batch`, in order, given the state machine's `responses` to
-    /// [`ApplyBatch::commands`]. `None` means that the entry was not applied and its session has no response for it.
-    pub fn outcomes(
+    /// Records the `responses` to the applied commands, and returns the response for each command of `entries`.
+    pub(crate) fn complete(
         &mut self,
-        batch: &ApplyBatch<C>,
+        decisions: &Decisions<C>,
+        entries: &Entries<C>,
         responses: Vec<C::Response>,
     ) -> Vec<Option<C::Response>> {
-        let Some(decisions) = batch.decisions() else { return responses.into_iter().map(Some).collect() };
         self.record(decisions, &responses);
         let mut responses = responses.into_iter();
         let mut skipped = decisions.skipped.iter().peekable();
-        let commands = batch.entries().iter().filter(|entry| entry.payload.command().is_some());
+        let commands = entries.iter().filter(|entry| entry.payload.command().is_some());
         commands
             .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
                 Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {

@@ -5,10 +5,8 @@ use std::sync::Arc;
 
 use crate::codec::EntryCodec;
 use crate::entries::Entries;
-use crate::entry::{LogId, Payload, Stamp};
-use crate::membership::MembershipAt;
 use crate::session::{Decisions, SessionRow, Sessions};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, MembershipAt, Payload, Stamp, TypeConfig};
 
 use super::AppliedState;
 
@@ -145,16 +143,27 @@ impl<C: TypeConfig> ApplyBatch<C> {
         self.schema_version
     }
 
-    pub(crate) fn decisions(&self) -> Option<&Decisions<C>> {
-        self.decisions.as_deref()
-    }
-
     /// Moves `before` to the end of this batch. Shared memberships are cloned only when they change.
     pub(crate) fn advance(&self, before: &mut AppliedState<C>) {
         let AppliedState { last_applied, time, membership } = &self.applied_state;
         (before.last_applied, before.time) = (*last_applied, *time);
         if before.membership.log_id != membership.log_id {
             before.membership = membership.clone();
+        }
+    }
+}
+
+impl<C: TypeConfig> Sessions<C> {
+    /// The response for each command entry of `batch`, in order, given the state machine's `responses` to
+    /// [`ApplyBatch::commands`]. `None` means that the entry was not applied and its session has no response for it.
+    pub fn outcomes(
+        &mut self,
+        batch: &ApplyBatch<C>,
+        responses: Vec<C::Response>,
+    ) -> Vec<Option<C::Response>> {
+        match &batch.decisions {
+            Some(decisions) => self.complete(decisions, &batch.entries, responses),
+            None => responses.into_iter().map(Some).collect(),
         }
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::codec::*;
-use crate::schema::Schema;
+use crate::types::Schema;
 
 /// A type, described at run time.
 #[derive(Clone, Debug)]

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use crate::identity::Recipient;
 use crate::message::{Between, Message};
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, Recipient, TypeConfig};
 
 use super::monitor::Monitor;
 use super::watchers::Watchers;

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
-use crate::identity::{DeploymentId, HostIdentity, StoreId};
 use crate::message::Message;
 use crate::message::host::HostMessage;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{DeploymentId, GroupId, HostIdentity, StoreId, TypeConfig};
 
 pub(super) use peer::HeardAt;
 pub use peer::PeerHost;

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::engine::{Engine, Input};
-use crate::entry::LogId;
 use crate::message::host::replica_hash;
 use crate::sync::lock;
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, LogId, TypeConfig};
 
 use super::host_context::{HostContext, HostState};
 use super::monitor::{HeardAt, Link};

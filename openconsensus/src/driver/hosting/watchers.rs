@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use futures::task::AtomicWaker;
 
 use crate::sync::lock;
-use crate::type_config::GroupId;
+use crate::types::GroupId;
 
 /// The changed groups that one subscriber has not read yet.
 #[derive(Debug, Default)]

@@ -2,9 +2,8 @@
 
 use std::ops::Range;
 
-use crate::entry::Index;
 use crate::storage::RaftLogReader;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 /// Bounds the cost at start-up, whatever the length of the log.
 const SAMPLES_MAX: u64 = 16;

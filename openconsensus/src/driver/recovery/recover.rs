@@ -13,13 +13,10 @@ use crate::clock::Clock;
 use crate::driver::stores::catch_up::is_corruption;
 use crate::engine::Recovered;
 use crate::entries::Entries;
-use crate::entry::{Index, LogId, LogTime, Payload};
 use crate::error::StartError;
-use crate::identity::StoreId;
-use crate::membership::MembershipAt;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
 
 /// Loads and validates the log's state. Must be the first call of the log storage.
 pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Result<LogState<C>, StartError> {

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::clock::Clock;
-use crate::entry::{Entry, HardState, Index, LogId, Payload, Term};
 use crate::error::{RepairError, StartError};
 use crate::first_term::{RepairOptions, first_term, term_min};
-use crate::identity::{ClusterId, StoreId};
-use crate::membership::Membership;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
-use crate::type_config::TypeConfig;
+use crate::types::{
+    ClusterId, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term, TypeConfig,
+};
 
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
 

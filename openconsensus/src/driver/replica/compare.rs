@@ -12,11 +12,10 @@ use futures::channel::oneshot;
 
 use crate::driver::state::event::CompareCall;
 use crate::driver::stores::digest::Capture;
-use crate::entry::{Index, Term};
 use crate::error::CompareError;
 use crate::message::{Body, Compare, DigestStatus, Message};
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, Term, TypeConfig};
 
 use super::{Replica, earliest};
 use coordinator::{Coordinator, Outgoing, silence_max};

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use crate::driver::round::Round;
 use crate::driver::stores::applier::Committed;
 use crate::engine::Reply;
-use crate::entry::{LogId, Term};
 use crate::error::{ChangeMembershipError, InitializeError};
 use crate::message::Body;
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, Term, TypeConfig};
 
 use super::Replica;
 use super::peers::explain;

@@ -11,7 +11,7 @@ use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
 use crate::metrics::record;
 use crate::sync::Reasons;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::Replica;
 use super::requests::{Readers, Requester};

@@ -9,11 +9,10 @@ use crate::driver::round::environment::Environment;
 use crate::driver::round::outbox::Outbox;
 use crate::engine::Engine;
 use crate::error::JoinError;
-use crate::membership::MembershipAt;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{MembershipAt, TypeConfig};
 
 pub(super) struct Peers<C: TypeConfig> {
     /// The membership at the previous [`update`](Self::update).

@@ -7,9 +7,8 @@ use tracing::field::Empty;
 
 use crate::driver::round::Round;
 use crate::engine::Engine;
-use crate::entry::{LogId, Term};
 use crate::metrics::{RaftMetrics, RoleName, Standing};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, Term, TypeConfig};
 
 use super::Replica;
 

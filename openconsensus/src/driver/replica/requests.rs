@@ -10,11 +10,10 @@ use tracing::field::Empty;
 use crate::driver::state::event::{Reader, Request};
 use crate::driver::write::responders::Responder;
 use crate::engine::{Input, Reply, RequestId};
-use crate::entry::{Index, LogId};
 use crate::error::{ReadError, WriteError};
 use crate::metrics::{Recorder, record};
 use crate::runtime::SnapshotStream;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, TypeConfig};
 
 /// The reads of one visit, which share one engine request.
 pub(super) struct Readers<C: TypeConfig> {

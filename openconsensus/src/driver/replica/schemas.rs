@@ -16,8 +16,8 @@ use crate::engine::Verdict;
 use crate::error::{ChangeMembershipError, JoinError};
 use crate::network::NetworkError;
 use crate::runtime::BoxFuture;
-use crate::schema::{Schema, rules};
-use crate::type_config::TypeConfig;
+use crate::schema_rules as rules;
+use crate::types::{Schema, TypeConfig};
 
 use super::Replica;
 

@@ -11,7 +11,7 @@ use crate::driver::state::incoming::Incoming;
 use crate::driver::stores::applier::Work;
 use crate::engine::{Input, SnapshotEffect, SnapshotId};
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::Replica;
 

@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::engine::Engine;
-use crate::entry::{Index, LogId, Term};
 use crate::metrics::{Recorder, record};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, Term, TypeConfig};
 
 /// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's rounds.
 #[derive(Default)]

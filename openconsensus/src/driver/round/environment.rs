@@ -9,8 +9,7 @@ use crate::driver::state::task::spawn;
 use crate::message::Message;
 use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
-use crate::schema::Schema;
-use crate::type_config::TypeConfig;
+use crate::types::{Schema, TypeConfig};
 
 pub(crate) trait Environment<C: TypeConfig>: MaybeSend {
     fn now(&self) -> Instant;

@@ -1,7 +1,7 @@
 //! Collects the messages of all groups into one batch for each peer host.
 
 use crate::message::Message;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 #[derive(Default)]
 pub(crate) struct Outbox<C: TypeConfig> {

@@ -13,19 +13,13 @@ use futures::StreamExt;
 use futures::stream::try_unfold;
 
 use crate::clock::reached;
+use crate::config::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
 use crate::driver::state::integrity::{Checksum, checked};
 use crate::driver::state::shared::Shared;
 use crate::message::ReceivedSnapshot;
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
-
-/// Larger chunks are split into pieces of this size, so that progress is visible.
-pub(crate) const PIECE_BYTES_MAX: usize = 64 << 10;
-
-/// How many sent bytes are retained for a resume. This exceeds what a connection buffers. A peer that lacks more must
-/// get the whole snapshot again.
-pub(crate) const RESUME_BUFFER_BYTES_MAX: usize = 24 << 20;
+use crate::types::TypeConfig;
 
 /// The snapshot that one transfer sends.
 ///

@@ -8,15 +8,12 @@ use futures::channel::oneshot;
 
 use crate::compare::Comparison;
 use crate::engine::{Input, Reply};
-use crate::entry::{Index, LogId};
 use crate::error::{CompareError, ReadError, WriteError};
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
-use crate::schema::Schema;
-use crate::session::SessionWrite;
 use crate::storage::Snapshot;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, Schema, SessionWrite, TypeConfig};
 
 use super::backlog::Counted;
 

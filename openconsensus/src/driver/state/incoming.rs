@@ -14,11 +14,10 @@ use futures::stream::try_unfold;
 use futures::{FutureExt, StreamExt, TryStreamExt, select_biased};
 
 use crate::clock::reached;
-use crate::entry::Term;
 use crate::message::{InstallSnapshot, ReceivedSnapshot, SnapshotPart};
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::{TaskGuard, Tasks, lock};
-use crate::type_config::TypeConfig;
+use crate::types::{Term, TypeConfig};
 
 use super::integrity::{Checksum, checked};
 use super::shared::Shared;
@@ -219,12 +218,10 @@ mod tests {
     use super::*;
     use crate::config::{Config, Tuning};
     use crate::driver::fakes::{FakeRuntime, shared};
-    use crate::entry::LogId;
-    use crate::identity::Recipient;
-    use crate::membership::MembershipAt;
     use crate::message::SnapshotMeta;
     use crate::runtime::AsyncRuntime;
     use crate::testing::U64;
+    use crate::types::{LogId, MembershipAt, Recipient};
 
     fn install_request(
         leader: u64,

@@ -1,8 +1,8 @@
 //! The published state of a node's leadership.
 
-use crate::entry::{Index, Term};
 use crate::leadership::LeadershipEvent;
 use crate::sync::Latest;
+use crate::types::{Index, Term};
 
 /// The state from which each `LeadershipWatch` derives its events.
 #[derive(Clone, Copy, Debug, Default)]

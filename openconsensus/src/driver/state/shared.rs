@@ -10,11 +10,10 @@ use crate::config::{Config, ValidConfig};
 use crate::driver::write::admission::Admission;
 use crate::driver::write::queue::WriteQueue;
 use crate::engine::Input;
-use crate::entry::Index;
 use crate::error::{ConfigError, Fatal, WriteError};
 use crate::metrics::{Histograms, RaftMetrics, RoleName};
 use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::backlog::Backlog;
 use super::event::Event;

@@ -11,7 +11,7 @@ use tracing::Instrument;
 use crate::error::Fatal;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::sync::TaskGuard;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::shared::Shared;
 

@@ -11,7 +11,7 @@ use futures::{FutureExt, select_biased};
 use crate::clock::{Clock, reached};
 use crate::config::Tuning;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// Separate concurrency limits for sending and installing, and one bandwidth limit for both.
 pub(crate) struct Throttle<C: TypeConfig> {

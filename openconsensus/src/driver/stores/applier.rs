@@ -20,15 +20,14 @@ use crate::driver::state::task::spawn;
 use crate::driver::write::responders::{Responder, respond_to_applied};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
-use crate::entry::{Index, LogId};
 use crate::error::{Fatal, WriteError};
 use crate::message::{DigestStatus, InstallSnapshot};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
-use crate::schema::rules;
+use crate::schema_rules as rules;
 use crate::session::Sessions;
 use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot};
 use crate::sync::{TaskGuard, lock};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, TypeConfig};
 
 use super::catch_up;
 use super::digest::Capture;

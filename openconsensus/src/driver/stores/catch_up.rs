@@ -12,10 +12,9 @@ use crate::driver::state::shared::Shared;
 use crate::driver::state::task::supervised;
 use crate::engine::{Input, LogRead, Reply, RequestId};
 use crate::entries::Entries;
-use crate::entry::Index;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
 use crate::storage::RaftLogReader;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 /// Read errors may be transient, so the engine retries. After this many, a snapshot replaces the unreadable entries.
 const FAILURES_MAX: u32 = 5;

@@ -8,9 +8,9 @@ use futures::{FutureExt, select_biased};
 
 use crate::compare::StateDigest;
 use crate::driver::state::task::panic_text;
-use crate::entry::Index;
 use crate::message::DigestStatus;
 use crate::runtime::BoxFuture;
+use crate::types::Index;
 
 /// Bounds the size of a message that carries an error.
 const ERROR_CHARS_MAX: usize = 300;

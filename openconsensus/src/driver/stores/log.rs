@@ -10,12 +10,11 @@ use anyerror::AnyError;
 use crate::driver::state::task::guarded;
 use crate::engine::{LogWrite, WriteId};
 use crate::entries::Entries;
-use crate::entry::{HardState, Index, LogId};
 use crate::error::Fatal;
 use crate::metrics::{Histogram, Recorder, record};
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::storage::RaftLogStorage;
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, Index, LogId, TypeConfig};
 
 use super::fifo::Fifo;
 

@@ -10,11 +10,10 @@ use futures::FutureExt;
 
 use crate::driver::state::task::poll_guarded;
 use crate::entries::Entries;
-use crate::entry::LogId;
 use crate::error::Fatal;
 use crate::runtime::{AsyncRuntime, BoxFuture};
 use crate::storage::{RaftLogReader, RaftStateMachine};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 use super::applier::{AnyApplier, Applier, Call, Committed, Done, Work};
 use super::digest::Capture;

@@ -3,7 +3,7 @@
 use futures::{Stream, StreamExt};
 
 use super::*;
-use crate::driver::WRITE_OVERHEAD_BYTES;
+use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::entries::Entries;
 use crate::leadership::LeadershipEvent;
 use crate::message::WriteAnswer;

@@ -2,10 +2,9 @@
 
 use super::*;
 use crate::driver::fakes::entries;
-use crate::entry::HardState;
 use crate::error::StartError;
-use crate::membership::MembershipAt;
 use crate::metrics::ProgressName;
+use crate::types::{HardState, MembershipAt};
 
 impl Node {
     /// The number of sent messages that match.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-use crate::type_config::GroupId;
+use crate::types::GroupId;
 
 pub(super) type GroupMap<T> = HashMap<GroupId, T, BuildHasherDefault<GroupHasher>>;
 

@@ -9,7 +9,7 @@ use crate::driver::state::task::guarded;
 use crate::engine::Input;
 use crate::error::Fatal;
 use crate::message::Message;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::group_map::GroupMap;
 

@@ -7,7 +7,7 @@ use crate::codec::CommandGuard;
 use crate::error::{JoinError, WriteError};
 use crate::network::RaftNetwork;
 use crate::storage::RaftLogStorage;
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// An upper bound on the overhead of a message with one command: record header, ids and framing.
 const ENVELOPE_BYTES: u64 = 512;

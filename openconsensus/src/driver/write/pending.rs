@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::entry::{Index, LogId, Term};
 use crate::error::WriteError;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, Term, TypeConfig};
 
 use super::responders::Responder;
 

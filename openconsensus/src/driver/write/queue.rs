@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use crate::clock::Clock;
-use crate::session::{Commands, SessionWrite};
+use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::sync::{Reasons, Signal, lock};
-use crate::type_config::TypeConfig;
+use crate::types::{Commands, SessionWrite, TypeConfig};
 
 use super::responders::{Responder, ResponseHandle};
 
@@ -81,10 +81,6 @@ pub(crate) enum EnqueueError {
     /// The node is stopping.
     Closed,
 }
-
-/// The memory that a write needs in addition to its command: its entry, its place in the queue and its response slot. A
-/// million empty commands thus count as 256 MB instead of zero.
-pub(crate) const WRITE_OVERHEAD_BYTES: u64 = 256;
 
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVE_DIVISOR: u64 = 1024;

@@ -9,10 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use crate::entries::Entries;
-use crate::entry::{Index, LogId};
 use crate::error::WriteError;
 use crate::sync::lock;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, TypeConfig};
 
 use super::queue::WriteQueue;
 

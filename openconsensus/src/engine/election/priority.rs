@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::engine::leader::Requester;
 use crate::engine::{Engine, fingerprint, millis};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use probation::Probation;
 

@@ -13,10 +13,9 @@ use crate::engine::leader::{Context, Leader, Requester};
 use crate::engine::progress::ProgressState;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, LeaderContact, Reply, RequestId, Role, millis};
-use crate::entry::Term;
 use crate::error::{LeaderHint, TransferError};
 use crate::message::{Body, TransferAnswer, TransferRefusal};
-use crate::type_config::TypeConfig;
+use crate::types::{Term, TypeConfig};
 
 /// A transfer in progress on the leader, which holds new writes until it ends.
 #[derive(Clone, Debug)]

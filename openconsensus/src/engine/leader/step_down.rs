@@ -8,8 +8,7 @@ use std::time::Instant;
 
 use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::{Engine, fingerprint, millis};
-use crate::entry::Index;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 use super::{Context, Leader};
 
@@ -175,11 +174,10 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::engine::{Input, Recovered};
-    use crate::entry::{Entry, HardState, LogId, Payload};
-    use crate::membership::Membership;
     use crate::message::{AppendResult, Body, Message, VoteKind};
     use crate::metrics::RoleName;
     use crate::testing::{U64, start};
+    use crate::types::{Entry, HardState, LogId, Membership, Payload};
 
     fn leader(now: Instant) -> (Engine<U64>, Duration) {
         leader_of(3, now)

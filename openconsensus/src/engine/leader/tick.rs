@@ -7,7 +7,7 @@ use crate::engine::read::lease::guaranteed_duration;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
 use crate::message::{Body, Rest, TransferRefusal};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 use super::{Context, Leader};
 

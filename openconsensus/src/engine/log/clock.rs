@@ -3,8 +3,7 @@
 use std::time::Instant;
 
 use crate::engine::Engine;
-use crate::entry::LogTime;
-use crate::type_config::TypeConfig;
+use crate::types::{LogTime, TypeConfig};
 
 /// A wall-clock time that advances with the monotonic clock from its last setting.
 #[derive(Clone, Copy, Debug)]

@@ -1,10 +1,8 @@
 //! The stored state from which an engine starts, and its validation.
 
 use crate::entries::Entries;
-use crate::entry::{HardState, LogId, LogTime, Payload};
-use crate::membership::MembershipAt;
 use crate::storage::{AppliedState, LogState};
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, LogId, LogTime, MembershipAt, Payload, TypeConfig};
 
 use super::Log;
 use super::tail::{Sizes, Tail};

@@ -5,8 +5,7 @@ use std::ops::Range;
 
 use crate::engine::{Fingerprint, fingerprint};
 use crate::entries::Entries;
-use crate::entry::Index;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 /// How many items at the end are scanned before falling back to binary search.
 const RECENT_ITEMS: usize = 8;
@@ -364,8 +363,8 @@ fn partition_from_end<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Entry, LogId, Payload};
     use crate::testing::U64;
+    use crate::types::{Entry, LogId, Payload};
 
     fn batch(range: Range<Index>) -> Entries<U64> {
         let entries = range.map(|index| Entry::new(LogId::new(1, index), Payload::Command(index)));

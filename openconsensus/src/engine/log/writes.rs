@@ -6,9 +6,8 @@ use std::time::Instant;
 use crate::engine::effects::{LogWrite, WriteId};
 use crate::engine::log::Log;
 use crate::engine::{Reply, RequestId, fingerprint};
-use crate::entry::{HardState, Index, LogId};
 use crate::message::{AppendResult, Body, Message};
-use crate::type_config::TypeConfig;
+use crate::types::{HardState, Index, LogId, TypeConfig};
 
 /// The staged write, the writes in flight, and the messages that wait for them.
 ///
@@ -249,8 +248,8 @@ impl<C: TypeConfig> Writes<C> {
 mod tests {
     use super::*;
     use crate::engine::Recovered;
-    use crate::entry::{Entry, Payload};
     use crate::testing::{U64, start};
+    use crate::types::{Entry, Payload};
 
     fn acknowledge(matched: Index) -> Message<U64> {
         Message::new(1, Body::AppendResponse { result: AppendResult::Matched { matched } })

@@ -7,11 +7,9 @@ use crate::engine::leader::Requester;
 use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, millis};
-use crate::entry::LogId;
 use crate::error::ChangeMembershipError;
-use crate::membership::MembershipChange;
 use crate::message::Body;
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, MembershipChange, TypeConfig};
 
 /// A change that has started, and whose outcome a local client awaits. The change itself is only in the log, so any
 /// later leader completes it.

@@ -7,12 +7,9 @@ use std::time::{Duration, Instant};
 use crate::engine::Engine;
 use crate::engine::membership::Removal;
 use crate::engine::progress::WrongStore;
-use crate::entry::LogId;
-use crate::identity::{Introduction, Recipient};
-use crate::membership::Membership;
 use crate::message::Message;
 use crate::metrics::Stranger;
-use crate::type_config::TypeConfig;
+use crate::types::{Introduction, LogId, Membership, Recipient, TypeConfig};
 
 /// The minimum interval between log events about rejected senders.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,12 +9,11 @@ use std::time::Instant;
 use crate::engine::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Input, Reply, RequestId, millis};
-use crate::entry::{Entry, LogId, Payload};
 use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
-use crate::identity::{ClusterId, Introduction, StoreId};
-use crate::membership::{Membership, MembershipChange};
 use crate::message::Body;
-use crate::type_config::TypeConfig;
+use crate::types::{
+    ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig,
+};
 
 /// An identity handshake with the nodes that are about to become members.
 #[derive(Clone, Debug)]

@@ -11,9 +11,8 @@ use crate::engine::leader::Leader;
 use crate::engine::progress::{Presence, Progress};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
-use crate::entry::Index;
 use crate::message::Body;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 /// The most urgent duty of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,9 +4,8 @@ use std::time::Instant;
 
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
-use crate::entry::LogId;
 use crate::message::{Body, Rest};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 /// A quiesced follower wakes after one to two times this long. That is a backstop for drivers that monitor only whole hosts, and so miss
 /// a failed leader on a live host until the next request.

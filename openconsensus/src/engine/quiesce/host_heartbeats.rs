@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{GroupId, TypeConfig};
 
 #[cfg(doc)]
 use crate::engine::{Engine, Input};

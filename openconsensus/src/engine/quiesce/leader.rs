@@ -5,8 +5,7 @@ use std::time::Instant;
 use crate::engine::progress::{Presence, Progress};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
-use crate::entry::LogId;
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether this leader sends quiesce requests instead of heartbeats. With leases it first stays awake for an

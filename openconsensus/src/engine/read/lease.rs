@@ -58,7 +58,7 @@ use crate::config::ValidConfig;
 use crate::engine::leader::Leader;
 use crate::engine::log::Log;
 use crate::engine::{Engine, Recovered, Role, fingerprint, millis};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// This node's promise not to help elect any node but `to` before `until`.
 #[derive(Clone, Debug)]

@@ -7,9 +7,8 @@ use crate::engine::log::Log;
 use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, millis};
-use crate::entry::Index;
 use crate::message::Body;
-use crate::type_config::TypeConfig;
+use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Leader<C> {
     /// The highest index that is durable on a quorum, given each peer's index by `matched`.

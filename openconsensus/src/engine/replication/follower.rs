@@ -4,9 +4,8 @@ use std::time::Instant;
 
 use crate::engine::{Engine, LeaderContact, Role};
 use crate::entries::Entries;
-use crate::entry::{Index, LogId};
 use crate::message::{AppendResult, Body};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
     /// Records a message from the leader of the current term.

@@ -7,9 +7,8 @@ use crate::engine::membership::identity::address;
 use crate::engine::progress::{Matched, Progress, ProgressState};
 use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
 use crate::entries::Entries;
-use crate::entry::LogId;
 use crate::message::{AppendResult, Body};
-use crate::type_config::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Leader<C> {
     /// Updates `peers` to the effective membership. A node that remains a member keeps its progress.

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::engine::{Engine, Reply, RequestId, SnapshotEffect, SnapshotId, WriteId, fingerprint};
 use crate::message::{InstallSnapshot, InstallSnapshotResponse};
-use crate::type_config::TypeConfig;
+use crate::types::TypeConfig;
 
 /// A snapshot that is being installed, or is waiting for a log write first.
 #[derive(Clone, Debug)]

@@ -12,10 +12,8 @@ use std::sync::Once;
 
 use bytes::{Buf, Bytes};
 
-use crate::codec::{CodecError, EntryCodec};
-use crate::entry::{Index, LogTime};
-use crate::session::SessionId;
-use crate::type_config::TypeConfig;
+use crate::codec::EntryCodec;
+use crate::types::{CodecError, Index, LogTime, SessionId, TypeConfig};
 
 use super::{Block, BlockId, Decisions, SessionRow, Sessions, Slot};
 

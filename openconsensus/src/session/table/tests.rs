@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::engine::Rng;
-use crate::entry::{Entry, LogId};
-use crate::session::SessionCommand;
-use crate::storage::AppliedState;
+use crate::storage::{AppliedState, ApplyBatch};
 use crate::testing::{Plain, U64};
+use crate::types::{Entry, LogId, SessionCommand};
 
 /// A state machine that responds with the number of commands it has applied, and stores its session rows.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::message::host::{BUCKETS, BUCKETS_PER_MESSAGE, HostMessage, bucket};
-use crate::type_config::GroupId;
+use crate::types::GroupId;
 
 /// Groups that wake and quiesce cause transient differences. A bucket whose difference keeps changing gets this many
 /// timeouts to match.

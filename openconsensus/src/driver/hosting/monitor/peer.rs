@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
-use crate::identity::{DeploymentId, HostIdentity, StoreId};
-use crate::type_config::{GroupId, TypeConfig};
+use crate::types::{DeploymentId, GroupId, HostIdentity, StoreId, TypeConfig};
 
 use super::digests::Digests;
 

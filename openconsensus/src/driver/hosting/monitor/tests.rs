@@ -1,9 +1,9 @@
 //! Two monitors that exchange heartbeats.
 
 use super::*;
-use crate::identity::DeploymentId;
 use crate::message::host::{bucket, replica_hash};
 use crate::testing::{U64, start};
+use crate::types::DeploymentId;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 

@@ -4,10 +4,9 @@ use futures::executor::block_on;
 
 use super::*;
 use crate::driver::fakes::{FakeLog, FakeRuntime, FakeStateMachine, SnapshotFault, entries};
-use crate::entry::Entry;
-use crate::membership::Membership;
 use crate::message::SnapshotMeta;
 use crate::testing::U64;
+use crate::types::{Entry, Membership};
 
 fn at(term: u64, index: Index) -> LogId {
     LogId::new(term, index)

@@ -13,10 +13,8 @@ use std::time::{Duration, Instant};
 
 use crate::compare::{Comparison, NoDigest};
 use crate::config::ValidConfig;
-use crate::entry::Index;
-use crate::membership::Membership;
 use crate::message::{Body, Compare, DigestStatus};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, Membership, TypeConfig};
 
 /// How many indexes one comparison tries.
 const ATTEMPTS_MAX: u32 = 5;

@@ -22,15 +22,13 @@ use crate::driver::write::responders::ResponseHandle;
 use crate::driver::write::responders::tests::appended;
 use crate::driver::{Event, Shared, snapshot};
 use crate::engine::{Apply, Input, SnapshotId};
-use crate::entry::Index;
 use crate::error::WriteError;
-use crate::identity::Recipient;
-use crate::membership::MembershipAt;
 use crate::message::{InstallSnapshot, SnapshotMeta, SnapshotPart};
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::storage::AppliedState;
 use crate::sync::lock;
 use crate::testing::U64;
+use crate::types::{Index, MembershipAt, Recipient};
 
 struct Fixture {
     runtime: FakeRuntime,

@@ -6,9 +6,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::*;
 use crate::driver::fakes::FakeRuntime;
 use crate::driver::write::responders::{BatchResponse, CALLERS_PER_ARRAY_MAX};
-use crate::entry::LogId;
 use crate::error::WriteError;
 use crate::testing::U64;
+use crate::types::LogId;
 
 /// The bytes that each command of these tests counts against the limit.
 const BYTES: u64 = WRITE_OVERHEAD_BYTES + 8;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use super::super::pending::Pending;
 use super::*;
 use crate::driver::write::queue::tests::{poll_each, single_writes};
-use crate::entry::{Entry, Payload, Term};
 use crate::testing::{U64, start};
+use crate::types::{Entry, Payload, Term};
 
 fn unknown(term: Term, index: Index) -> Option<Result<u64, WriteError<U64>>> {
     Some(Err(WriteError::Unknown { log_id: LogId::new(term, index) }))

@@ -9,9 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use crate::engine::{Engine, Rng, fingerprint, millis};
-use crate::entry::{Index, Term};
 use crate::message::{Body, VoteKind};
-use crate::type_config::TypeConfig;
+use crate::types::{Index, Term, TypeConfig};
 
 use super::PROBATION_BIT;
 

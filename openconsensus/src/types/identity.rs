@@ -5,8 +5,7 @@ mod bits;
 
 use std::fmt;
 
-use crate::entry::LogId;
-use crate::type_config::GroupId;
+use super::ids::{GroupId, LogId};
 
 /// A random 128-bit cluster id, generated at bootstrap and stored in every membership. It keeps clusters with the same
 /// name and node ids apart.

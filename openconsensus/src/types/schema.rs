@@ -1,13 +1,11 @@
 //! `Schema`: the versions of an application's commands that a program supports.
 
-pub(crate) mod rules;
-
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use crate::codec::CodecError;
+use super::codec_error::CodecError;
 
 const NAME_BYTES_MAX: usize = 64;
 

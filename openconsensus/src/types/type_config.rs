@@ -3,11 +3,8 @@
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
 
+use super::schema::Schema;
 use crate::runtime::{MaybeSend, MaybeSync};
-use crate::schema::Schema;
-
-/// The id of a Raft group on a host.
-pub type GroupId = u64;
 
 /// The application's types, command sizes and schema versions.
 ///

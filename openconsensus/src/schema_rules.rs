@@ -7,13 +7,9 @@ use std::io;
 use anyerror::AnyError;
 
 use crate::entries::Entries;
-use crate::entry::LogId;
 use crate::error::{Fatal, JoinError};
-use crate::membership::MembershipChange;
 use crate::network::{NetworkError, no_schema_exchange};
-use crate::type_config::TypeConfig;
-
-use super::Schema;
+use crate::types::{LogId, MembershipChange, Schema, TypeConfig};
 
 /// The schema of a node, or why it is unknown.
 type Reported = Result<Schema, NetworkError>;

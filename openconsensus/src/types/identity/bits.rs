@@ -65,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::identity::{ClusterId, Recipient, StoreId};
+    use crate::types::{ClusterId, Recipient, StoreId};
 
     const RECIPIENT: Recipient =
         Recipient { cluster: ClusterId::new(1 << 100), store: StoreId::new(7), group: 0 };

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::entry::LogId;
-use crate::identity::{ClusterId, StoreId};
-use crate::type_config::TypeConfig;
+use super::identity::{ClusterId, StoreId};
+use super::ids::LogId;
+use super::type_config::TypeConfig;
 
 /// A cluster's voters and learners.
 ///

@@ -1,103 +1,11 @@
-//! Terms, indexes, log records and the hard state.
+//! Log entries and the hard state.
 
-use std::fmt;
-use std::ops::Add;
-use std::time::{Duration, SystemTime};
-
-use crate::identity::StoreId;
-use crate::membership::Membership;
-use crate::session::SessionCommand;
-use crate::type_config::TypeConfig;
-
-/// A period with at most one leader (Raft paper, 5.1). Term 0 is before the first.
-pub type Term = u64;
-
-/// The position of an entry in the log. The first entry has index 1; index 0 is before the first entry.
-pub type Index = u64;
-
-/// Identifies an entry. Two logs with the same `LogId` are identical up to it (Log Matching, Raft paper 5.3).
-///
-/// Ordered by term, then index, as in elections (5.4.1).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct LogId {
-    /// The term of the leader that created the entry.
-    pub term: Term,
-    /// Its position in the log.
-    pub index: Index,
-}
-
-impl LogId {
-    /// The position before the first entry.
-    pub const ZERO: Self = Self { term: 0, index: 0 };
-
-    /// Creates a log id.
-    pub const fn new(term: Term, index: Index) -> Self {
-        Self { term, index }
-    }
-}
-
-impl fmt::Display for LogId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}(t{})", self.index, self.term)
-    }
-}
-
-/// The leader's timestamp on an entry, in milliseconds since the Unix epoch. It is the same on all nodes, so a state
-/// machine may use it.
-///
-/// It never decreases, and setting the leader's wall clock does not affect it. See [the guide](crate::guide::time) for
-/// its accuracy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[doc(alias = "Timestamp")]
-pub struct LogTime(u64);
-
-impl LogTime {
-    /// The Unix epoch.
-    pub const ZERO: Self = Self(0);
-
-    /// Creates a timestamp from milliseconds since the Unix epoch.
-    pub const fn from_millis(millis: u64) -> Self {
-        Self(millis)
-    }
-
-    /// Milliseconds since the Unix epoch.
-    pub const fn as_millis(self) -> u64 {
-        self.0
-    }
-
-    /// The time since `earlier`, saturating at zero.
-    pub const fn since(self, earlier: Self) -> Duration {
-        Duration::from_millis(self.0.saturating_sub(earlier.0))
-    }
-}
-
-/// Converts a wall-clock time. Times before the Unix epoch become [`LogTime::ZERO`].
-impl From<SystemTime> for LogTime {
-    fn from(time: SystemTime) -> Self {
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Self::ZERO + since
-    }
-}
-
-/// Adds whole milliseconds, saturating at the maximum.
-impl Add<Duration> for LogTime {
-    type Output = Self;
-
-    fn add(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
-    }
-}
-
-/// An entry's log id and timestamp.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Stamp {
-    /// The entry's log id.
-    pub log_id: LogId,
-    /// When the leader appended it.
-    pub time: LogTime,
-}
+use super::identity::StoreId;
+use super::ids::{Index, LogId, Term};
+use super::log_time::{LogTime, Stamp};
+use super::membership::Membership;
+use super::session::SessionCommand;
+use super::type_config::TypeConfig;
 
 /// One record of the log.
 #[derive(Debug)]

@@ -1,0 +1,36 @@
+//! The base types that every layer uses.
+//!
+//! Each module imports only those above it in this list.
+
+mod ids;
+
+mod log_time;
+
+mod identity;
+
+mod codec_error;
+
+mod schema;
+
+mod type_config;
+
+mod membership;
+
+mod session;
+
+mod entry;
+
+mod commands;
+
+pub use codec_error::CodecError;
+pub(crate) use commands::IntoIter;
+pub use commands::{Commands, Condition};
+pub use entry::{Entry, HardState, Payload};
+pub(crate) use identity::mixed;
+pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
+pub use ids::{GroupId, Index, LogId, Term};
+pub use log_time::{LogTime, Stamp};
+pub use membership::{Membership, MembershipAt, MembershipChange};
+pub use schema::{Schema, SchemaMismatch};
+pub use session::{SessionCommand, SessionId, SessionWrite};
+pub use type_config::TypeConfig;

@@ -1,0 +1,174 @@
+//! A batch of commands on its way to the log, and its precondition.
+
+use super::entry::Payload;
+use super::ids::{Index, Term};
+use super::session::{SessionCommand, SessionWrite};
+use super::type_config::TypeConfig;
+
+/// A precondition that the leader checks when it appends a command. See [`Raft::write_if`](crate::Raft::write_if).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(alias = "Precondition")]
+pub enum Condition {
+    /// The leader is in this term. This fences the work of a deposed leader.
+    Term(Term),
+    /// The log has no entry after this index, not even a new leader's no-op.
+    NothingAfter(Index),
+}
+
+/// An ordered batch of commands. `vec.into()` creates one without sessions.
+#[derive(Debug)]
+pub struct Commands<C: TypeConfig> {
+    commands: Vec<C::Command>,
+    /// The position in `commands` of each command that belongs to a session, in ascending order.
+    sessions: Vec<(usize, SessionWrite)>,
+    condition: Option<Condition>,
+    /// Whether a command exceeds the schema version in use, so that the leader may reject the batch.
+    has_new_version: bool,
+}
+
+impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
+    fn from(commands: Vec<C::Command>) -> Self {
+        Self { commands, sessions: Vec::new(), condition: None, has_new_version: false }
+    }
+}
+
+impl<C: TypeConfig> Default for Commands<C> {
+    fn default() -> Self {
+        Vec::new().into()
+    }
+}
+
+impl<C: TypeConfig> Commands<C> {
+    /// The number of commands.
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// Whether there are no commands.
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Adds a command, which may belong to a session.
+    pub fn push(&mut self, command: C::Command, write: Option<SessionWrite>) {
+        self.sessions.extend(write.map(|write| (self.commands.len(), write)));
+        self.commands.push(command);
+    }
+
+    /// Adds a precondition: the commands are appended together if it holds, and otherwise not at all.
+    #[must_use]
+    pub fn only_if(self, condition: impl Into<Option<Condition>>) -> Self {
+        Self { condition: condition.into(), ..self }
+    }
+
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        self.condition
+    }
+
+    /// The highest schema version of any command.
+    #[inline]
+    pub(crate) fn version(&self) -> u32 {
+        self.commands.iter().map(C::command_version).fold(1, u32::max)
+    }
+
+    /// Records whether any command exceeds the schema version `in_use`.
+    pub(crate) fn compare_version(&mut self, in_use: u32) {
+        self.has_new_version = in_use < self.version();
+    }
+
+    /// Whether the leader may reject this batch for its precondition or schema version. It must then not be merged with
+    /// other callers' commands.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.condition.is_some() || self.has_new_version
+    }
+
+    /// Iterates over the commands alone.
+    pub fn iter(&self) -> std::slice::Iter<'_, C::Command> {
+        self.commands.iter()
+    }
+
+    /// The session and sequence number of each command, in order. `None` for a command without a session.
+    pub fn session_writes(&self) -> impl Iterator<Item = Option<SessionWrite>> {
+        let mut sessions = self.sessions.iter().peekable();
+        (0..self.len())
+            .map(move |position| sessions.next_if(|(at, _)| *at == position).map(|(_, write)| *write))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, C::Command> {
+        self.commands.iter_mut()
+    }
+
+    /// Moves all commands out of `other`, which keeps its capacity.
+    pub(crate) fn append(&mut self, other: &mut Self) {
+        let before = self.commands.len();
+        self.sessions.extend(other.sessions.drain(..).map(|(position, write)| (before + position, write)));
+        self.commands.append(&mut other.commands);
+    }
+
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.commands.reserve(count);
+    }
+
+    /// Removes and returns the commands from position `at` on.
+    pub(crate) fn split_off(&mut self, at: usize) -> Self {
+        let first = self.sessions.partition_point(|(position, _)| *position < at);
+        let sessions =
+            self.sessions.split_off(first).into_iter().map(|(position, write)| (position - at, write));
+        Self {
+            commands: self.commands.split_off(at),
+            sessions: sessions.collect(),
+            condition: self.condition,
+            has_new_version: self.has_new_version,
+        }
+    }
+
+    /// Whether any command belongs to a session.
+    pub(crate) fn has_sessions(&self) -> bool {
+        !self.sessions.is_empty()
+    }
+
+    /// Converts the commands to log payloads.
+    pub(crate) fn into_payloads(self) -> impl ExactSizeIterator<Item = Payload<C>> {
+        self.into_iter().map(|(command, write)| match write {
+            None => Payload::Command(command),
+            Some(write) => Payload::InSession(Box::new(SessionCommand { write, command })),
+        })
+    }
+}
+
+/// Yields each command with its session and sequence number, if it has them.
+impl<C: TypeConfig> IntoIterator for Commands<C> {
+    type Item = (C::Command, Option<SessionWrite>);
+    type IntoIter = IntoIter<C>;
+
+    fn into_iter(self) -> IntoIter<C> {
+        IntoIter {
+            commands: self.commands.into_iter().enumerate(),
+            sessions: self.sessions.into_iter().peekable(),
+        }
+    }
+}
+
+/// The owning iterator of [`Commands`].
+#[derive(Debug)]
+pub struct IntoIter<C: TypeConfig> {
+    commands: std::iter::Enumerate<std::vec::IntoIter<C::Command>>,
+    sessions: std::iter::Peekable<std::vec::IntoIter<(usize, SessionWrite)>>,
+}
+
+impl<C: TypeConfig> Iterator for IntoIter<C> {
+    type Item = (C::Command, Option<SessionWrite>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (position, command) = self.commands.next()?;
+        let write = self.sessions.next_if(|(at, _)| *at == position);
+        Some((command, write.map(|(_, write)| write)))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.commands.size_hint()
+    }
+}
+
+impl<C: TypeConfig> ExactSizeIterator for IntoIter<C> {}
