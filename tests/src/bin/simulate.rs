@@ -23,7 +23,8 @@ usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out
   --seed SEED           run one seed and print its coverage and hash
   --trace               print every event and message of that seed
   --sabotage NAME       inject a bug that the oracles must detect: ack-before-flush, lose-completed-write,
-                        forget-vote, steal-votes, skip-command, read-at-once, answer-by-index, stay-cut
+                        forget-vote, steal-votes, skip-command, read-at-once, answer-by-index, stay-cut,
+                        skew-clocks, miss-suspensions
   --out DIR             directory for the report of a violation (default target/simulation)
   --minimise-seconds N  time limit for shrinking a violation (default 30)";
 
