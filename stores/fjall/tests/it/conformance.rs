@@ -1,4 +1,4 @@
-//! The state machine keeps its contract.
+//! Runs the state machine conformance suite.
 
 use std::io;
 

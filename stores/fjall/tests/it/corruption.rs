@@ -90,7 +90,8 @@ fn a_flipped_bit_in_the_manifest_is_detected() {
     }
 }
 
-/// Flips the top bit of each of the last `bytes` bytes of every file. In a length, that asks for the largest allocation.
+/// Flips the top bit of each of the last `bytes` bytes of every file. In a length field, that bit causes the largest
+/// allocation.
 fn flip_each_byte(bytes: usize) {
     let (dir, expected) = written(10);
     let mut detected = 0;
@@ -190,7 +191,7 @@ fn a_compaction_that_finds_corruption_stops_the_node() {
     let dir = with_corrupt_block();
     let blind = Script(|transaction: &mut Transaction<'_>| Ok(transaction.insert(PAIRS, "00500", "new")?));
     let mut machine = open_as(dir.path(), blind, &options(1)).unwrap();
-    // Compaction cannot go on, so backpressure must end in the error.
+    // Compaction cannot proceed, so a write that waits on backpressure must return the error.
     let error = (0..100).find_map(|_| apply(&mut machine, [put("", "")]).err());
     assert_eq!(error.expect("the node stops").kind(), io::ErrorKind::InvalidData);
 }

@@ -1,4 +1,4 @@
-//! A failed call leaves nothing half done.
+//! A failed call leaves no partial changes.
 
 use std::{fs, io};
 
@@ -28,7 +28,7 @@ fn a_panic_of_the_application_leaves_no_part_of_its_batch() {
     let dir = directory();
     let panicking = Script(|transaction: &mut Transaction<'_>| {
         transaction.insert(PAIRS, "k", "v")?;
-        panic!("as intended");
+        panic!("injected panic");
     });
     apply(&mut open_as(dir.path(), panicking, &Options::default()).unwrap(), [put("", "")]).unwrap_err();
     assert_eq!(contents_of(&open(dir.path()).unwrap()), Contents::new());

@@ -1,4 +1,4 @@
-//! Files of format version 1 open whole, and new files have the documented bytes.
+//! Files of format version 1 open with all their data, and new files have the documented bytes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn golden() -> BTreeMap<PathBuf, Vec<u8>> {
     decode(include_bytes!("../../golden/format-1.bin")).unwrap()
 }
 
-/// What wrote the golden files.
+/// Writes the state from which the golden files were recorded.
 fn write(dir: &Path) {
     let mut machine = open(dir).unwrap();
     advance(&mut machine, 20);
@@ -27,7 +27,7 @@ fn write(dir: &Path) {
 }
 
 #[test]
-fn format_1_opens_whole() {
+fn format_1_opens_with_all_data() {
     let [dir, restored, fresh] = [directory(), directory(), directory()];
     write_files(dir.path(), &golden());
     let (mut machine, mut restored) = (open(dir.path()).unwrap(), open(restored.path()).unwrap());

@@ -1,4 +1,4 @@
-//! An application, and what the tests do with its files.
+//! A key-value test application, and helpers to inspect, copy and corrupt its files.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -111,7 +111,7 @@ pub(crate) fn put(key: impl ToString, value: impl Into<Vec<u8>>) -> Command {
     Command::Put { key: key.to_string(), value: value.into() }
 }
 
-/// Puts of 100 bytes, to the keys that `numbers` name.
+/// One put of a 100-byte value for each key in `numbers`.
 pub(crate) fn puts(numbers: std::ops::Range<u32>) -> impl Iterator<Item = Command> {
     numbers.map(|number| put(format!("{number:05}"), format!("{number:0100}")))
 }
@@ -152,14 +152,14 @@ pub(crate) fn transfer<C: TypeConfig>(
     block_on(to.install_snapshot(block_on(from.current_snapshot())?.expect("it was built")))
 }
 
-/// The error that stops the node.
+/// Waits for the error that stops the node.
 pub(crate) fn failure(machine: &mut impl RaftStateMachine<Kv>) -> io::Error {
     let mut failed = machine.failed();
     wait_for("the failure", || futures::FutureExt::now_or_never(&mut failed))
 }
 
-pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    openconsensus_tests::eventually_blocking(what, || look().ok_or(()))
+pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    openconsensus_tests::eventually_blocking(what, || poll().ok_or(()))
 }
 
 /// fjall's journal is a large run of zeros, so images record it as empty.
@@ -174,14 +174,14 @@ pub(crate) fn write_files(dir: &Path, files: &Image) {
     directory::write(files, dir).unwrap();
 }
 
-/// What a killed process would leave of `dir`.
+/// Copies `dir` as a killed process would leave it.
 pub(crate) fn copy_of(dir: &Path) -> TempDir {
     let copy = directory();
     directory::copy(dir, copy.path(), BLANK).unwrap();
     copy
 }
 
-/// The names in a directory, in order.
+/// The sorted file names in a directory.
 pub(crate) fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<_> =
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();

@@ -65,62 +65,61 @@ pub(crate) fn advance(machine: &mut Machine, end: u64) -> Sessions<Kv> {
     sessions
 }
 
-/// Prints a line before each step, with the index of the last snapshot that it was promised.
+/// Before each step, prints the index of the last snapshot that the store acknowledged as durable.
 fn work_until_killed(dir: &Path) {
     let mut leader = open(&dir.join("leader"));
-    let mut promised = 0;
-    println!("\nstep {promised}");
+    let mut acknowledged = 0;
+    println!("\nstep {acknowledged}");
     let (mut machine, begun) = (open(&dir.join("node")), Instant::now());
     while begun.elapsed() < Duration::from_secs(60) {
-        println!("step {promised}");
+        println!("step {acknowledged}");
         let end = last(&mut machine) + 50;
         match fastrand::u8(..3) {
             0 => drop(advance(&mut machine, end)),
-            1 => promised = block_on(machine.build_snapshot()).unwrap().last.index,
+            1 => acknowledged = block_on(machine.build_snapshot()).unwrap().last.index,
             _ => {
                 advance(&mut leader, end);
                 transfer(&mut leader, &mut machine).unwrap();
-                promised = last(&mut machine);
+                acknowledged = last(&mut machine);
             }
         }
     }
 }
 
-/// Returns the last promise of the killed process.
+/// Kills a child process after `steps` steps. Returns the last snapshot index that it printed.
 fn run_and_kill(dir: &Path, steps: usize) -> u64 {
     let mut process = Process::new(std::env::current_exe().unwrap());
-    process.args(["--exact", "kill::a_kill_leaves_rows_and_sessions_of_one_entry", "--nocapture"]);
+    process.args(["--exact", "kill::kill_leaves_rows_and_sessions_at_same_index", "--nocapture"]);
     let mut child = process.env(DIRECTORY, dir).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (sender, promises) = mpsc::channel();
+    let (sender, acks) = mpsc::channel();
     std::thread::spawn(move || {
-        let mut promises = lines.filter_map(|line| line.ok()?.strip_prefix("step ")?.parse::<u64>().ok());
-        promises.try_for_each(|promise| sender.send(promise))
+        let mut acks = lines.filter_map(|line| line.ok()?.strip_prefix("step ")?.parse::<u64>().ok());
+        acks.try_for_each(|ack| sender.send(ack))
     });
-    let seen: Vec<_> =
-        (0..steps).map_while(|_| promises.recv_timeout(Duration::from_secs(60)).ok()).collect();
+    let seen: Vec<_> = (0..steps).map_while(|_| acks.recv_timeout(Duration::from_secs(60)).ok()).collect();
     std::thread::sleep(Duration::from_micros(fastrand::u64(..30_000))); // paces the kill
     let ended = child.try_wait().unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(ended.is_none() && seen.len() == steps, "the process failed by itself: {ended:?}");
-    seen.into_iter().chain(promises).max().unwrap()
+    assert!(ended.is_none() && seen.len() == steps, "the child exited or hung before the kill: {ended:?}");
+    seen.into_iter().chain(acks).max().unwrap()
 }
 
 fn kill_repeatedly(kills: usize) {
-    let (dir, unharmed) = (directory(), directory());
-    let (node, mut unharmed) = (dir.path().join("node"), crate::helpers::open(unharmed.path()).unwrap());
+    let (dir, reference) = (directory(), directory());
+    let (node, mut reference) = (dir.path().join("node"), crate::helpers::open(reference.path()).unwrap());
     for kill in 0..kills {
-        let promised = run_and_kill(dir.path(), 1 + kill % 5);
+        let acknowledged = run_and_kill(dir.path(), 1 + kill % 5);
         let mut machine = open(&node);
         let last = last(&mut machine);
         assert_eq!(contents_of(&machine), expected(last), "at entry {last}");
-        assert_eq!(block_on(machine.sessions()).unwrap().unwrap(), advance(&mut unharmed, last));
+        assert_eq!(block_on(machine.sessions()).unwrap().unwrap(), advance(&mut reference, last));
         let snapshot = block_on(machine.current_snapshot()).unwrap();
         let covered = snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index);
         assert!(
-            promised <= covered && covered <= last,
-            "promised {promised}, snapshot {covered}, state {last}"
+            acknowledged <= covered && covered <= last,
+            "acknowledged {acknowledged}, snapshot {covered}, state {last}"
         );
         assert_eq!(names(&node.join("snapshots")).len(), usize::from(snapshot.is_some()));
         assert_eq!(
@@ -128,11 +127,11 @@ fn kill_repeatedly(kills: usize) {
             1
         );
     }
-    assert!(0 < last(&mut unharmed), "no process got anywhere");
+    assert!(0 < last(&mut reference), "no child made progress");
 }
 
 #[test]
-fn a_kill_leaves_rows_and_sessions_of_one_entry() {
+fn kill_leaves_rows_and_sessions_at_same_index() {
     match std::env::var_os(DIRECTORY) {
         Some(dir) => work_until_killed(Path::new(&dir)),
         None => kill_repeatedly(10),
@@ -141,6 +140,6 @@ fn a_kill_leaves_rows_and_sessions_of_one_entry() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn many_kills_leave_rows_and_sessions_of_one_entry() {
+fn many_kills_leave_rows_and_sessions_at_same_index() {
     kill_repeatedly(30);
 }

@@ -105,7 +105,7 @@ fn assert_unsupported(error: impl Into<io::Error>, cause: &str) {
 }
 
 #[test]
-fn an_older_release_takes_a_state_or_snapshot_unless_it_has_newer_data() {
+fn older_release_accepts_state_or_snapshot_without_newer_data() {
     let follower = directory();
     let (_log, mut follower) = open::<1>(follower.path()).unwrap();
     let mut install = |dir: &TempDir| {
@@ -156,7 +156,7 @@ fn another_codec_works_for_state_and_snapshots() {
 }
 
 #[test]
-fn a_lost_part_is_never_taken_for_a_new_node() {
+fn missing_directory_is_corruption_not_a_new_node() {
     for lost in [
         &["log"][..],
         &["state.fjall"],
@@ -199,7 +199,7 @@ fn the_directory_is_locked_until_the_last_view_is_dropped() {
 
 #[test]
 #[cfg(unix)]
-fn only_the_owner_can_reach_the_data() {
+fn files_are_accessible_only_to_owner() {
     use std::os::unix::fs::PermissionsExt;
     let dir = written(PLAIN);
     let mode = |path| fs::metadata(dir.path().join(path)).unwrap().permissions().mode() & 0o777;

@@ -71,7 +71,7 @@ fn filled(dir: &Path, cache_bytes: u64) -> FjallStateMachine<Kv, impl Applicatio
 }
 
 #[test]
-fn a_get_reads_no_whole_filter_or_index_even_in_a_database_of_an_earlier_release() {
+fn get_reads_only_partitions_even_in_upgraded_database() {
     let dir = directory();
     let machine = filled(dir.path(), 0);
     for row in [0, ROWS / 2, ROWS - 1] {
@@ -85,7 +85,7 @@ fn a_get_reads_no_whole_filter_or_index_even_in_a_database_of_an_earlier_release
 
 #[test]
 #[ignore = "needs a long run"]
-fn gets_and_scans_find_the_rows_at_the_borders_of_partitions() {
+fn gets_and_scans_find_rows_at_partition_boundaries() {
     let dir = directory();
     let machine = filled(dir.path(), 16 << 20);
     let view = machine.reader().view().unwrap();

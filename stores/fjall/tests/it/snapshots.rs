@@ -64,7 +64,7 @@ impl openconsensus_redb::Application<Kv> for OnRedb {
         _: &openconsensus_redb::Transaction<'_>,
         _: &ApplyBatch<Kv>,
     ) -> Result<Vec<Response>, BoxError> {
-        Err("it only takes snapshots".into())
+        Err("this application only receives snapshots".into())
     }
 }
 

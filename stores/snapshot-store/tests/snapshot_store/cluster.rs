@@ -68,10 +68,10 @@ impl State for Slow {
     }
 }
 
-/// The runtime has one thread, so the test cannot go on if a snapshot blocks it.
+/// The runtime has one thread, so the test cannot proceed if a snapshot blocks it.
 #[tokio::test]
 #[expect(clippy::await_holding_lock, reason = "the gates block other threads only")]
-async fn a_slow_snapshot_stalls_neither_elections_nor_reads_and_only_its_clone_stalls_writes() {
+async fn slow_snapshot_blocks_only_writes_and_only_while_cloning() {
     let (dirs, network) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), MemNetwork::new(1));
     let first = Node::<Slow>::start(dirs[0].path(), 1, &network).await;
     let second = Node::<Slow>::start(dirs[1].path(), 2, &network).await;
@@ -120,7 +120,7 @@ impl<const FIXED: bool> State for Accounts<FIXED> {
 }
 
 #[tokio::test]
-async fn a_panic_in_apply_stops_the_node_hides_the_state_and_loses_nothing() {
+async fn panic_in_apply_stops_node_and_readers_without_data_loss() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::<Accounts<false>>::alone(dir.path()).await;
     node.raft.write(1).await.unwrap();

@@ -1,6 +1,6 @@
-//! Recorded data keeps opening, and the same state is still written as the same bytes.
+//! Golden files still open, and the same state is still written as the same bytes.
 //!
-//! `RECORD=1` creates the directory of a new version. A recorded one never changes.
+//! `RECORD=1` creates the directory for a new format version. Existing golden files never change.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -46,7 +46,7 @@ async fn record(golden: &Path) {
 }
 
 #[tokio::test]
-async fn version_1_opens_whole_and_is_still_written() {
+async fn version_1_reads_and_writes_golden_bytes() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/1");
     if std::env::var_os("RECORD").is_some() && !golden.exists() {
         record(&golden).await;
@@ -61,14 +61,14 @@ async fn version_1_opens_whole_and_is_still_written() {
     let node = Node::<Stock>::alone(dir.path()).await;
     let items = BTreeMap::from([("bolt".into(), 7), ("nut".into(), 5)]);
     assert_eq!(node.state().await.items, items);
-    // The session has expired by now, or it repeats its response. It never applies the write again.
+    // The retry either finds its session expired or gets the cached response. It is never applied again.
     let retried = node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await;
     assert!(matches!(retried, Ok(3) | Err(openconsensus::WriteError::SessionOver)), "{retried:?}");
     assert_eq!(node.state().await.items, items);
 }
 
 #[tokio::test]
-async fn a_snapshot_with_a_supplement_opens_whole_and_is_still_written() {
+async fn snapshot_with_supplement_reads_and_writes_golden_bytes() {
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Nested(Vec<Option<Option<()>>>);
     const VALUES: [Option<Option<()>>; 3] = [Some(None), None, Some(Some(()))];

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::helpers::{Node, TIMEOUT};
 
-/// Makes the test the process that is killed.
+/// When this environment variable is set, the test runs as the child process that gets killed.
 const CHILD_DIR: &str = "SNAPSHOT_STORE_CHILD_DIR";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

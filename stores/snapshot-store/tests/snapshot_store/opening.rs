@@ -30,15 +30,15 @@ async fn any_corruption_of_a_needed_snapshot_is_reported() {
     let dir = stopped(true).await;
     let (dir, file) = (dir.path(), snapshot_file(dir.path()));
     let intact = fs::read(&file).unwrap();
-    for place in 0..intact.len() {
+    for offset in 0..intact.len() {
         let mut flipped = intact.clone();
-        flipped[place] ^= 1 << (place % 8);
-        for bytes in [&flipped, &intact[..place]] {
+        flipped[offset] ^= 1 << (offset % 8);
+        for bytes in [&flipped, &intact[..offset]] {
             fs::write(&file, bytes).unwrap();
             let error = rejected(dir, || open::<Map>(dir, 1));
             assert!(
                 matches!(&error, OpenError::Damaged { file: found, .. } if *found == file),
-                "{place}: {error}"
+                "{offset}: {error}"
             );
         }
     }
@@ -50,7 +50,7 @@ async fn any_corruption_of_a_needed_snapshot_is_reported() {
 }
 
 #[tokio::test]
-async fn a_whole_log_replaces_a_corrupt_or_missing_snapshot() {
+async fn unpurged_log_replaces_corrupt_or_missing_snapshot() {
     let original = image(stopped(false).await.path());
     // Truncated in the header, truncated in the content, and missing.
     for cut in [Some::<fn(usize) -> usize>(|_| 10), Some(|len| len - 20), None] {
@@ -93,7 +93,7 @@ async fn another_identity_codec_or_cluster_is_rejected() {
 }
 
 #[tokio::test]
-async fn the_format_file_tells_a_newer_version_from_corruption_and_from_another_store() {
+async fn format_file_distinguishes_newer_corrupt_and_foreign_stores() {
     let dir = stopped(false).await;
     let (dir, path) = (dir.path(), dir.path().join("snapshot-store"));
     let mut bytes = fs::read(&path).unwrap();

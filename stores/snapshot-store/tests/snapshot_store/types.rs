@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::helpers::{Map, Node, assert_mentions, open, put, rejected, small, snapshot_file};
 
-/// Makes a state of any value.
+/// Wraps any value as a `State`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Holder<T> {
     value: T,
@@ -182,7 +182,7 @@ fn a_nan_does_not_hide_a_skipped_field() {
     assert_mentions(error, "the field `has_seen_zero` differs");
 }
 
-/// Each revision owns the one before, which takes two levels.
+/// Each revision owns the previous one, which adds two levels of nesting.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Revision {
     previous: Option<Box<Self>>,
@@ -198,7 +198,7 @@ impl State for Revision {
 }
 
 #[test]
-fn a_deeply_nested_state_is_backed_up_or_fails_its_snapshot_but_never_overflows_a_stack() {
+fn deeply_nested_state_never_overflows_the_stack() {
     let depth = |state: &Revision| {
         std::iter::successors(state.previous.as_ref(), |next| next.previous.as_ref()).count()
     };
