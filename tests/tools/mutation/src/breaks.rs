@@ -1,4 +1,4 @@
-//! The list of breaks, and whether it still fits the source.
+//! Loads the mutants from `mutants/` and checks that they still match the source.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,21 +8,21 @@ use serde::Deserialize;
 
 use crate::layers::Layer;
 
-/// One mistake.
+/// A deliberate bug, expressed as a text replacement in one file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Break {
-    /// What the broken code does, in words that could be the name of a test.
+pub(crate) struct Mutant {
+    /// A snake_case description of what the mutated code does.
     pub(crate) name: String,
-    /// The rule that it breaks.
+    /// The invariant that the mutant violates.
     pub(crate) rule: String,
-    /// The file, from the root of the workspace.
+    /// The file to mutate, relative to the workspace root.
     pub(crate) file: String,
-    /// Text that stands in the file exactly once.
+    /// The text to replace. It must occur exactly once in the file.
     find: String,
-    /// What stands there instead.
+    /// The replacement text.
     replace: String,
-    /// The layers each of which must catch it.
+    /// The test layers that must each catch the mutant.
     pub(crate) caught_by: BTreeSet<Layer>,
 }
 
@@ -30,57 +30,57 @@ pub(crate) struct Break {
 #[serde(deny_unknown_fields)]
 struct List {
     #[serde(rename = "break")]
-    breaks: Vec<Break>,
+    mutants: Vec<Mutant>,
 }
 
-impl Break {
-    /// The text of the file with the mistake in it.
+impl Mutant {
+    /// Returns `source` with the mutation applied.
     pub(crate) fn apply(&self, source: &str) -> Result<String, String> {
         let Self { name, file, find, replace, .. } = self;
         match source.matches(find.as_str()).count() {
             1 if find != replace => Ok(source.replacen(find.as_str(), replace, 1)),
             1 => Err(format!("{name}: `find` and `replace` are the same")),
             count => Err(format!(
-                "{name}: `find` must stand once in {file}, but stands there {count} times; fit the break to the code"
+                "{name}: `find` must occur once in {file}, but occurs {count} times; update the mutant"
             )),
         }
     }
 }
 
-/// Reads the files of `tests/tools/mutation/breaks` in name order, and checks that each mutant can be applied.
-pub(crate) fn load(workspace: &Path) -> Result<Vec<Break>, String> {
+/// Reads the files of `tests/tools/mutation/mutants` in name order, and checks that each mutant can be applied.
+pub(crate) fn load(workspace: &Path) -> Result<Vec<Mutant>, String> {
     let directory = workspace.join("tests/tools/mutation/breaks");
     let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));
     let paths: BTreeSet<PathBuf> = fs::read_dir(&directory)
         .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
         .map_err(|error| format!("{}: {error}", directory.display()))?;
-    let mut breaks = Vec::new();
+    let mut mutants = Vec::new();
     for path in paths {
         let list: List =
             toml::from_str(&read(&path)?).map_err(|error| format!("{}: {error}", path.display()))?;
-        breaks.extend(list.breaks);
+        mutants.extend(list.mutants);
     }
     let mut names = BTreeSet::new();
-    for b in &breaks {
-        if !names.insert(&b.name) {
-            return Err(format!("two breaks are named {}", b.name));
+    for mutant in &mutants {
+        if !names.insert(&mutant.name) {
+            return Err(format!("two mutants are named {}", mutant.name));
         }
-        if b.caught_by.is_empty() {
-            return Err(format!("{}: name at least one layer in `caught_by`", b.name));
+        if mutant.caught_by.is_empty() {
+            return Err(format!("{}: name at least one layer in `caught_by`", mutant.name));
         }
-        b.apply(&read(&workspace.join(&b.file))?)?;
+        mutant.apply(&read(&workspace.join(&mutant.file))?)?;
     }
-    Ok(breaks)
+    Ok(mutants)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn sample(find: &str, replace: &str) -> Break {
-        Break {
+    fn sample(find: &str, replace: &str) -> Mutant {
+        Mutant {
             name: "acknowledges_early".into(),
-            rule: "what is acknowledged is durable".into(),
+            rule: "an acknowledged write is durable".into(),
             file: "log.rs".into(),
             find: find.into(),
             replace: replace.into(),
@@ -88,21 +88,21 @@ mod tests {
         }
     }
 
-    /// The list must not rot: a change of the source that a break stands in changes the break too.
+    /// Fails when a source change leaves a mutant stale.
     #[test]
-    fn every_break_fits_the_source() {
+    fn every_mutant_matches_the_source() {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-        let breaks = load(&workspace).unwrap_or_else(|error| panic!("{error}"));
-        assert!(25 <= breaks.len(), "there are {} breaks", breaks.len());
+        let mutants = load(&workspace).unwrap_or_else(|error| panic!("{error}"));
+        assert!(25 <= mutants.len(), "only {} mutants", mutants.len());
     }
 
     #[test]
-    fn a_break_replaces_the_one_place_that_it_names() {
+    fn mutant_replaces_its_only_match() {
         assert_eq!(sample("b", "x").apply("abc"), Ok("axc".into()));
     }
 
     #[test]
-    fn a_break_that_does_not_fit_is_refused() {
+    fn ambiguous_stale_or_no_op_mutant_is_rejected() {
         assert!(sample("b", "x").apply("abcb").is_err_and(|error| error.contains("2 times")));
         assert!(sample("d", "x").apply("abc").is_err_and(|error| error.contains("0 times")));
         assert!(sample("b", "b").apply("abc").is_err_and(|error| error.contains("the same")));

@@ -1,11 +1,11 @@
-//! A copy of the workspace that may be broken.
+//! A scratch copy of the workspace, to which mutants are applied.
 
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A copy of what git knows of the workspace, changes that are not committed included.
+/// A copy of every file that git does not ignore, including uncommitted changes.
 #[derive(Debug)]
 pub(crate) struct Copy {
     root: PathBuf,
@@ -13,8 +13,7 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
-    /// Brings the copy in `root` up to date. Files that are equal are left alone, so that cargo need not build them
-    /// again.
+    /// Updates the copy in `root`. Unchanged files are not rewritten, so that cargo does not rebuild them.
     pub(crate) fn of(workspace: &Path, root: &Path, target: &Path) -> Result<Self, Box<dyn Error>> {
         let list = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -28,13 +27,13 @@ impl Copy {
         let copy = Self { root: root.to_path_buf(), target: target.to_path_buf() };
         for file in String::from_utf8(list.stdout)?.split_terminator('\0') {
             let from = workspace.join(file);
-            // A file that was removed and is not committed yet is still listed.
+            // git still lists a file whose deletion is not yet staged.
             if !from.is_file() {
                 continue;
             }
             let (text, to) = (fs::read(&from)?, root.join(file));
             if fs::read(&to).ok().as_ref() != Some(&text) {
-                fs::create_dir_all(to.parent().expect("a file stands in a folder"))?;
+                fs::create_dir_all(to.parent().expect("a file has a parent directory"))?;
                 fs::write(to, text)?;
             }
         }
@@ -49,10 +48,10 @@ impl Copy {
         Ok(fs::write(self.root.join(file), text)?)
     }
 
-    /// A cargo command in the copy.
+    /// Returns a cargo command that runs in the copy.
     pub(crate) fn cargo(&self) -> Command {
         let mut command = Command::new(env!("CARGO"));
-        // What cargo sets for this program must not reach the one that it starts.
+        // The child must not inherit the variables that cargo set for this program.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("CARGO_PKG_") || name == "CARGO_MANIFEST_DIR" {
                 command.env_remove(name);

@@ -1,4 +1,4 @@
-//! The layers of the tests: how each is built and run, and what it says of a break.
+//! The test layers: how each is built and run, and its verdict on a mutant.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,37 +15,37 @@ use serde_json::Value;
 
 use crate::copy::Copy;
 
-/// Tests that are still running then wait for something that never comes.
+/// A test binary that runs longer than this counts as hung.
 const DEADLINE: Duration = Duration::from_secs(180);
-/// How often a program is asked whether it has ended.
+/// How often to check whether a test binary has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A break may make a test allocate without end.
+/// A mutant may make a test allocate without bound.
 const MEMORY_KIB_MAX: u64 = 8 * 1024 * 1024;
 
-/// A layer of the tests, from the cheapest to the dearest.
+/// A group of tests. The variants are ordered from cheapest to most expensive.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Layer {
-    /// Tests inside the core.
+    /// Unit tests of the core crate.
     Unit,
-    /// The paper, sentence by sentence.
+    /// Engine tests of the rules of the Raft paper, and of this library's extensions.
     Paper,
-    /// Known bugs of other implementations.
+    /// Regression tests for known bugs of other implementations.
     KnownBugs,
     /// Scripts with their expected output.
     Scenarios,
-    /// Many engines under one seed.
+    /// Seeded simulation of a cluster of engines.
     Simulation,
     /// Exhaustive exploration of small clusters.
     Model,
-    /// The real loops in virtual time.
+    /// The real driver in virtual time.
     Driver,
     /// The conformance suites.
     Conformance,
     /// Clusters in one process, on tokio.
     Cluster,
-    /// The durable store in a database.
+    /// The redb store.
     Redb,
     /// The write-ahead log, with crashes on a simulated disk.
     Wal,
@@ -53,14 +53,14 @@ pub(crate) enum Layer {
     Grpc,
 }
 
-/// What a layer says of a break.
+/// The result of running a layer on a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// These tests failed.
     Caught(Vec<String>),
-    /// Nothing ended before the deadline.
+    /// A test binary missed the deadline, and none of its tests had failed.
     Hung,
-    /// All tests passed.
+    /// This many tests ran, and all passed.
     Passed(usize),
 }
 
@@ -77,11 +77,11 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Caught(tests) => match tests.as_slice() {
-                [] => write!(f, "caught: the tests ended without a result"),
+                [] => write!(f, "caught: the tests exited without a result"),
                 [first] => write!(f, "caught by {first}"),
                 [first, rest @ ..] => write!(f, "caught by {first} and {} more", rest.len()),
             },
-            Self::Hung => write!(f, "caught: not done after {} s", DEADLINE.as_secs()),
+            Self::Hung => write!(f, "caught: timed out after {} s", DEADLINE.as_secs()),
             Self::Passed(count) => write!(f, "{count} tests passed"),
         }
     }
@@ -107,7 +107,7 @@ impl fmt::Display for Layer {
 }
 
 impl Layer {
-    /// Where its tests are: package, test target, and what their names begin with. The likeliest comes first.
+    /// The tests of this layer. The part most likely to catch a mutant comes first.
     fn parts(self) -> &'static [Part] {
         const TESTS: &str = "openconsensus-tests";
         match self {
@@ -146,10 +146,10 @@ impl Layer {
     }
 }
 
-/// A package, one of its test targets, and what the names of the tests begin with.
+/// A package, one of its test targets, and a test name filter.
 type Part = (&'static str, &'static str, &'static str);
 
-/// Builds what the layers need, and runs them in order. A layer ends with the first of its parts that catches the break.
+/// Builds and runs the layers in order. A layer stops at the first of its parts that catches the mutant.
 pub(crate) fn run(copy: &Copy, layers: &BTreeSet<Layer>) -> Result<Vec<(Layer, Verdict)>, Box<dyn Error>> {
     let mut built = BTreeMap::new();
     let mut verdicts = Vec::new();
@@ -158,7 +158,7 @@ pub(crate) fn run(copy: &Copy, layers: &BTreeSet<Layer>) -> Result<Vec<(Layer, V
         for (package, target, names) in layer.parts() {
             let programs = match built.entry((package, target)) {
                 Entry::Occupied(programs) => programs.into_mut(),
-                Entry::Vacant(place) => place.insert(build(copy, package, target)?),
+                Entry::Vacant(vacant) => vacant.insert(build(copy, package, target)?),
             };
             for program in programs {
                 verdict = join(verdict, execute(program, names)?);
@@ -187,15 +187,15 @@ fn join(a: Verdict, b: Verdict) -> Verdict {
     }
 }
 
-/// A test program, and the folder that cargo would run it in.
+/// A test binary, and the directory in which cargo would run it.
 #[derive(Debug)]
 struct Program {
     executable: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<dyn Error>> {
-    // With the features of the whole workspace where that builds nothing more: then dependencies are compiled once.
+    // Use the workspace's unified features where that builds no extra targets, so that dependencies compile only once.
     let from: &[&str] = if target.starts_with("--test=") { &["--workspace"] } else { &["-p", package] };
     let output = copy
         .cargo()
@@ -207,7 +207,7 @@ fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<d
     }
     let lines = String::from_utf8(output.stdout)?;
     let messages = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    // The one form is for packages whose folders have another name.
+    // A package id has the first form if the directory's name differs from the package's, and the second otherwise.
     let names = [format!("#{package}@"), format!("/{package}#")];
     let program = |message: Value| {
         let id = message["package_id"].as_str()?;
@@ -216,20 +216,20 @@ fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<d
         }
         let is_test = message["profile"]["test"].as_bool()?;
         let executable = message["executable"].as_str().filter(|_| is_test)?;
-        let folder = Path::new(message["manifest_path"].as_str()?).parent()?.to_path_buf();
-        Some(Program { executable: executable.into(), folder })
+        let dir = Path::new(message["manifest_path"].as_str()?).parent()?.to_path_buf();
+        Some(Program { executable: executable.into(), dir })
     };
     Ok(messages.filter_map(program).collect())
 }
 
 fn execute(program: &Program, names: &str) -> Result<Verdict, Box<dyn Error>> {
-    let log = log_of(&program.executable);
+    let log = log_path(&program.executable);
     let file = std::fs::File::create(&log)?;
     let mut child = Command::new("sh")
         .args(["-c", &format!("ulimit -v {MEMORY_KIB_MAX}; exec \"$0\" \"$@\"")])
         .arg(&program.executable)
         .args([names, "--include-ignored"])
-        .current_dir(&program.folder)
+        .current_dir(&program.dir)
         .stdin(Stdio::null())
         .stdout(file)
         .stderr(Stdio::null())
@@ -261,7 +261,7 @@ fn execute(program: &Program, names: &str) -> Result<Verdict, Box<dyn Error>> {
     })
 }
 
-/// Beside the program, so that it is cleaned with it.
-fn log_of(executable: &Path) -> PathBuf {
+/// The log is next to the test binary, so that `cargo clean` removes both.
+fn log_path(executable: &Path) -> PathBuf {
     executable.with_extension("breaks.log")
 }

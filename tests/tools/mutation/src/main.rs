@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use clap::Parser;
 
-use breaks::Break;
+use breaks::Mutant;
 use copy::Copy;
 use layers::{Layer, Verdict};
 
@@ -47,57 +47,65 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether every break was caught by each layer that must catch it.
+/// Returns whether every mutant was caught by each layer that must catch it.
 fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize()?;
-    let breaks = breaks::load(&workspace)?;
-    let is_wanted = |b: &Break| args.only.as_ref().is_none_or(|text| b.name.contains(text.as_str()));
-    let chosen: Vec<&Break> = breaks.iter().filter(|b| is_wanted(b)).step_by(args.every as usize).collect();
+    let mutants = breaks::load(&workspace)?;
+    let is_wanted =
+        |mutant: &Mutant| args.only.as_ref().is_none_or(|text| mutant.name.contains(text.as_str()));
+    let chosen: Vec<&Mutant> =
+        mutants.iter().filter(|mutant| is_wanted(mutant)).step_by(args.every as usize).collect();
     if chosen.is_empty() {
-        return Err("no break has such a name; `--list` prints the names".into());
+        return Err("no mutant has such a name; `--list` prints the names".into());
     }
     if args.list {
-        for b in &chosen {
-            println!("{}: {}", b.name, b.rule);
+        for mutant in &chosen {
+            println!("{}: {}", mutant.name, mutant.rule);
         }
         return Ok(true);
     }
-    // Not the folder that the workspace is built in: cargo would take what was built from broken code for fresh.
-    let folder = workspace.join("target/breaks");
-    let copy = Copy::of(&workspace, &folder.join("tree"), &folder.join("target"))?;
+    // Use a separate target directory, or cargo would treat artifacts built from mutated code as fresh.
+    let dir = workspace.join("target/breaks");
+    let copy = Copy::of(&workspace, &dir.join("tree"), &dir.join("target"))?;
     let mut missed = Vec::new();
-    for (number, b) in chosen.iter().enumerate() {
+    for (number, mutant) in chosen.iter().enumerate() {
         let begin = Instant::now();
-        let wanted = b.caught_by.iter().chain(&args.also).copied().collect();
-        let verdicts = with_break(&copy, b, &wanted)?;
+        let wanted = mutant.caught_by.iter().chain(&args.also).copied().collect();
+        let verdicts = run_mutant(&copy, mutant, &wanted)?;
         let is_caught =
-            b.caught_by.iter().all(|layer| verdicts.iter().any(|(l, v)| l == layer && v.is_caught()));
+            mutant.caught_by.iter().all(|layer| verdicts.iter().any(|(l, v)| l == layer && v.is_caught()));
         let outcome = if is_caught { "caught" } else { "MISSED" };
         let seconds = begin.elapsed().as_secs();
-        println!("{:>3}/{} {outcome} {} ({seconds} s)\n        {}", number + 1, chosen.len(), b.name, b.rule);
+        println!(
+            "{:>3}/{} {outcome} {} ({seconds} s)\n        {}",
+            number + 1,
+            chosen.len(),
+            mutant.name,
+            mutant.rule
+        );
         for (layer, verdict) in &verdicts {
             println!("        {layer}: {verdict}");
         }
         if !is_caught {
-            missed.push(b.name.as_str());
+            missed.push(mutant.name.as_str());
         }
     }
-    println!("{} of {} breaks caught", chosen.len() - missed.len(), chosen.len());
+    println!("{} of {} mutants caught", chosen.len() - missed.len(), chosen.len());
     for name in &missed {
         println!("missed: {name}");
     }
     Ok(missed.is_empty())
 }
 
-/// Applies a break, builds, runs the layers, and takes the break back whatever happens.
-fn with_break(
+/// Applies a mutant and runs the layers. Restores the file even if the build or the run fails.
+fn run_mutant(
     copy: &Copy,
-    b: &Break,
+    mutant: &Mutant,
     wanted: &BTreeSet<Layer>,
 ) -> Result<Vec<(Layer, Verdict)>, Box<dyn Error>> {
-    let before = copy.read(&b.file)?;
-    copy.write(&b.file, &b.apply(&before)?)?;
+    let before = copy.read(&mutant.file)?;
+    copy.write(&mutant.file, &mutant.apply(&before)?)?;
     let verdicts = layers::run(copy, wanted);
-    copy.write(&b.file, &before)?;
-    verdicts.map_err(|error| format!("{}: {error}", b.name).into())
+    copy.write(&mutant.file, &before)?;
+    verdicts.map_err(|error| format!("{}: {error}", mutant.name).into())
 }
