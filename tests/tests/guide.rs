@@ -18,16 +18,16 @@ fn chapter(name: &str) -> String {
     read(&format!("openconsensus/guide/{name}.md"))
 }
 
-/// The files of a folder, with all below it.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+/// Lists the files under a directory, recursively.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// The source of all errors.
+/// The concatenated source of the `error` module and its submodules.
 fn errors() -> String {
-    let below = files(&root().join("openconsensus/src/error")).into_iter();
-    let texts = below.map(|path| fs::read_to_string(path).unwrap());
+    let paths = files(&root().join("openconsensus/src/error")).into_iter();
+    let texts = paths.map(|path| fs::read_to_string(path).unwrap());
     texts.fold(read("openconsensus/src/error.rs"), |all, text| all + "\n" + &text)
 }
 
@@ -40,32 +40,32 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
     lines.map(|line| line.chars().take_while(|c| c.is_alphanumeric()).collect()).collect()
 }
 
-/// The cells of all rows of tables whose first cell is a name in code, by that name.
+/// Parses the table rows whose first cell is a code span. Maps that span to the remaining cells.
 fn rows(text: &str) -> BTreeMap<String, Vec<String>> {
     let mut rows = BTreeMap::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("| `")) {
-        let (name, rest) = line.split_once('`').expect("code ends");
+        let (name, rest) = line.split_once('`').expect("the code span is closed");
         let cells = rest.split(" | ").skip(1).map(|cell| cell.trim_end_matches(" |").trim().to_owned());
         rows.insert(name.to_owned(), cells.collect());
     }
     rows
 }
 
-/// The part of a text under a heading, up to the next one.
+/// The text between `heading` and the next heading.
 fn section<'a>(text: &'a str, heading: &str) -> &'a str {
     let (_, rest) =
         text.split_once(&format!("{heading}\n")).unwrap_or_else(|| panic!("no heading `{heading}`"));
     rest.split("\n#").next().unwrap()
 }
 
-/// The definitions of links in a text, as Markdown has them: `[name]: target`.
+/// The Markdown link definitions (`[name]: target`) in a text.
 fn definitions(text: &str) -> BTreeSet<(&str, &str)> {
     let lines = text.lines().filter_map(|line| line.strip_prefix('['));
     lines.filter_map(|line| line.split_once("]: ")).collect()
 }
 
 #[test]
-fn every_chapter_is_listed_shown_and_its_code_run() {
+fn every_chapter_is_in_summary_rustdoc_and_doctests() {
     let list = chapter("SUMMARY");
     let listed =
         list.lines().filter_map(|line| line.strip_prefix("- [")?.split_once("][")?.1.split_once("]: "));
@@ -78,26 +78,26 @@ fn every_chapter_is_listed_shown_and_its_code_run() {
     files.sort();
     let mut sorted = listed.clone();
     sorted.sort();
-    assert_eq!(sorted, files, "openconsensus/guide/SUMMARY.md does not list the chapters that there are");
+    assert_eq!(sorted, files, "openconsensus/guide/SUMMARY.md does not match the chapter files");
     for file in ["openconsensus/src/guide.rs", "tests/src/guide.rs"] {
         let source = read(file);
-        let (_, shown) = source.split_once("\nchapters! {\n").expect("the chapters stand there");
-        let shown: Vec<&str> = shown.trim_end_matches("}\n").split_whitespace().collect();
-        assert_eq!(shown, listed, "{file}");
+        let (_, included) = source.split_once("\nchapters! {\n").expect("the file invokes `chapters!`");
+        let included: Vec<&str> = included.trim_end_matches("}\n").split_whitespace().collect();
+        assert_eq!(included, listed, "{file}");
     }
 }
 
-/// A link from chapter to chapter names a file, for a repository and a book, and `links.txt` says what that is in the
-/// documentation of the crate.
+/// Links between chapters target files, so that they work in a repository browser and in a book. `links.txt` maps each
+/// to its rustdoc path.
 #[test]
-fn links_between_chapters_lead_to_the_same_place_everywhere() {
+fn chapter_links_agree_in_markdown_and_rustdoc() {
     let mut expected = BTreeSet::new();
     let files = files(&root().join("openconsensus/guide"));
     for path in files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
         let text = fs::read_to_string(path).unwrap();
         assert!(
             !text.contains("](crate::guide::"),
-            "{}: name the other chapter, as in `[Errors][errors]`",
+            "{}: link to the chapter by name, as in `[Errors][errors]`",
             path.display()
         );
         for (name, target) in definitions(&text) {
@@ -113,12 +113,12 @@ fn links_between_chapters_lead_to_the_same_place_everywhere() {
     let differ: Vec<_> = links.symmetric_difference(&expected).collect();
     assert!(
         differ.is_empty(),
-        "openconsensus/guide/links.txt lacks these, or no chapter has them: {differ:?}"
+        "links that are missing from openconsensus/guide/links.txt, or unused: {differ:?}"
     );
 }
 
 #[test]
-fn every_variant_of_every_error_has_a_row_and_no_row_is_out_of_date() {
+fn error_tables_match_error_variants() {
     let (errors, guide) = (errors(), chapter("errors"));
     let network = read("openconsensus/src/network.rs");
     let enums = errors.lines().filter_map(|line| line.strip_prefix("pub enum "));
@@ -133,7 +133,7 @@ fn every_variant_of_every_error_has_a_row_and_no_row_is_out_of_date() {
     }
 }
 
-/// "1,000", "4 MiB" and the like.
+/// Parses a number such as "1,000" or "4 MiB".
 fn number(text: &str) -> Option<u64> {
     let (digits, unit) = text.split_once(' ').unwrap_or((text, ""));
     let shift = match unit {
@@ -148,7 +148,7 @@ fn number(text: &str) -> Option<u64> {
     Some(number << shift)
 }
 
-/// A default as the chapter writes it, in the form of `Debug`.
+/// Converts a default value from the chapter's notation to its `Debug` form.
 fn default_of(cell: &str) -> String {
     let inner = cell.strip_prefix("Some(").and_then(|rest| rest.strip_suffix(')'));
     match (number(cell), inner.and_then(number)) {
@@ -158,24 +158,24 @@ fn default_of(cell: &str) -> String {
     }
 }
 
-/// Fields and values of a struct from its `Debug`.
+/// Parses the `Debug` output of a flat struct into fields and values.
 fn fields_of(debug: &str) -> BTreeMap<String, String> {
     let (_, fields) = debug.split_once(" { ").unwrap();
     let fields = fields.trim_end_matches(" }").split(", ").map(|field| field.split_once(": ").unwrap());
     fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// The defaults of the fields that stand at the top of `Config`.
+/// The defaults of the top-level fields of `Config`, excluding `tuning`.
 fn defaults_of_config() -> BTreeMap<String, String> {
     let debug = format!("{:?}", Config::default());
-    let (top, _) = debug.split_once(", tuning: ").expect("it is the last field");
+    let (top, _) = debug.split_once(", tuning: ").expect("`tuning` is the last field");
     fields_of(top)
 }
 
 #[test]
-fn the_table_of_settings_has_the_real_defaults() {
+fn settings_table_matches_config_defaults() {
     let guide = chapter("limits");
-    let told: BTreeMap<String, String> =
+    let documented: BTreeMap<String, String> =
         rows(&guide).into_iter().map(|(name, cells)| (name, default_of(&cells[0]))).collect();
-    assert_eq!(told, defaults_of_config());
+    assert_eq!(documented, defaults_of_config());
 }

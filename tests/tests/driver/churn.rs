@@ -1,19 +1,15 @@
-//! Everything at once and at random: clients that write and read while nodes are killed, links are cut, disks fail and
-//! members change. What they saw must be linearizable, and the cluster must become well again by itself.
+//! Clients read and write under random crashes, partitions, disk faults and membership changes. Their history must be
+//! linearizable, and the cluster must recover without an operator.
 
 use openconsensus_tests::sim_runtime::{KvCampaign, for_seeds};
 
-/// Whole nodes on simulated disks and links. `SEEDS` asks for more than these few; `simulate_driver` runs hundreds, and looks
-/// whether everything that can go wrong has gone wrong in them.
+/// Runs only a few seeds unless `SEEDS` is set. The `simulate_driver` program runs hundreds, and also checks that every
+/// kind of fault occurred.
 #[test]
 #[ignore = "needs a long run"]
-fn what_clients_see_is_linearizable_whatever_goes_wrong() {
-    for_seeds(
-        "cargo test -p openconsensus-tests --test driver whatever_goes_wrong -- --include-ignored",
-        6,
-        |sim| {
-            let report = KvCampaign::of_seed(sim.seed()).run(sim);
-            println!("seed {}: {report:?}", sim.seed());
-        },
-    );
+fn history_is_linearizable_under_random_faults() {
+    for_seeds("cargo test -p openconsensus-tests --test driver churn -- --include-ignored", 6, |sim| {
+        let report = KvCampaign::of_seed(sim.seed()).run(sim);
+        println!("seed {}: {report:?}", sim.seed());
+    });
 }

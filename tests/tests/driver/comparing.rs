@@ -21,10 +21,11 @@ use openconsensus_tests::{LinkFaults, StateKind, put};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A put of the key "skew" stores a wrong value on the nodes that its value lists, and the key "digest" makes their digest misbehave.
+/// A non-deterministic application. A put to the key "skew" stores a wrong value on the nodes that the value lists. The
+/// key "digest" holds per-node digest faults, such as "hang 3".
 struct Skewed {
     stores: KvApplication,
-    /// Digests in progress, on all nodes.
+    /// The number of digests in progress across all nodes. Each holds a view of the state.
     views: Arc<AtomicU64>,
 }
 
@@ -85,8 +86,8 @@ impl RaftStateMachine<Kv> for SkewedMachine {
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
-        let orders = String::from_utf8(self.machine.reader().get("digest").unwrap_or_default()).unwrap();
-        let is = |order: &str| orders.contains(&format!("{order} {}", self.id));
+        let faults = String::from_utf8(self.machine.reader().get("digest").unwrap_or_default()).unwrap();
+        let is = |fault: &str| faults.contains(&format!("{fault} {}", self.id));
         let (hangs, fails, panics, lacks) = (is("hang"), is("fail"), is("panic"), is("lack"));
         self.views.fetch_add(1, Ordering::Relaxed);
         let (digest, view) = (self.machine.state_digest(), View(self.views.clone()));
@@ -111,7 +112,7 @@ impl RaftStateMachine<Kv> for SkewedMachine {
     }
 }
 
-/// Node 1 leads.
+/// Starts a cluster with node 1 as its leader.
 async fn cluster(sim: &Sim, voters: u64) -> SimCluster<Skewed> {
     let app = Skewed { stores: KvApplication::new(StateKind::Persistent), views: Arc::default() };
     let mut options = SimOptions::default();
@@ -127,16 +128,16 @@ async fn compare_after(cluster: &SimCluster<Skewed>, key: &str, value: &str) -> 
     cluster.raft(1).compare_replicas(Duration::from_secs(3)).await.unwrap()
 }
 
-fn flags(cluster: &SimCluster<Skewed>) -> Vec<Option<bool>> {
+fn diverged_flags(cluster: &SimCluster<Skewed>) -> Vec<Option<bool>> {
     cluster.running().into_iter().map(|id| cluster.raft(id).metrics().has_diverged()).collect()
 }
 
 #[test]
-fn diverged_nodes_are_named_and_flagged_until_they_agree_again() {
+fn diverged_nodes_are_reported_until_they_agree_again() {
     let sim = Sim::new(1);
     sim.run(async {
         let (cluster, yes, no) = (cluster(&sim, 3).await, Some(true), Some(false));
-        assert_eq!(flags(&cluster), [None; 3]);
+        assert_eq!(diverged_flags(&cluster), [None; 3]);
         for (skewed, diverged, expected) in [
             ("3", &[3][..], [no, no, yes]),
             ("1", &[1], [yes, no, no]),
@@ -145,7 +146,10 @@ fn diverged_nodes_are_named_and_flagged_until_they_agree_again() {
         ] {
             let comparison = compare_after(&cluster, "skew", skewed).await;
             assert_eq!(Vec::from_iter(comparison.diverged()), diverged, "{comparison}");
-            assert_eq!((comparison.majority.is_some(), flags(&cluster)), (skewed != "23", expected.into()));
+            assert_eq!(
+                (comparison.majority.is_some(), diverged_flags(&cluster)),
+                (skewed != "23", expected.into())
+            );
         }
         let error = cluster.raft(2).compare_replicas(MINUTE).await.unwrap_err();
         assert!(matches!(error, CompareError::NotLeader { leader: Some(hint) } if hint.id == 1));
@@ -153,7 +157,7 @@ fn diverged_nodes_are_named_and_flagged_until_they_agree_again() {
 }
 
 #[test]
-fn a_learner_that_copies_a_diverged_leader_does_not_outvote_the_voters() {
+fn learners_of_diverged_leader_do_not_outvote_voters() {
     let sim = Sim::new(2);
     sim.run(async {
         let cluster = cluster(&sim, 3).await;
@@ -169,7 +173,7 @@ fn a_learner_that_copies_a_diverged_leader_does_not_outvote_the_voters() {
 }
 
 #[test]
-fn replicas_are_compared_beside_writes_over_a_lossy_network() {
+fn comparison_works_under_writes_and_message_loss() {
     for seed in 1..=3 {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -198,7 +202,7 @@ fn replicas_are_compared_beside_writes_over_a_lossy_network() {
 }
 
 #[test]
-fn members_without_a_digest_are_reported_with_the_cause_and_keep_running() {
+fn failed_digest_reports_cause_and_does_not_stop_node() {
     let sim = Sim::new(3);
     sim.run(async {
         let cluster = cluster(&sim, 7).await;
@@ -208,11 +212,11 @@ fn members_without_a_digest_are_reported_with_the_cause_and_keep_running() {
         let [fails, panics] = ["a bad sector", "panicked: a bug"].map(|text| NoDigest::Failed(text.into()));
         assert_eq!(causes, [NoDigest::TimedOut, fails, panics, NoDigest::Unsupported, NoDigest::Unreachable]);
         assert!(comparison.diverged().is_empty() && !comparison.is_consistent());
-        assert_eq!(flags(&cluster), [None; 6]);
+        assert_eq!(diverged_flags(&cluster), [None; 6]);
 
         let began = sim.elapsed();
         assert_eq!(compare_after(&cluster, "digest", "").await.digests.values().flatten().count(), 6);
-        assert!(sim.elapsed() - began < Duration::from_secs(1), "a dead member took the whole timeout");
+        assert!(sim.elapsed() - began < Duration::from_secs(1), "the comparison waited for a dead member");
 
         cluster.raft(1).write(put("digest", "lack 1")).await.unwrap();
         assert_eq!(cluster.raft(1).compare_replicas(Duration::MAX).await, Err(CompareError::Unsupported));
@@ -220,13 +224,15 @@ fn members_without_a_digest_are_reported_with_the_cause_and_keep_running() {
 }
 
 #[test]
-fn an_abandoned_comparison_releases_its_views() {
+fn abandoned_comparison_releases_its_views() {
     let sim = Sim::new(4);
     sim.run(async {
         let cluster = cluster(&sim, 3).await;
         let views = |count| {
             let views = cluster.app().views.clone();
-            cluster.until(MINUTE, "the views", move || (views.load(Ordering::Relaxed) == count).then_some(()))
+            cluster.until(MINUTE, "the expected number of views", move || {
+                (views.load(Ordering::Relaxed) == count).then_some(())
+            })
         };
         let leader = cluster.raft(1);
         leader.write(put("digest", "hang 1, hang 2, hang 3")).await.unwrap();
@@ -250,7 +256,7 @@ fn an_abandoned_comparison_releases_its_views() {
 }
 
 #[test]
-fn the_simulation_names_a_non_deterministic_apply_that_no_response_shows() {
+fn simulation_detects_divergence_that_responses_hide() {
     let failure = run_seed(5, |sim| {
         sim.run(async {
             let cluster = cluster(sim, 3).await;
@@ -263,7 +269,7 @@ fn the_simulation_names_a_non_deterministic_apply_that_no_response_shows() {
 }
 
 #[test]
-fn quiesced_groups_of_a_host_are_compared_without_waking() {
+fn comparison_does_not_wake_quiesced_group() {
     let sim = Sim::new(6);
     sim.run(async {
         let addresses = (1..=3).map(|host| (host, format!("host-{host}"))).collect();

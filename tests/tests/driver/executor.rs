@@ -1,4 +1,4 @@
-//! The executor: order, time, clocks, and the end of processes.
+//! The simulation executor: determinism, virtual time, clocks, and killing and pausing processes.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,17 +14,17 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Several tasks that take random turns; returns the order in which they have.
-fn turns(sim: &Sim) -> Vec<u64> {
+/// Runs ten tasks that each sleep five times at random. Returns the order in which they woke.
+fn run_random_tasks(sim: &Sim) -> Vec<u64> {
     let order = Arc::new(Mutex::new(Vec::new()));
     let world = sim.world();
     for number in 0..10 {
-        let (order, world_there) = (order.clone(), world.clone());
+        let (order, task_world) = (order.clone(), world.clone());
         world.spawn(async move {
-            let mut random = world_there.generator();
+            let mut random = task_world.generator();
             for _ in 0..5 {
-                world_there.let_pass(ms(random.u64(0..4))).await;
-                world_there.note(format_args!("turn of {number}"));
+                task_world.let_pass(ms(random.u64(0..4))).await;
+                task_world.note(format_args!("turn of {number}"));
                 order.lock().unwrap().push(number);
             }
         });
@@ -34,12 +34,12 @@ fn turns(sim: &Sim) -> Vec<u64> {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_and_another_seed_another() {
+fn seed_determines_the_run() {
     let run = |seed| {
         let sim = Sim::new(seed);
-        let turns = turns(&sim);
-        assert_eq!(turns.len(), 50);
-        (turns, sim.trace_hash(), sim.decisions())
+        let order = run_random_tasks(&sim);
+        assert_eq!(order.len(), 50);
+        (order, sim.trace_hash(), sim.decisions())
     };
     assert_eq!(run(1), run(1));
     assert_ne!(run(1).0, run(2).0);
@@ -47,10 +47,10 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
 }
 
 #[test]
-fn the_trace_as_text_does_not_change_the_run() {
+fn tracing_does_not_change_the_run() {
     let run = |text| {
         let sim = Sim::with_trace(3, text);
-        turns(&sim);
+        run_random_tasks(&sim);
         (sim.trace_hash(), sim.trace())
     };
     let (hash, nothing) = run(TraceText::None);
@@ -62,7 +62,7 @@ fn the_trace_as_text_does_not_change_the_run() {
 }
 
 #[test]
-fn time_passes_only_when_nothing_is_ready_and_then_to_the_next_timer() {
+fn time_jumps_to_next_timer_only_when_idle() {
     let sim = Sim::new(1);
     let world = sim.world();
     sim.run(async {
@@ -80,7 +80,7 @@ fn time_passes_only_when_nothing_is_ready_and_then_to_the_next_timer() {
 }
 
 #[test]
-fn every_process_has_a_clock_of_its_own() {
+fn each_process_has_its_own_clock() {
     let sim = Sim::new(1);
     let world = sim.world();
     let fast = world.process("fast", NodeClock { drift_ppm: 500_000, ..NodeClock::exact() });
@@ -95,7 +95,7 @@ fn every_process_has_a_clock_of_its_own() {
 }
 
 #[test]
-fn timers_of_a_bad_clock_are_late_or_early_and_never_before_they_are_armed() {
+fn inexact_timers_fire_early_or_boundedly_late() {
     let sim = Sim::new(5);
     let clock = NodeClock { lateness_max: ms(5), early_share: 0.2, ..NodeClock::exact() };
     let node = sim.world().process("node", clock);
@@ -113,25 +113,25 @@ fn timers_of_a_bad_clock_are_late_or_early_and_never_before_they_are_armed() {
     });
 }
 
-/// Counts for ever, once a millisecond.
-fn count(runtime: &SimRuntime) -> Arc<AtomicU64> {
+/// Spawns a task that increments the returned counter once per millisecond, forever.
+fn spawn_counter(runtime: &SimRuntime) -> Arc<AtomicU64> {
     let counter = Arc::new(AtomicU64::new(0));
-    let (counter_there, runtime_there) = (counter.clone(), runtime.clone());
+    let (task_counter, task_runtime) = (counter.clone(), runtime.clone());
     runtime.spawn(async move {
         loop {
-            counter_there.fetch_add(1, Ordering::SeqCst);
-            runtime_there.let_pass(ms(1)).await;
+            task_counter.fetch_add(1, Ordering::SeqCst);
+            task_runtime.let_pass(ms(1)).await;
         }
     });
     counter
 }
 
 #[test]
-fn a_process_that_is_killed_drops_all_that_its_tasks_own_and_runs_no_more() {
+fn killing_a_process_drops_its_tasks() {
     let sim = Sim::new(1);
     let world = sim.world();
     let node = world.process("node", NodeClock::exact());
-    let (counter, other) = (count(&node), count(&world));
+    let (counter, other) = (spawn_counter(&node), spawn_counter(&world));
     let (sender, mut receiver) = oneshot::channel::<()>();
     node.spawn(async move {
         std::future::pending::<()>().await;
@@ -143,34 +143,34 @@ fn a_process_that_is_killed_drops_all_that_its_tasks_own_and_runs_no_more() {
     assert!(node.is_killed() && receiver.try_recv().is_err());
     let counted = counter.load(Ordering::SeqCst);
     assert_eq!(Arc::strong_count(&counter), 1);
-    let never = count(&node);
+    let never = spawn_counter(&node);
     sim.run(world.let_pass(ms(10)));
     assert_eq!((counter.load(Ordering::SeqCst), never.load(Ordering::SeqCst)), (counted, 0));
     assert!(15 < other.load(Ordering::SeqCst));
 }
 
 #[test]
-fn a_task_that_kills_its_own_process_ends_at_the_end_of_its_poll() {
+fn task_that_kills_its_process_finishes_current_poll() {
     let sim = Sim::new(1);
     let node = sim.world().process("node", NodeClock::exact());
-    let (steps, node_there) = (Arc::new(AtomicU64::new(0)), node.clone());
-    let steps_there = steps.clone();
+    let (steps, task_node) = (Arc::new(AtomicU64::new(0)), node.clone());
+    let task_steps = steps.clone();
     node.spawn(async move {
-        node_there.kill();
-        steps_there.fetch_add(1, Ordering::SeqCst);
-        node_there.let_pass(ms(1)).await;
-        steps_there.fetch_add(1, Ordering::SeqCst);
+        task_node.kill();
+        task_steps.fetch_add(1, Ordering::SeqCst);
+        task_node.let_pass(ms(1)).await;
+        task_steps.fetch_add(1, Ordering::SeqCst);
     });
     sim.run(sim.world().let_pass(ms(10)));
     assert_eq!((steps.load(Ordering::SeqCst), Arc::strong_count(&steps)), (1, 1));
 }
 
 #[test]
-fn a_process_that_is_paused_stands_still_while_time_goes_on() {
+fn paused_process_does_not_run_while_time_passes() {
     let sim = Sim::new(1);
     let world = sim.world();
     let node = world.process("node", NodeClock::exact());
-    let counter = count(&node);
+    let counter = spawn_counter(&node);
     sim.run(world.let_pass(ms(10)));
     node.pause();
     let before = counter.load(Ordering::SeqCst);
@@ -179,25 +179,22 @@ fn a_process_that_is_paused_stands_still_while_time_goes_on() {
     node.resume();
     sim.run(world.let_pass(ms(10)));
     let after = counter.load(Ordering::SeqCst) - before;
-    assert!(
-        (9..=12).contains(&after),
-        "{after}: it must go on where it stood, and not make up for the pause"
-    );
+    assert!((9..=12).contains(&after), "{after} ticks after resuming; missed ticks must not be replayed");
 }
 
 #[test]
-fn a_simulation_that_is_dropped_drops_its_tasks() {
+fn dropping_the_simulation_drops_its_tasks() {
     let sim = Sim::new(1);
-    let counter = count(&sim.world());
+    let counter = spawn_counter(&sim.world());
     sim.run(sim.world().let_pass(ms(3)));
     assert_eq!(Arc::strong_count(&counter), 2);
     drop(sim);
     assert_eq!(Arc::strong_count(&counter), 1);
 }
 
-fn panic_of(simulation: impl Fn(&Sim)) -> String {
+fn panic_message(simulation: impl Fn(&Sim)) -> String {
     let sim = Sim::new(1);
-    let panic = catch_unwind(AssertUnwindSafe(|| simulation(&sim))).expect_err("it must panic");
+    let panic = catch_unwind(AssertUnwindSafe(|| simulation(&sim))).expect_err("the simulation should panic");
     panic
         .downcast_ref::<String>()
         .cloned()
@@ -205,10 +202,10 @@ fn panic_of(simulation: impl Fn(&Sim)) -> String {
 }
 
 #[test]
-fn a_simulation_that_cannot_go_on_says_so() {
-    let stuck = panic_of(|sim| sim.run(std::future::pending()));
-    assert!(stuck.contains("nothing can happen any more"), "{stuck}");
-    let restless = panic_of(|sim| {
+fn deadlock_and_livelock_are_reported() {
+    let deadlock = panic_message(|sim| sim.run(std::future::pending()));
+    assert!(deadlock.contains("nothing can happen any more"), "{deadlock}");
+    let livelock = panic_message(|sim| {
         sim.run(async {
             loop {
                 let (sender, receiver) = oneshot::channel();
@@ -217,11 +214,11 @@ fn a_simulation_that_cannot_go_on_says_so() {
             }
         });
     });
-    assert!(restless.contains("wake each other for ever"), "{restless}");
+    assert!(livelock.contains("wake each other for ever"), "{livelock}");
 }
 
 #[test]
-fn a_slow_thread_is_no_deadlock_within_the_timeout() {
+fn slow_thread_is_not_a_deadlock_within_the_timeout() {
     let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
     let (wake, woken) = oneshot::channel();
     let thread = std::thread::spawn(move || {
@@ -233,9 +230,9 @@ fn a_slow_thread_is_no_deadlock_within_the_timeout() {
 }
 
 #[test]
-fn a_seed_that_fails_is_repeated_with_its_trace_and_says_how() {
+fn failed_seed_reports_trace_and_replay_command() {
     let simulation = |sim: &Sim| {
-        turns(sim);
+        run_random_tasks(sim);
         assert!(sim.seed() != 2, "seed 2 is bad");
     };
     assert_eq!(run_seed(1, simulation).unwrap().seed, 1);
@@ -243,20 +240,20 @@ fn a_seed_that_fails_is_repeated_with_its_trace_and_says_how() {
     let text = failure.describe("cargo test bad");
     assert_eq!(failure.trace.lines().count(), 50);
     for part in ["turn of 7", "seed 2 failed", "seed 2 is bad", "SEED=2 cargo test bad"] {
-        assert!(text.contains(part), "{part:?} is missing in {text}");
+        assert!(text.contains(part), "{part:?} is missing from {text}");
     }
 }
 
 #[test]
-fn a_simulation_that_does_not_obey_its_seed_is_noticed() {
+fn nondeterministic_simulation_is_detected() {
     if std::env::var("SEED").is_ok() || std::env::var("SEEDS").is_ok() {
         return;
     }
     let runs = RefCell::new(0);
-    let disobeys = |sim: &Sim| {
+    let nondeterministic = |sim: &Sim| {
         *runs.borrow_mut() += 1;
         sim.world().note(format_args!("run {}", runs.borrow()));
     };
-    let panic = catch_unwind(AssertUnwindSafe(|| for_seeds("cargo test", 1, disobeys)));
+    let panic = catch_unwind(AssertUnwindSafe(|| for_seeds("cargo test", 1, nondeterministic)));
     assert!(panic.is_err());
 }

@@ -1,4 +1,4 @@
-//! Histograms in virtual time: they tell the delays that there are, and the same seed gives the same.
+//! Latency histograms in virtual time: they report the injected delays, and the seed determines them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ const DISK: Duration = Duration::from_millis(5);
 const APPLY: Duration = Duration::from_millis(3);
 const WRITES: u64 = 20;
 
-/// What the leader of three nodes shows after some writes, each made when the one before it was answered, and what the
-/// others show.
+/// Makes sequential writes to a cluster of three. Returns the leader's histograms before and after the writes, followed
+/// by those of the followers.
 fn run(seed: u64) -> Vec<Arc<Histograms>> {
     let sim = Sim::new(seed);
     sim.run(async {
@@ -47,13 +47,13 @@ fn run(seed: u64) -> Vec<Arc<Histograms>> {
 }
 
 #[test]
-fn histograms_tell_the_delays_of_disks_and_state_machines() {
-    let shown = run(1);
-    let (before, now) = (&shown[0], &shown[1]);
+fn histograms_report_disk_and_apply_latency() {
+    let histograms = run(1);
+    let (before, now) = (&histograms[0], &histograms[1]);
     let check = |what: &str, median: u64, delay: Duration| {
         let exact = delay.as_nanos() as u64;
-        // A sixteenth for the buckets; whatever else happens takes no time.
-        assert!((exact..=exact + exact / 16).contains(&median), "{what}: {median} ns, and not {delay:?}");
+        // Allow a sixteenth for the bucket width. Nothing but the injected delays takes virtual time.
+        assert!((exact..=exact + exact / 16).contains(&median), "{what}: {median} ns, expected {delay:?}");
     };
     check("stable", now.writes.stable.since(&before.writes.stable).p50(), DISK);
     check("committed", now.writes.committed.since(&before.writes.committed).p50(), DISK);
@@ -61,14 +61,14 @@ fn histograms_tell_the_delays_of_disks_and_state_machines() {
     check("whole", now.writes.whole.since(&before.writes.whole).p50(), DISK + APPLY);
     check("disk", now.disk.append.since(&before.disk.append).p50(), DISK);
     check("apply", now.apply.call.since(&before.apply.call).p50(), APPLY);
-    for follower in &shown[2..] {
+    for follower in &histograms[2..] {
         check("disk of a follower", follower.disk.append.p50(), DISK);
-        assert_eq!(follower.writes.whole.count(), 0, "nobody has written there");
+        assert_eq!(follower.writes.whole.count(), 0, "no client wrote through a follower");
     }
 }
 
 #[test]
-fn the_same_seed_shows_the_same_histograms() {
+fn same_seed_gives_same_histograms() {
     for seed in 1..=3 {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }

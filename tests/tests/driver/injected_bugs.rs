@@ -1,5 +1,5 @@
-//! Mistakes that are made on purpose, in stores and in clients: the simulation must find them. One that finds nothing would
-//! look just like one that tests nothing.
+//! Injects bugs into stores and clients, and checks that the simulation detects each. Without these tests, a simulation
+//! that checks nothing would pass too.
 
 use std::io;
 use std::time::Duration;
@@ -16,48 +16,43 @@ use openconsensus_tests::sim_runtime::{
 };
 use openconsensus_tests::{Outcome, StateKind, put};
 
-/// So many seeds may be needed until a mistake shows.
+/// The number of seeds within which a bug must be detected.
 const SEEDS: u64 = 30;
 
-/// What the first seed says that finds something.
-fn found(what: &str, simulation: impl Fn(&Sim)) -> String {
+/// Returns the panic message of the first seed that fails.
+fn first_failure(what: &str, simulation: impl Fn(&Sim)) -> String {
     let mut failures = (1..=SEEDS).filter_map(|seed| run_seed(seed, &simulation).err());
-    failures.next().unwrap_or_else(|| panic!("none of {SEEDS} seeds has found {what}")).panic
+    failures.next().unwrap_or_else(|| panic!("none of {SEEDS} seeds detected {what}")).panic
 }
 
-/// What is wrong with the stores.
+/// The bug to inject into the stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mistake {
-    /// Nothing.
+enum Bug {
     None,
-    /// The log says that an append is durable before it is; the next write makes it so.
+    /// The log acknowledges an append before it is durable. Only the next write persists it.
     AcknowledgesTooEarly,
-    /// The state machine answers with something that the other nodes do not.
-    AnswersForItself,
-    /// The state machine leaves out a response, on one node.
-    LeavesOut,
+    /// The state machine's responses depend on the node id.
+    NondeterministicResponse,
+    /// The state machine of node 2 omits a response.
+    OmitsResponse,
 }
 
-struct Mistaken {
+struct BuggyApp {
     stores: KvApplication,
-    mistake: Mistake,
+    bug: Bug,
 }
 
-impl SimApplication for Mistaken {
+impl SimApplication for BuggyApp {
     type Types = Kv;
-    type Log = MistakenLog;
-    type Machine = MistakenMachine;
+    type Log = BuggyLog;
+    type Machine = BuggyMachine;
     type Reader = KvReader;
     type State = Vec<(String, Vec<u8>)>;
 
-    fn open(&self, id: u64) -> (MistakenLog, MistakenMachine, KvReader) {
+    fn open(&self, id: u64) -> (BuggyLog, BuggyMachine, KvReader) {
         let (log, machine, reader) = self.stores.open(id);
-        let mistake = self.mistake;
-        (
-            MistakenLog { log, mistake, held: None },
-            MistakenMachine { machine, mistake, id, applied: 0 },
-            reader,
-        )
+        let bug = self.bug;
+        (BuggyLog { log, bug, buffered: None }, BuggyMachine { machine, bug, id, applied: 0 }, reader)
     }
 
     fn state(&self, reader: &KvReader) -> Vec<(String, Vec<u8>)> {
@@ -69,22 +64,22 @@ impl SimApplication for Mistaken {
     }
 }
 
-struct MistakenLog {
+struct BuggyLog {
     log: MemLog<Kv>,
-    mistake: Mistake,
-    held: Option<(Entries<Kv>, Index)>,
+    bug: Bug,
+    buffered: Option<(Entries<Kv>, Index)>,
 }
 
-impl MistakenLog {
-    async fn write_held(&mut self) -> io::Result<()> {
-        match self.held.take() {
+impl BuggyLog {
+    async fn flush(&mut self) -> io::Result<()> {
+        match self.buffered.take() {
             Some((entries, commit)) => self.log.append(entries, commit).await,
             None => Ok(()),
         }
     }
 }
 
-impl RaftLogStorage<Kv> for MistakenLog {
+impl RaftLogStorage<Kv> for BuggyLog {
     type Reader = MemLogReader<Kv>;
 
     fn reader(&self) -> MemLogReader<Kv> {
@@ -96,38 +91,38 @@ impl RaftLogStorage<Kv> for MistakenLog {
     }
 
     async fn save_hard_state(&mut self, state: HardState<Kv>) -> io::Result<()> {
-        self.write_held().await?;
+        self.flush().await?;
         self.log.save_hard_state(state).await
     }
 
     async fn append(&mut self, entries: Entries<Kv>, commit: Index) -> io::Result<()> {
-        self.write_held().await?;
-        if self.mistake == Mistake::AcknowledgesTooEarly {
-            self.held = Some((entries, commit));
+        self.flush().await?;
+        if self.bug == Bug::AcknowledgesTooEarly {
+            self.buffered = Some((entries, commit));
             return Ok(());
         }
         self.log.append(entries, commit).await
     }
 
     async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.write_held().await?;
+        self.flush().await?;
         self.log.truncate(from).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.write_held().await?;
+        self.flush().await?;
         self.log.purge(upto).await
     }
 }
 
-struct MistakenMachine {
+struct BuggyMachine {
     machine: MemStateMachine,
-    mistake: Mistake,
+    bug: Bug,
     id: u64,
     applied: u64,
 }
 
-impl RaftStateMachine<Kv> for MistakenMachine {
+impl RaftStateMachine<Kv> for BuggyMachine {
     async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
         self.machine.applied_state().await
     }
@@ -135,10 +130,10 @@ impl RaftStateMachine<Kv> for MistakenMachine {
     async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
         self.applied += batch.entries().len() as u64;
         let mut responses = self.machine.apply(batch).await?;
-        if self.mistake == Mistake::AnswersForItself && 20 < self.applied {
+        if self.bug == Bug::NondeterministicResponse && 20 < self.applied {
             responses.fill(Response::Batch(self.id));
         }
-        if self.mistake == Mistake::LeavesOut && 20 < self.applied && self.id == 2 {
+        if self.bug == Bug::OmitsResponse && 20 < self.applied && self.id == 2 {
             responses.pop();
         }
         Ok(responses)
@@ -157,9 +152,9 @@ impl RaftStateMachine<Kv> for MistakenMachine {
     }
 }
 
-/// Three nodes under load while they are killed: what is acknowledged must be there at the end.
-async fn keep_writing(sim: &Sim, mistake: Mistake, what: Disturbances) {
-    let app = Mistaken { stores: KvApplication::new(StateKind::Volatile), mistake };
+/// Writes to three nodes under faults, then checks that every acknowledged write is in the final state.
+async fn keep_writing(sim: &Sim, bug: Bug, what: Disturbances) {
+    let app = BuggyApp { stores: KvApplication::new(StateKind::Volatile), bug };
     let cluster = SimCluster::of_voters(sim, 3, SimOptions::default(), app).await;
     let mut acknowledged = Vec::new();
     let faults = async {
@@ -178,46 +173,48 @@ async fn keep_writing(sim: &Sim, mistake: Mistake, what: Disturbances) {
     cluster.converge().await;
     let state = cluster.state(cluster.leader().await);
     for key in acknowledged {
-        assert!(state.iter().any(|(there, _)| *there == key), "key {key} was acknowledged and is lost");
+        assert!(state.iter().any(|(stored, _)| *stored == key), "key {key} was acknowledged and is lost");
     }
 }
 
 #[test]
-fn stores_without_a_mistake_pass() {
+fn correct_stores_pass() {
     for seed in 1..=5 {
-        run_seed(seed, |sim| sim.run(keep_writing(sim, Mistake::None, Disturbances::all()))).unwrap();
+        run_seed(seed, |sim| sim.run(keep_writing(sim, Bug::None, Disturbances::all()))).unwrap();
     }
 }
 
 #[test]
-fn a_log_that_acknowledges_too_early_is_found_out() {
+fn detects_append_acknowledged_before_durable() {
     let what = Disturbances { stops: true, cuts: true, ..Disturbances::none() };
-    let panic = found("a log that acknowledges too early", |sim| {
-        sim.run(keep_writing(sim, Mistake::AcknowledgesTooEarly, what));
+    let panic = first_failure("a log that acknowledges too early", |sim| {
+        sim.run(keep_writing(sim, Bug::AcknowledgesTooEarly, what));
     });
-    // A follower that has lost what it has acknowledged is not sent it again: the members never become equal.
-    let signs = ["is lost", "differ at index", "has stopped", "does not start", "has fallen", "to be equal"];
-    assert!(signs.iter().any(|sign| panic.contains(sign)), "{panic}");
+    // The leader does not resend entries that a follower acknowledged and then lost, so the members may also never
+    // converge.
+    let symptoms =
+        ["is lost", "differ at index", "has stopped", "does not start", "has fallen", "to be equal"];
+    assert!(symptoms.iter().any(|symptom| panic.contains(symptom)), "{panic}");
 }
 
 #[test]
-fn a_state_machine_that_answers_for_itself_is_found_out() {
-    let panic = found("a state machine that depends on its node", |sim| {
-        sim.run(keep_writing(sim, Mistake::AnswersForItself, Disturbances::none()));
+fn detects_nondeterministic_response() {
+    let panic = first_failure("a state machine that depends on its node", |sim| {
+        sim.run(keep_writing(sim, Bug::NondeterministicResponse, Disturbances::none()));
     });
     assert!(panic.contains("differ at index") && panic.contains("`apply` is not deterministic"), "{panic}");
 }
 
 #[test]
-fn a_state_machine_that_leaves_a_response_out_is_found_out() {
-    let panic = found("a state machine with too few responses", |sim| {
-        sim.run(keep_writing(sim, Mistake::LeavesOut, Disturbances::none()));
+fn detects_missing_response() {
+    let panic = first_failure("a state machine with too few responses", |sim| {
+        sim.run(keep_writing(sim, Bug::OmitsResponse, Disturbances::none()));
     });
     assert!(panic.contains("responses") || panic.contains("has stopped"), "{panic}");
 }
 
-/// Clients that write one key, and read it wherever they like without asking whether they may.
-async fn read_without_asking(sim: &Sim) {
+/// Writes one key and reads it from the local state of a random node, without a ReadIndex barrier.
+async fn read_without_barrier(sim: &Sim) {
     let app = KvApplication::new(StateKind::Volatile);
     let cluster = SimCluster::of_voters(sim, 3, SimOptions::default(), app).await;
     let recorder = Recorder::with_clock(sim.world().clock());
@@ -237,7 +234,7 @@ async fn read_without_asking(sim: &Sim) {
 }
 
 #[test]
-fn reads_without_asking_are_found_out() {
-    let panic = found("reads that are not linearizable", |sim| sim.run(read_without_asking(sim)));
+fn detects_stale_read() {
+    let panic = first_failure("reads that are not linearizable", |sim| sim.run(read_without_barrier(sim)));
     assert!(panic.contains("no order explains"), "{panic}");
 }

@@ -1,4 +1,4 @@
-//! Reads by lease on whole nodes: machines that are suspended, times of day that are set, and nodes that have been restarted.
+//! Lease reads on complete nodes, across machine suspension, wall-clock jumps and restarts.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ fn ms(ms: u64) -> Duration {
 }
 
 fn options() -> SimOptions {
-    let usual = SimOptions::default();
+    let defaults = SimOptions::default();
     // Skewed clocks are up to 5 % too fast or too slow.
-    let config = Config { lease_clock_drift_ppm_max: Some(106_000), ..usual.config.clone() };
-    SimOptions { config, ..usual }
+    let config = Config { lease_clock_drift_ppm_max: Some(106_000), ..defaults.config.clone() };
+    SimOptions { config, ..defaults }
 }
 
 type Cluster = SimCluster<KvApplication>;
 
-async fn of_three(sim: &Sim) -> Cluster {
+async fn three_voters(sim: &Sim) -> Cluster {
     let app = KvApplication::new(StateKind::Volatile);
     let cluster = SimCluster::of_voters(sim, 3, options(), app).await;
     assert!(matches!(cluster.write(put("key", "old")).await, Outcome::Applied(_)));
@@ -29,8 +29,8 @@ async fn of_three(sim: &Sim) -> Cluster {
     cluster
 }
 
-/// Another node than `id` leads.
-async fn leader_but(cluster: &Cluster, id: u64) -> u64 {
+/// Waits for a leader other than `id` that has applied an entry of its own term.
+async fn leader_other_than(cluster: &Cluster, id: u64) -> u64 {
     let find = || {
         let others = cluster.running().into_iter().filter(|other| *other != id);
         others.max_by_key(|other| cluster.metrics(*other).term).and_then(|other| {
@@ -49,23 +49,34 @@ fn lease_reads(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).counters.reads_by_lease
 }
 
-/// The machine of a leader is suspended, its clock with it. When it goes on, its lease has not run out by that clock, and its
-/// clients ask before anything else has arrived.
+/// Suspending the leader's machine stops its monotonic clock, so by that clock the lease is still valid on resume. A
+/// client then reads before any message has reached the old leader.
 #[test]
-fn a_leader_whose_machine_was_suspended_does_not_read_by_its_old_lease() {
+fn suspended_leader_does_not_use_stale_lease() {
     for seed in 1..=10 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let cluster = of_three(&sim).await;
+            let cluster = three_voters(&sim).await;
             let leader = cluster.leader().await;
             assert!(cluster.read_by_lease(leader).await.is_some());
-            cluster.until(ms(100), "the count", || (0 < lease_reads(&cluster, leader)).then_some(())).await;
+            cluster
+                .until(ms(100), "the lease read to be counted", || {
+                    (0 < lease_reads(&cluster, leader)).then_some(())
+                })
+                .await;
             cluster.suspend(leader);
-            let next = leader_but(&cluster, leader).await;
-            cluster.write_at(next, put("key", "new"), ms(5_000)).await.expect("it leads");
-            // What the others have sent to it would tell it that it is deposed.
+            let next = leader_other_than(&cluster, leader).await;
+            cluster
+                .write_at(next, put("key", "new"), ms(5_000))
+                .await
+                .expect("the new leader accepts writes");
+            // Messages from its peers would tell the old leader that it is deposed.
             cluster.network().isolate(leader);
-            assert_eq!(cluster.metrics(leader).leader, Some(leader), "it does not know");
+            assert_eq!(
+                cluster.metrics(leader).leader,
+                Some(leader),
+                "the old leader should still believe that it leads"
+            );
             let before = lease_reads(&cluster, leader);
             cluster.resume(leader);
             let read = cluster.read_by_lease(leader).await;
@@ -78,17 +89,20 @@ fn a_leader_whose_machine_was_suspended_does_not_read_by_its_old_lease() {
     }
 }
 
-/// A process that is stopped while its clock goes on needs no look at the time of day: the lease has run out.
+/// A pause does not stop the monotonic clock, so the lease expires without help from the wall clock.
 #[test]
-fn a_leader_that_was_paused_does_not_read_by_its_old_lease() {
+fn paused_leader_does_not_use_stale_lease() {
     for seed in 1..=5 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let cluster = of_three(&sim).await;
+            let cluster = three_voters(&sim).await;
             let leader = cluster.leader().await;
             cluster.pause(leader);
-            let next = leader_but(&cluster, leader).await;
-            cluster.write_at(next, put("key", "new"), ms(5_000)).await.expect("it leads");
+            let next = leader_other_than(&cluster, leader).await;
+            cluster
+                .write_at(next, put("key", "new"), ms(5_000))
+                .await
+                .expect("the new leader accepts writes");
             cluster.network().isolate(leader);
             cluster.resume(leader);
             let seen = cluster.read_by_lease(leader).await.map(|reader| reader.get("key"));
@@ -99,13 +113,13 @@ fn a_leader_that_was_paused_does_not_read_by_its_old_lease() {
     }
 }
 
-/// A time of day that is set says nothing of how much time has passed. The lease ends, and the next round renews it; no
-/// election comes of it.
+/// After a wall-clock jump the leader cannot tell how much time has passed, so it drops its lease. The next heartbeat
+/// round renews it, without an election.
 #[test]
-fn a_time_of_day_that_is_set_costs_a_round_and_nothing_else() {
+fn lease_is_renewed_after_wall_clock_jump_without_election() {
     let sim = Sim::new(7);
     sim.run(async {
-        let cluster = of_three(&sim).await;
+        let cluster = three_voters(&sim).await;
         let leader = cluster.leader().await;
         let term = cluster.metrics(leader).term;
         for ahead_ms in [5_000, -86_400_000, 0] {
@@ -113,33 +127,33 @@ fn a_time_of_day_that_is_set_costs_a_round_and_nothing_else() {
             runtime.set_wall_clock(ahead_ms);
             let jumps = cluster.metrics(leader).counters.clock_jumps;
             let noticed = || (jumps < cluster.metrics(leader).counters.clock_jumps).then_some(());
-            cluster.until(ms(1_000), "the jump to be seen", noticed).await;
+            cluster.until(ms(1_000), "the jump to be detected", noticed).await;
             let renewed = || cluster.metrics(leader).lease_ms;
             cluster.until(ms(1_000), "a new lease", renewed).await;
             let before = lease_reads(&cluster, leader);
             assert!(cluster.read_by_lease(leader).await.is_some());
             let counted = || (before < lease_reads(&cluster, leader)).then_some(());
-            cluster.until(ms(1_000), "a read by lease", counted).await;
+            cluster.until(ms(1_000), "a lease read", counted).await;
         }
         assert_eq!(cluster.metrics(leader).term, term);
         cluster.converge().await;
     });
 }
 
-/// A node that has been restarted applies up to its commit hint before it answers any read: its clients may have seen
-/// that.
+/// A restarted node applies up to its commit hint before it serves any read, because clients may already have seen that
+/// state.
 #[test]
-fn a_restarted_node_answers_no_read_below_its_commit_hint() {
+fn restarted_node_serves_no_read_below_commit_hint() {
     for seed in 1..=5 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let cluster = of_three(&sim).await;
+            let cluster = three_voters(&sim).await;
             let leader = cluster.leader().await;
             let node = (1..=3).find(|id| *id != leader).unwrap();
             for number in 0..10 {
                 write(&cluster, &number.to_string()).await;
             }
-            let seen = cluster.read(node).await.expect("it follows a leader").get("key");
+            let seen = cluster.read(node).await.expect("the follower has a leader").get("key");
             assert_eq!(seen, Some(b"9".to_vec()));
             cluster.kill(node);
             cluster.machine_faults(node).set_latency(ms(20)..ms(30));
@@ -159,32 +173,32 @@ fn a_restarted_node_answers_no_read_below_its_commit_hint() {
 }
 
 #[test]
-fn the_clock_of_a_machine_that_is_suspended_stands_still_and_the_time_of_day_goes_on() {
+fn suspension_stops_monotonic_clock_but_not_wall_clock() {
     let sim = Sim::new(1);
     let world = sim.world();
     let clock = NodeClock { drift_ppm: 1_000_000, ..NodeClock::exact() };
     let machine = world.process("machine", clock);
     sim.run(async {
-        let (now, day) = (machine.now(), machine.wall_clock());
-        let shown = || (machine.now() - now, machine.wall_clock().duration_since(day).unwrap());
+        let (now, wall) = (machine.now(), machine.wall_clock());
+        let elapsed = || (machine.now() - now, machine.wall_clock().duration_since(wall).unwrap());
         world.let_pass(ms(10)).await;
-        assert_eq!(shown(), (ms(20), ms(20)));
+        assert_eq!(elapsed(), (ms(20), ms(20)));
         machine.suspend();
         world.let_pass(ms(10)).await;
-        assert_eq!(shown(), (ms(20), ms(40)));
+        assert_eq!(elapsed(), (ms(20), ms(40)));
         machine.resume();
-        assert_eq!(shown(), (ms(20), ms(40)));
+        assert_eq!(elapsed(), (ms(20), ms(40)));
         world.let_pass(ms(10)).await;
-        assert_eq!(shown(), (ms(40), ms(60)));
-        // A timer that is armed now knows what was lost before.
+        assert_eq!(elapsed(), (ms(40), ms(60)));
+        // A timer that is armed after the resume accounts for the suspended time.
         machine.let_pass(ms(10)).await;
-        assert_eq!(shown(), (ms(50), ms(70)));
+        assert_eq!(elapsed(), (ms(50), ms(70)));
         machine.set_wall_clock(-70);
-        assert_eq!(shown(), (ms(50), ms(0)));
-        // A pause stops no clock.
+        assert_eq!(elapsed(), (ms(50), ms(0)));
+        // A pause stops neither clock.
         machine.pause();
         world.let_pass(ms(10)).await;
         machine.resume();
-        assert_eq!(shown(), (ms(70), ms(20)));
+        assert_eq!(elapsed(), (ms(70), ms(20)));
     });
 }

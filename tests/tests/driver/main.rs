@@ -1,4 +1,5 @@
-//! The real driver in simulations: the executor itself, whole clusters on it, and mistakes that they must find.
+//! Deterministic simulation of the real driver: tests of the executor, clusters that run on it, and injected bugs that
+//! it must detect.
 
 mod churn;
 mod comparing;

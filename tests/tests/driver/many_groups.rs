@@ -1,5 +1,5 @@
-//! Many groups on a few hosts, with everything at once and at random: clients write and read while hosts are killed, stand still and are cut off,
-//! disks fail, and groups move. What the clients of each group saw must be linearizable, and all groups must become well again by themselves.
+//! Multi-Raft under random faults: clients read and write while hosts are killed, paused and partitioned, disks fail,
+//! and replicas move. Each group's history must be linearizable, and every group must recover without an operator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use openconsensus_tests::sim_runtime::{
     Disturbances, KvWorkload, Sim, SimGroup, SimHosts, SimOptions, WorkloadOptions, for_seeds,
 };
 
-/// How many seeds are run by default: each takes seconds. `SEEDS` asks for others.
+/// The default number of seeds, which is low because each takes seconds. The `SEEDS` environment variable overrides it.
 const SEEDS: u64 = 1;
 const GROUPS: u64 = 20;
 
@@ -22,19 +22,19 @@ type Hosts = SimHosts<Kv, MemGroups>;
 type Group = SimGroup<Kv, MemGroups>;
 
 #[test]
-fn many_groups_survive_whatever_goes_wrong() {
+fn groups_survive_random_faults() {
     for_seeds("cargo test -p openconsensus-tests --test driver many_groups", SEEDS, |sim| {
-        sim.run(many_groups_survive(sim));
+        sim.run(run_random_faults(sim));
     });
 }
 
-async fn many_groups_survive(sim: &Sim) {
+async fn run_random_faults(sim: &Sim) {
     let mut random = sim.world().generator();
     let hosts = start(sim, random.u64(3..=5)).await;
     let clients = WorkloadOptions {
         clients: 2,
         keys: 2,
-        // Most groups rest most of the time.
+        // Long pauses keep most groups quiesced most of the time.
         pause_max: Duration::from_millis(random.u64(100..3000)),
     };
     let start = |group: Group| {
@@ -49,8 +49,8 @@ async fn many_groups_survive(sim: &Sim) {
     for history in join_all(workloads.into_iter().map(KvWorkload::stop)).await {
         check(&KvModel::new(), &history, &Limits::default()).assert_linearizable();
     }
-    wake_when_a_host_dies(&hosts).await;
-    wake_when_leaders_die_alone(&hosts).await;
+    check_failover_after_host_crash(&hosts).await;
+    check_failover_after_leaders_stop(&hosts).await;
     hosts.check();
 }
 
@@ -64,8 +64,8 @@ fn cancelled_and_repeated_drains_lose_no_group() {
 
 async fn drain_under_faults(sim: &Sim) {
     let hosts = start_empty(sim, 5).await;
-    let on = |group: u64| (group..group + 2 + group % 2).map(|place| place % 4 + 1).collect::<Vec<_>>();
-    let groups = join_all((1..=6).map(async |group| hosts.begin(group, &on(group)).await)).await;
+    let placement = |group: u64| (group..group + 2 + group % 2).map(|slot| slot % 4 + 1).collect::<Vec<_>>();
+    let groups = join_all((1..=6).map(async |group| hosts.begin(group, &placement(group)).await)).await;
     hosts.answer_soon(|_| put("first", "yes")).await;
     let faults = Disturbances { membership: false, administration: false, ..Disturbances::all() };
     let duration = Duration::from_secs(5);
@@ -74,10 +74,10 @@ async fn drain_under_faults(sim: &Sim) {
     hosts.repair().await;
     for group in groups {
         let leader = group.leader().await;
-        let stores = group.read(leader).await.expect("nothing is wrong any more");
+        let stores = group.read(leader).await.expect("all faults are repaired");
         assert_eq!(stores.reader(group.id()).unwrap().get("first"), Some(b"yes".to_vec()));
     }
-    // A shutdown that has to wait for its stores.
+    // Slow logs with writes in flight make the shutdown wait for its stores.
     for host in hosts.hosts() {
         hosts.log_faults(host).slow_down(Duration::from_millis(200));
     }
@@ -88,11 +88,11 @@ async fn drain_under_faults(sim: &Sim) {
     hosts.check();
 }
 
-/// Hosts `1..=count`, and groups with three nodes each.
+/// Starts hosts `1..=count` and bootstraps [`GROUPS`] groups of three replicas each.
 async fn start(sim: &Sim, count: u64) -> Hosts {
     let hosts = start_empty(sim, count).await;
-    let on = |group: u64| [group, group + 1, group + 2].map(|place| place % count + 1);
-    join_all((1..=GROUPS).map(async |group| hosts.begin(group, &on(group)).await)).await;
+    let placement = |group: u64| [group, group + 1, group + 2].map(|slot| slot % count + 1);
+    join_all((1..=GROUPS).map(async |group| hosts.begin(group, &placement(group)).await)).await;
     hosts
 }
 
@@ -100,16 +100,17 @@ async fn start_empty(sim: &Sim, count: u64) -> Hosts {
     let disks: BTreeMap<u64, MemGroups> = (1..=count).map(|host| (host, MemGroups::new())).collect();
     let addresses = (1..=count).map(|host| (host, format!("host-{host}"))).collect();
     let mut options = SimOptions::default();
-    // Who has many groups has long timeouts.
+    // Deployments with many groups use long election timeouts.
     options.config.election_timeout_ms = 500;
     SimHosts::start_all(sim, options, addresses, move |host| disks[&host].clone()).await
 }
 
-/// All groups are at rest, and a host dies. Nobody asks for anything, and still all groups have leaders soon.
-async fn wake_when_a_host_dies(hosts: &Hosts) {
-    join_all(hosts.groups().into_iter().map(let_all_vote)).await;
+/// Kills a host while all groups are quiesced. Every group must elect a leader soon, without a client request to wake
+/// it.
+async fn check_failover_after_host_crash(hosts: &Hosts) {
+    join_all(hosts.groups().into_iter().map(promote_all)).await;
     hosts.rest().await;
-    // The one that leads most groups. Nodes have the names of their hosts.
+    // Kill the host that leads the most groups. Node ids equal host ids here.
     let mut led = BTreeMap::new();
     for group in hosts.groups() {
         *led.entry(group.leader().await).or_insert(0) += 1;
@@ -124,8 +125,9 @@ async fn wake_when_a_host_dies(hosts: &Hosts) {
     hosts.start(dead).await;
 }
 
-/// All groups are at rest, and their leaders die alone, on hosts that live. Whoever asks waits for an election.
-async fn wake_when_leaders_die_alone(hosts: &Hosts) {
+/// Stops the leader of each quiesced group while its host stays up. Client requests must wait for the election, then
+/// succeed.
+async fn check_failover_after_leaders_stop(hosts: &Hosts) {
     hosts.rest().await;
     for group in hosts.groups() {
         let leader = group.leader().await;
@@ -135,17 +137,17 @@ async fn wake_when_leaders_die_alone(hosts: &Hosts) {
     hosts.repair().await;
 }
 
-/// All members of a group become voters.
-async fn let_all_vote(group: Group) {
+/// Promotes every member of the group to voter.
+async fn promote_all(group: Group) {
     let deadline = group.world().elapsed() + Duration::from_secs(10);
     loop {
         let leader = group.leader().await;
         let nodes = group.metrics(leader).membership.membership.nodes().clone();
         let change = MembershipChange::SetVoters(nodes.into_keys().collect());
         match group.raft(leader).change_membership(change, None).await {
-            // It was like that already.
+            // `Empty` means that every member is already a voter.
             Ok(_) | Err(ChangeMembershipError::Empty) => return,
-            // A change of before is not done yet, say.
+            // Retry: an earlier membership change may still be in progress.
             Err(error) => assert!(group.world().elapsed() < deadline, "{error}: {group:?}"),
         }
         group.world().let_pass(Duration::from_millis(10)).await;

@@ -1,4 +1,4 @@
-//! Writes in sessions on whole nodes: what is known of them survives whatever brings a node its state.
+//! Client sessions on complete nodes: deduplication survives a snapshot install, and sessions work after a restart.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimCluster, SimOptions};
 use openconsensus_tests::{StateKind, put};
 
-/// A follower that gets a snapshot has none of the entries in it. It leads later, and a client asks it for a write that is in the
-/// snapshot.
+/// A follower catches up by snapshot, so it never applies the original write. It then becomes leader and must
+/// deduplicate the client's retry.
 #[test]
-fn a_leader_knows_sessions_from_a_snapshot() {
+fn new_leader_deduplicates_with_sessions_from_snapshot() {
     for kind in [StateKind::Volatile, StateKind::Persistent] {
         let sim = Sim::new(1);
         sim.run(async {
@@ -19,32 +19,37 @@ fn a_leader_knows_sessions_from_a_snapshot() {
             let options = SimOptions { config, ..SimOptions::default() };
             let cluster = SimCluster::of_voters(&sim, 3, options, KvApplication::new(kind)).await;
             let leader = cluster.raft(cluster.leader().await);
-            let away = cluster.running().into_iter().find(|id| *id != leader.id()).expect("three nodes run");
-            cluster.kill(away);
+            let lagging =
+                cluster.running().into_iter().find(|id| *id != leader.id()).expect("three nodes run");
+            cluster.kill(lagging);
 
             let numbers = SessionNumbers::new(leader.new_session());
             let write = numbers.begin();
             let first = leader.write_in_session(write.name(), put("key", "first")).await;
             assert_eq!(first, Ok(Response::Previous(None)));
-            leader.write(put("key", "second")).await.expect("it leads");
-            leader.snapshot().await.expect("something was applied");
+            leader.write(put("key", "second")).await.expect("the leader accepts writes");
+            leader.snapshot().await.expect("there are applied entries");
 
-            cluster.start(away).await;
+            cluster.start(lagging).await;
             let has_caught_up =
-                || (leader.metrics().latest().applied == cluster.metrics(away).applied).then_some(());
+                || (leader.metrics().latest().applied == cluster.metrics(lagging).applied).then_some(());
             cluster.until(Duration::from_secs(10), "the snapshot to be installed", has_caught_up).await;
-            assert_eq!(cluster.metrics(away).counters.snapshots_installed, 1);
-            leader.transfer_leadership(Some(away)).await.expect("it has everything");
-            let again = cluster.raft(away).write_in_session(write.name(), put("key", "first")).await;
-            assert_eq!(again, first);
-            assert_eq!(cluster.read(away).await.expect("it leads").get("key"), Some(b"second".to_vec()));
+            assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 1);
+            leader.transfer_leadership(Some(lagging)).await.expect("the target has caught up");
+            let retried = cluster.raft(lagging).write_in_session(write.name(), put("key", "first")).await;
+            assert_eq!(retried, first);
+            assert_eq!(
+                cluster.read(lagging).await.expect("the new leader serves reads").get("key"),
+                Some(b"second".to_vec())
+            );
         });
     }
 }
 
-/// The first write expires all earlier sessions, and with them every id from before the node has replayed its log.
+/// After a long downtime, the first write expires all earlier sessions. That includes any session id that the node
+/// issues before it has replayed its log.
 #[test]
-fn a_session_works_right_after_a_long_downtime() {
+fn session_works_right_after_long_downtime() {
     for kind in [StateKind::Volatile, StateKind::Persistent] {
         let sim = Sim::new(1);
         sim.run(async {
@@ -54,8 +59,8 @@ fn a_session_works_right_after_a_long_downtime() {
             let options = SimOptions { config, ..SimOptions::default() };
             let cluster = SimCluster::of_voters(&sim, 1, options, KvApplication::new(kind)).await;
             let id = cluster.leader().await;
-            cluster.raft(id).wait(Duration::from_secs(10)).applied(2).await.expect("it leads");
-            cluster.raft(id).session().write(&put("key", "first")).await.expect("it leads");
+            cluster.raft(id).wait(Duration::from_secs(10)).applied(2).await.expect("the sole voter commits");
+            cluster.raft(id).session().write(&put("key", "first")).await.expect("the sole voter commits");
             cluster.kill(id);
             sim.world().let_pass(2 * Sessions::<Kv>::IDLE).await;
             cluster.start(id).await;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Command {
     pub(super) version: u32,
-    /// One pipelined call, and the command's position in it.
+    /// The id of the pipelined call, and the command's position in it.
     pub(super) id: (u64, usize),
     pub(super) submitted: Duration,
 }
@@ -46,14 +46,14 @@ pub(super) trait AnyApp:
 
 impl<const OLDEST: u32, const NEWEST: u32> AnyApp for App<OLDEST, NEWEST> {}
 
-/// The types on the network and on the disks.
+/// The type config in which messages and stored data are passed between builds.
 pub(super) type Wire = App<1, 2>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Build {
     Old,
     New,
-    /// It works with no old peer.
+    /// Supports only version 2, so it is incompatible with `Old`.
     NewOnly,
 }
 
@@ -67,12 +67,12 @@ impl Build {
     }
 }
 
-/// The same value in the types of another build.
+/// Converts a value to the types of another build by serializing it.
 pub(super) fn convert<T: DeserializeOwned>(value: &impl Serialize) -> T {
     postcard::from_bytes(&postcard::to_stdvec(value).unwrap()).unwrap()
 }
 
-/// An error is its message.
+/// The result of a call, with an error reduced to its message.
 pub(super) type Outcome = Result<(), String>;
 
 pub(super) struct Status {

@@ -28,7 +28,7 @@ pub(super) const fn ms(millis: u64) -> Duration {
 pub(super) struct Cluster {
     pub(super) world: SimRuntime,
     pub(super) network: MemNetwork<Wire>,
-    /// For disks that are created from now on.
+    /// Whether disks created from now on store client sessions.
     pub(super) keeps_sessions: Cell<bool>,
     is_hosted: bool,
     links: Arc<Mutex<Links>>,
@@ -38,7 +38,7 @@ pub(super) struct Cluster {
     calls: Cell<u64>,
 }
 
-/// Runs `test` on plain nodes with odd seeds, and on hosts with even ones. Then it consults the oracle.
+/// Runs `test` on standalone nodes for odd seeds and on hosts for even ones, then checks the oracle.
 pub(super) fn simulate(seeds: u64, test: impl AsyncFn(&Cluster)) {
     for_seeds("cargo test -p openconsensus-tests --test mixed_builds", seeds, |sim| {
         let cluster = Cluster::new(sim);
@@ -196,7 +196,7 @@ impl Cluster {
             }
         }
         self.oracle().check();
-        panic!("waited in vain for {what}");
+        panic!("timed out waiting for {what}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! No route adds an old node to a cluster that has a new command.
+//! An old node cannot join a cluster whose log has a version 2 command, whichever node is asked to add it.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::stores::State;
 const IN_USE: &str = "it has schema app/1-1, and the cluster uses version 2";
 
 #[test]
-fn an_old_node_cannot_join_through_any_follower() {
+fn old_node_cannot_join_through_any_follower() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New, NewOnly, New]).await;
         cluster.disk(3).apply_faults.stall();
@@ -33,7 +33,7 @@ fn an_old_node_cannot_join_through_any_follower() {
 }
 
 #[test]
-fn an_old_node_cannot_join_while_the_first_new_command_is_not_applied() {
+fn old_node_cannot_join_while_first_new_command_is_unapplied() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New, New, New]).await;
         cluster.disk(1).apply_faults.stall();
@@ -42,7 +42,7 @@ fn an_old_node_cannot_join_while_the_first_new_command_is_not_applied() {
         cluster.start(4, Old).await.unwrap();
         assert_fails(&cluster.add_learner(1, 4).await, IN_USE);
 
-        // The next leader has not seen the command pass its own check.
+        // The next leader did not check the command's version itself.
         cluster.node(1).transfer(2).await.unwrap();
         cluster.world.let_pass(ms(20)).await;
         cluster.write(3, 1).await.unwrap();
@@ -57,7 +57,7 @@ fn an_old_node_cannot_join_while_the_first_new_command_is_not_applied() {
 }
 
 #[test]
-fn of_an_old_node_and_the_first_new_command_exactly_one_gets_in() {
+fn old_node_join_and_first_new_command_are_mutually_exclusive() {
     for offset_ms in 0..8 {
         simulate(2, async |cluster| {
             cluster.bootstrap(&[New, New, New]).await;
@@ -77,7 +77,7 @@ fn of_an_old_node_and_the_first_new_command_exactly_one_gets_in() {
 }
 
 #[test]
-fn without_sessions_a_new_member_needs_what_all_members_support() {
+fn without_sessions_joiner_needs_version_that_all_members_support() {
     simulate(2, async |cluster| {
         cluster.keeps_sessions.set(false);
         cluster.bootstrap(&[New, Old]).await;
@@ -97,9 +97,9 @@ fn without_sessions_a_new_member_needs_what_all_members_support() {
     });
 }
 
-/// The application copies the state, and no session row.
+/// The application copies its state to the new group, but no session rows.
 #[test]
-fn an_old_node_cannot_join_a_group_that_split_off_from_a_new_state() {
+fn old_node_cannot_join_group_split_from_new_state() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New]).await;
         cluster.write(1, 2).await.unwrap();
@@ -121,7 +121,7 @@ fn an_old_node_cannot_join_a_group_that_split_off_from_a_new_state() {
         cluster.add_learner(2, 3).await.unwrap();
         cluster.converge().await;
 
-        // The group is still known as split off once its first leader has left.
+        // The group remains marked as split off after its first leader has left.
         cluster.node(2).change(MembershipChange::SetVoters([3].into())).await.unwrap();
         cluster.converge().await;
         cluster.start(4, Old).await.unwrap();

@@ -1,4 +1,4 @@
-//! Clusters of mixed builds, as plain nodes and on hosts, in virtual time.
+//! Rolling upgrades: clusters of mixed builds, standalone and on hosts, in virtual time.
 
 mod builds;
 mod cluster;

@@ -18,18 +18,18 @@ use super::builds::{AnyApp, Build, Wire, convert};
 #[derive(Default)]
 pub(super) struct Links {
     pub(super) builds: BTreeMap<u64, Build>,
-    /// Directed links that lose everything.
+    /// Directed links that drop every message.
     pub(super) cut: BTreeSet<(u64, u64)>,
     /// Nodes that get no entries, commit index or snapshot.
     pub(super) lagging: BTreeSet<u64>,
-    /// Nodes whose networks report every peer as new.
+    /// Nodes whose network reports the `New` schema for every peer.
     pub(super) misinformed: BTreeSet<u64>,
     pub(super) loses_change_responses: bool,
     pub(super) handshake: Duration,
 }
 
 impl Links {
-    /// The schema of `peer`, if `id` can connect to it. `None` if there is no response.
+    /// Simulates a handshake from `id` to `peer`, and returns the peer's schema. `None` if the link is cut.
     fn connect(&self, id: u64, peer: u64) -> Option<Result<Schema, NetworkError>> {
         if self.cut.contains(&(id, peer)) {
             return None;

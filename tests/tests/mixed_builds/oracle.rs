@@ -1,4 +1,4 @@
-//! Checks the committed log against the builds of the members, and against what the clients were told.
+//! Checks the committed log against the members' builds and the responses that clients received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(super) struct Oracle {
     committed: Index,
     members: BTreeSet<u64>,
     commands: Vec<Command>,
-    /// A panic in `apply` would only stop that node.
+    /// Reported by `check`, because a panic in `apply` would only stop that node.
     violations: Vec<String>,
 }
 
@@ -33,7 +33,8 @@ impl Oracle {
             if let Payload::Membership(membership) = &entry.payload {
                 self.members = membership.nodes().keys().copied().collect();
             }
-            // No leader can know of a rollback after its check, which follows the submission.
+            // A member that ran a new build after the submission is excused: it may have been rolled back after the
+            // leader's check, which the leader cannot know.
             let Some(first) = self.first_new_command() else { continue };
             let is_old = |id: &&u64| self.new_until.get(id).is_none_or(|until| *until < first.submitted);
             if let Some(old) = self.members.iter().find(is_old) {

@@ -10,13 +10,13 @@ const VOTERS: u64 = 3;
 const STEPS: usize = 40;
 
 #[test]
-fn no_member_is_given_a_command_that_it_cannot_apply() {
+fn no_member_gets_unsupported_command() {
     roll_out(6);
 }
 
 #[test]
 #[ignore = "needs ten seconds of CPU"]
-fn no_member_is_given_a_command_that_it_cannot_apply_with_many_seeds() {
+fn no_member_gets_unsupported_command_with_many_seeds() {
     roll_out(50);
 }
 
@@ -39,7 +39,7 @@ fn roll_out(seeds: u64) {
         }
         heal(cluster);
         cluster.network.calm();
-        // Requests in flight end, and commit, while the old builds still run.
+        // Let in-flight requests finish and commit while the old builds still run.
         cluster.world.let_pass(ms(1500)).await;
         for id in cluster.running() {
             if let Some(fatal) = cluster.status(id).fatal {
@@ -82,7 +82,8 @@ async fn operate(cluster: &Cluster, random: &mut fastrand::Rng) {
     }
 }
 
-/// The operator respects the rollback window, except for learners that record the version in use.
+/// Whether an operator may roll back node `id`: before any version 2 command, or at any time for a learner that stores
+/// the version in use.
 fn may_roll_back(cluster: &Cluster, id: u64) -> bool {
     let has_new_command = |id| {
         let log = cluster.disk(id).log;

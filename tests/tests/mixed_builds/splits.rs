@@ -1,4 +1,4 @@
-//! What a split-off group inherits.
+//! The schema version and session expiry that a split-off group inherits.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use openconsensus::{
 
 use super::builds::{AnyApp, App, Command, Wire};
 
-/// The rows of a group that splits off at the entry `at` of a log of commands, which is applied in batches of `batch_len`.
+/// Applies one command per version in batches of `batch_len`, and returns the session rows of a group that splits off
+/// at index `at`.
 fn split_off_rows(versions: &[u32], batch_len: usize, at: u64) -> Vec<SessionRow> {
     let entry = |(index, &version)| {
         let command = Command { version, id: (index, 0), submitted: Duration::ZERO };
@@ -33,7 +34,7 @@ fn load<C: AnyApp>(rows: &[SessionRow]) -> io::Result<Sessions<C>> {
 }
 
 #[test]
-fn a_split_off_group_inherits_the_version_at_its_entry_whatever_the_batches() {
+fn split_inherits_version_at_its_entry_regardless_of_batching() {
     for batch_len in 1..=4 {
         for at in 1..=4 {
             let rows = split_off_rows(&[1, 2, 1, 1], batch_len, at);
@@ -44,7 +45,7 @@ fn a_split_off_group_inherits_the_version_at_its_entry_whatever_the_batches() {
 }
 
 #[test]
-fn only_sessions_from_before_the_split_have_expired_in_the_new_group() {
+fn split_expires_only_earlier_sessions_in_new_group() {
     let sessions = load::<Wire>(&split_off_rows(&[1, 1, 1], 3, 2)).unwrap();
     let write = |after| SessionWrite { session: SessionId { after, random: 9 }, number: 1, oldest_open: 1 };
     assert_eq!(sessions.recall(&write(1)), Err(WriteError::SessionOver));

@@ -1,4 +1,5 @@
-//! No route takes a new command to an old member, and a member that was rolled back too late stops.
+//! A version 2 command is rejected while any member is old, whichever node receives it. A member that was rolled back
+//! too late stops.
 
 use futures::join;
 
@@ -6,7 +7,7 @@ use super::builds::Build::{New, NewOnly, Old};
 use super::builds::assert_fails;
 use super::cluster::{Cluster, ms, simulate};
 
-/// Node 3 does not know of the old learner 4.
+/// Adds an old learner, node 4, while follower 3 lags and so does not know of it.
 async fn with_lagging_follower(cluster: &Cluster) {
     cluster.bootstrap(&[New, New, New]).await;
     cluster.links().lagging.insert(3);
@@ -15,7 +16,7 @@ async fn with_lagging_follower(cluster: &Cluster) {
 }
 
 #[test]
-fn a_follower_whose_log_lags_gets_the_error_of_the_leader() {
+fn lagging_follower_returns_leader_error() {
     simulate(2, async |cluster| {
         with_lagging_follower(cluster).await;
         let on_leader = cluster.write(1, 2).await;
@@ -24,9 +25,9 @@ fn a_follower_whose_log_lags_gets_the_error_of_the_leader() {
     });
 }
 
-/// A follower of an earlier release ignores the reason too.
+/// Followers of earlier releases behave the same way, because they ignore the message with the reason.
 #[test]
-fn a_follower_that_misses_the_reason_is_referred_to_the_leader() {
+fn follower_that_misses_rejection_reason_returns_not_leader() {
     simulate(2, async |cluster| {
         with_lagging_follower(cluster).await;
         cluster.links().loses_change_responses = true;
@@ -35,7 +36,7 @@ fn a_follower_that_misses_the_reason_is_referred_to_the_leader() {
 }
 
 #[test]
-fn a_follower_whose_build_starts_at_the_new_version_gets_the_error_of_the_leader() {
+fn new_only_follower_returns_leader_error() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New, NewOnly, Old]).await;
         let on_leader = cluster.write(1, 2).await;
@@ -49,7 +50,7 @@ fn a_follower_whose_build_starts_at_the_new_version_gets_the_error_of_the_leader
 }
 
 #[test]
-fn a_leader_rejects_a_version_that_its_own_build_lacks() {
+fn leader_rejects_version_that_its_build_lacks() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[Old, New, New]).await;
         let on_informed_node = cluster.write(2, 2).await;
@@ -60,7 +61,7 @@ fn a_leader_rejects_a_version_that_its_own_build_lacks() {
 }
 
 #[test]
-fn a_leader_whose_build_starts_at_the_new_version_waits_for_an_old_member_but_not_for_a_dead_one() {
+fn new_only_leader_is_blocked_by_old_member_but_not_dead_one() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[NewOnly, New, New]).await;
         cluster.start(3, Old).await.unwrap();
@@ -73,7 +74,7 @@ fn a_leader_whose_build_starts_at_the_new_version_waits_for_an_old_member_but_no
 }
 
 #[test]
-fn a_write_that_waits_for_the_check_is_overtaken_only_by_those_of_other_nodes() {
+fn version_check_preserves_write_order_per_node() {
     for via in [1, 2] {
         simulate(2, async |cluster| {
             cluster.bootstrap(&[NewOnly, NewOnly, New]).await;
@@ -91,7 +92,7 @@ fn a_write_that_waits_for_the_check_is_overtaken_only_by_those_of_other_nodes() 
 }
 
 #[test]
-fn a_write_that_waits_for_the_check_fails_when_the_leader_steps_down() {
+fn write_awaiting_version_check_fails_on_step_down() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[NewOnly, New, New]).await;
         cluster.links().handshake = ms(200);
@@ -105,7 +106,7 @@ fn a_write_that_waits_for_the_check_fails_when_the_leader_steps_down() {
 }
 
 #[test]
-fn a_version_in_use_is_written_while_a_member_is_down() {
+fn version_in_use_is_writable_while_member_is_down() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New, New, New]).await;
         cluster.write(1, 2).await.unwrap();
@@ -118,7 +119,7 @@ fn a_version_in_use_is_written_while_a_member_is_down() {
 }
 
 #[test]
-fn a_node_stops_at_a_command_or_snapshot_that_it_does_not_support_and_a_newer_build_resumes() {
+fn unsupported_command_or_snapshot_stops_node_until_upgrade() {
     for is_snapshot in [false, true] {
         simulate(2, async |cluster| {
             cluster.bootstrap(&[New, New, New]).await;

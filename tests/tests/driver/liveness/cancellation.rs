@@ -1,10 +1,10 @@
-//! Calls of a `Host` that are cancelled, repeated or concurrent.
+//! `Host` calls that are cancelled, repeated or concurrent.
 
 use futures::future::join;
 
 use super::fleet::{Fleet, TIMEOUT, ms, on_hosts};
 
-/// Group 1 has the sole node 1, whose `apply` of one write is stalled.
+/// Bootstraps group 1 with node 1 as its only voter, and stalls `apply` on one write.
 async fn stall_apply(fleet: &Fleet) {
     let raft = fleet.bootstrap(1, &[1]).await;
     raft.read().await.unwrap();
@@ -13,7 +13,7 @@ async fn stall_apply(fleet: &Fleet) {
 }
 
 #[test]
-fn calls_after_a_cancelled_remove_wait_for_the_stores_to_close() {
+fn calls_after_cancelled_remove_wait_for_stores_to_close() {
     on_hosts(async |fleet| {
         stall_apply(fleet).await;
         let (host, replica) = (fleet.host(1), fleet.replica(1, 1).unwrap());
@@ -28,7 +28,7 @@ fn calls_after_a_cancelled_remove_wait_for_the_stores_to_close() {
 }
 
 #[test]
-fn a_deletion_that_has_begun_outlives_its_caller_and_delays_a_shutdown() {
+fn shutdown_waits_for_deletion_of_cancelled_remove() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[1]).await;
         fleet.disks[&1].lock().removal_time = TIMEOUT;
@@ -53,7 +53,7 @@ fn every_shutdown_waits_for_the_stores_to_close() {
 }
 
 #[test]
-fn a_cancelled_shutdown_stops_every_node() {
+fn cancelled_shutdown_stops_every_node() {
     on_hosts(async |fleet| {
         let running = fleet.bootstrap(2, &[1]).await;
         stall_apply(fleet).await;
@@ -64,12 +64,12 @@ fn a_cancelled_shutdown_stops_every_node() {
         assert!(running.metrics().latest().fatal.is_some());
         fleet.replica(1, 1).unwrap().apply_faults.release();
         fleet.world.let_pass(TIMEOUT).await;
-        assert!(fleet.live(1, 1).is_none(), "the node that was opening runs");
+        assert!(fleet.live(1, 1).is_none(), "the node that was opening survived the shutdown");
     });
 }
 
 #[test]
-fn a_host_that_was_shut_down_deletes_stores_only_on_request() {
+fn stopped_host_deletes_stores_on_remove_but_not_on_drain() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[1]).await;
         let host = fleet.host(1);

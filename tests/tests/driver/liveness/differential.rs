@@ -65,7 +65,7 @@ struct Plan {
     victim: u64,
     /// The one-way delay that remains after healing.
     delay_ms: u64,
-    /// The group whose clients call during recovery. The others must recover uncalled.
+    /// The only group that gets client requests during recovery. The others must recover without any.
     called: GroupId,
 }
 
@@ -76,7 +76,7 @@ impl Plan {
         actions.extend((0..random.u8(2..12)).filter_map(|_| random.choice(ACTIONS)));
         let victim = random.u64(MACHINES);
         let steps = (1..=random.u64(3..=25)).map(|number| {
-            // Some faults strike amid the messages of the previous step.
+            // Short pauses inject some faults while the previous step's messages are in flight.
             let pause_max = random.choice([8, 400, 1200]).unwrap();
             let after = ms(random.u64(..pause_max));
             let machine = if random.bool() { victim } else { random.u64(MACHINES) };

@@ -48,12 +48,12 @@ pub(super) struct Fleet {
     pub(super) network: MemNetwork<Counter>,
     pub(super) disks: BTreeMap<u64, Disk>,
     filter: Arc<Mutex<Filter>>,
-    /// The machine that messages reach only along its inbound routes.
+    /// A machine whose address has changed. Peers reach it only over routes learned from its own messages.
     pub(super) moved: Arc<Mutex<Option<u64>>>,
     running: RefCell<BTreeMap<u64, (SimRuntime, Program)>>,
 }
 
-/// Runs `test` on hosts. `SEEDS` asks for more than one seed.
+/// Runs `test` on hosts, with one seed unless `SEEDS` is set.
 pub(super) fn on_hosts(test: impl AsyncFn(&Fleet)) {
     for_seeds("cargo test -p openconsensus-tests --test driver liveness", 1, |sim| {
         sim.run(async { test(&Fleet::new(sim, Mode::Hosted).await).await });
@@ -246,7 +246,7 @@ impl Fleet {
     /// Cancels a call that must still be pending after `delay`.
     pub(super) async fn cancel_after(&self, delay: Duration, what: &str, call: impl Future) {
         let has_ended = matches!(select(pin!(call), pin!(self.world.let_pass(delay))).await, Either::Left(_));
-        assert!(!has_ended, "{what} has returned too early");
+        assert!(!has_ended, "{what} returned too early");
     }
 
     /// Waits at most ten election timeouts for a condition.

@@ -8,7 +8,7 @@ const OURS: DeploymentId = DeploymentId::new(1);
 const THEIRS: DeploymentId = DeploymentId::new(2);
 
 #[test]
-fn an_invitation_of_another_deployment_creates_no_replica() {
+fn invitation_from_other_deployment_creates_no_replica() {
     for loses_heartbeats in [false, true] {
         on_hosts(async |fleet| {
             fleet.set_filter(move |_, _, message| !loses_heartbeats || message.between.is_some());
@@ -32,7 +32,7 @@ fn an_invitation_of_another_deployment_creates_no_replica() {
 }
 
 #[test]
-fn a_copy_of_a_replica_in_another_deployment_gets_no_entry_or_snapshot() {
+fn replica_in_other_deployment_gets_no_entry_or_snapshot() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         for (machine, deployment) in [(1, OURS), (2, OURS), (3, THEIRS), (3, THEIRS)] {
@@ -58,7 +58,7 @@ fn a_copy_of_a_replica_in_another_deployment_gets_no_entry_or_snapshot() {
 }
 
 #[test]
-fn a_wiped_host_is_recognised_at_its_first_heartbeat() {
+fn wiped_host_is_detected_at_first_heartbeat() {
     on_hosts(async |fleet| {
         let (old, new) = (StoreId::new(1), StoreId::new(2));
         fleet.restart_with(3, HostOptions::default().store(old)).await;
@@ -81,7 +81,7 @@ fn a_wiped_host_is_recognised_at_its_first_heartbeat() {
 }
 
 #[test]
-fn a_host_joins_at_once_after_its_deployment_id_is_corrected() {
+fn host_joins_at_once_after_its_deployment_id_is_corrected() {
     on_hosts(async |fleet| {
         fleet.host(1).set_deployment(OURS).unwrap();
         fleet.host(2).set_deployment(THEIRS).unwrap();
@@ -99,7 +99,7 @@ fn a_host_joins_at_once_after_its_deployment_id_is_corrected() {
 }
 
 #[test]
-fn a_moved_host_stays_quiesced_and_receives_writes() {
+fn moved_host_stays_quiesced_and_receives_writes() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         *fleet.moved.lock().unwrap() = Some(3);

@@ -1,4 +1,4 @@
-//! A hung group must not harm its neighbours.
+//! A hung group must not harm the other groups on its host.
 
 use futures::future::join_all;
 use openconsensus::{Config, Raft};
@@ -21,12 +21,12 @@ async fn throughput(fleet: &Fleet, raft: &Raft<Counter>) -> u64 {
 }
 
 #[test]
-fn a_hung_state_machine_leaves_its_neighbour_a_share_of_the_byte_budget() {
+fn hung_state_machine_does_not_exhaust_shared_byte_budget() {
     on_hosts(async |fleet| {
         let (hung, healthy) = (fleet.bootstrap(1, &[1, 2, 3]).await, fleet.bootstrap(2, &[1, 2, 3]).await);
         let before = throughput(fleet, &healthy).await;
         fleet.replica(1, 1).unwrap().apply_faults.stall();
-        // The small writes fill the budget to the brim.
+        // The small writes use up the rest of the byte budget.
         for (count, bytes) in [((Config::default().uncommitted_bytes_max >> 20) - 1, 1 << 20), (1024, 1024)] {
             for hung in std::iter::repeat_n(hung.clone(), count as usize) {
                 fleet.spawn(async move { hung.write(bytes).await });
@@ -56,7 +56,7 @@ fn four_hung_groups_do_not_block_other_snapshots() {
                 fleet.world.let_pass(TIMEOUT).await;
             }
             if hung_machine == 2 {
-                // Until then, a hung install looks like a slow one.
+                // Until the progress timeout, a hung install is indistinguishable from a slow one.
                 fleet.world.let_pass(ms(Config::default().tuning.snapshot_progress_timeout_ms)).await;
             }
             fleet.soon("the snapshot of group 5", || fleet.replica(5, 2).unwrap().count.get() == 1).await;
@@ -87,7 +87,7 @@ fn one_hung_log_costs_at_most_one_election_per_host() {
 }
 
 #[test]
-fn a_hung_disk_moves_every_leadership_once() {
+fn hung_disk_moves_every_leadership_once() {
     on_hosts(async |fleet| {
         assert_eq!(elections_after_stall(fleet, 20, &[1]).await, 19);
         assert!((1..=20).all(|group| fleet.leader(group).unwrap().id != 1));

@@ -5,7 +5,7 @@ use openconsensus::OpenError;
 use super::fleet::{TIMEOUT, on_hosts};
 
 #[test]
-fn a_panic_while_opening_a_group_blocks_no_call() {
+fn panic_while_opening_a_group_blocks_no_call() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[1]).await;
         fleet.bootstrap(2, &[1]).await;
@@ -41,7 +41,7 @@ fn shutdown_stops_heartbeats_although_a_handle_remains() {
 }
 
 #[test]
-fn a_former_id_neither_deletes_nor_opens_the_stores_of_a_stopped_node() {
+fn stale_node_id_cannot_open_or_delete_successor_stores() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[13]).await.write(1).await.unwrap();
         let host = fleet.host(3);
@@ -55,7 +55,7 @@ fn a_former_id_neither_deletes_nor_opens_the_stores_of_a_stopped_node() {
 }
 
 #[test]
-fn a_late_removal_after_shutdown_keeps_the_stores_of_the_successor() {
+fn stale_remove_after_shutdown_keeps_successor_stores() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[13]).await;
         fleet.host(3).shutdown().await;
@@ -65,7 +65,7 @@ fn a_late_removal_after_shutdown_keeps_the_stores_of_the_successor() {
 }
 
 #[test]
-fn an_interrupted_removal_is_finished_and_never_reopened() {
+fn interrupted_removal_is_finished_and_never_reopened() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[1]).await;
         fleet.disks[&1].lock().interrupts_removals = true;
@@ -79,7 +79,7 @@ fn an_interrupted_removal_is_finished_and_never_reopened() {
 }
 
 #[test]
-fn a_successor_needs_a_host_without_a_node_of_its_group() {
+fn replacement_needs_host_without_replica_of_the_group() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         fleet.quiesced(1).await;

@@ -1,4 +1,5 @@
-//! Carries hosts and standalone nodes over the same links between machines, so that a network fault strikes both alike.
+//! Carries the traffic of hosts and of standalone nodes over the same machine links, so that a network fault affects
+//! both alike.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,7 +12,7 @@ use openconsensus_tests::MemNetworkNode;
 
 use super::stores::Counter;
 
-/// Sees the sending machine, the receiving machine and a message. Returns whether to send it.
+/// Takes the sending machine, the receiving machine and a message. Returns whether to deliver the message.
 pub(super) type Filter = Box<dyn FnMut(u64, u64, &mut Message<Counter>) -> bool + Send>;
 
 pub(super) struct Port {
@@ -20,7 +21,7 @@ pub(super) struct Port {
     /// The group and id of a standalone node. A host routes its messages itself.
     pub(super) node: Option<(GroupId, u64)>,
     pub(super) filter: Arc<Mutex<Filter>>,
-    /// The machine that messages reach only along its inbound routes.
+    /// A machine whose address has changed. Peers reach it only over routes learned from its own messages.
     pub(super) moved: Arc<Mutex<Option<u64>>>,
 }
 
@@ -52,7 +53,7 @@ impl RaftNetwork<Counter> for Port {
     }
 }
 
-/// The standalone nodes of a machine.
+/// Routes inbound messages to the standalone nodes of a machine.
 #[derive(Default)]
 pub(super) struct Router(pub(super) Mutex<BTreeMap<GroupId, Raft<Counter>>>);
 

@@ -1,4 +1,4 @@
-//! Election priorities on whole nodes, standalone and on hosts.
+//! Election priorities on complete nodes, standalone and on hosts.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use openconsensus_tests::sim_runtime::for_seeds;
 use super::fleet::{Fleet, Mode, TIMEOUT, ms, on_hosts};
 use super::stores::Counter;
 
-/// The longest probation of the best voter, and a transfer.
+/// Covers the longest probation of the preferred voter, plus one leadership transfer.
 const PROBATION: Duration = ms(16_000);
 const BACKOFF: Duration = ms(100_000);
 
@@ -71,7 +71,7 @@ fn leadership_follows_updated_priorities_and_no_write_fails() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_graceful_restart_is_not_undone_before_the_backoff() {
+fn graceful_restart_is_not_undone_before_the_backoff() {
     in_both_modes(async |fleet| {
         fleet.preferring_3(1).await;
         fleet.leads_within(PROBATION, 3).await;
@@ -83,7 +83,7 @@ fn a_graceful_restart_is_not_undone_before_the_backoff() {
 }
 
 #[test]
-fn a_voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
+fn voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
     for stalls_log in [true, false] {
         in_both_modes(async |fleet| {
             let first = fleet.preferring_3(1).await;
@@ -104,7 +104,7 @@ fn a_voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_voter_whose_state_machine_keeps_failing_waits_twice_as_long() {
+fn backoff_doubles_when_preferred_voter_keeps_failing() {
     on_hosts(async |fleet| {
         let first = fleet.preferring_3(1).await;
         fleet.leads_within(PROBATION, 3).await;
@@ -144,7 +144,7 @@ fn groups_quiesce_without_their_preferred_host_and_move_when_it_returns() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_preferred_host_can_hand_over_and_be_drained() {
+fn preferred_host_can_transfer_leadership_and_be_drained() {
     on_hosts(async |fleet| {
         fleet.preferring_3(1).await;
         fleet.leads_within(PROBATION, 3).await;

@@ -1,4 +1,4 @@
-//! Faults that strike a quiesced group.
+//! Faults in quiesced groups.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ fn late_quiesce_responses_and_a_lost_request_do_not_block_reads() {
 }
 
 #[test]
-fn a_failed_voter_on_a_live_host_is_reported_and_not_counted() {
+fn failed_voter_on_a_live_host_is_reported_and_not_counted() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         fleet.bootstrap(2, &[1, 2, 3]).await;
@@ -39,7 +39,7 @@ fn a_failed_voter_on_a_live_host_is_reported_and_not_counted() {
 }
 
 #[test]
-fn a_failed_leader_on_a_live_host_is_replaced_without_a_request() {
+fn failed_leader_on_a_live_host_is_replaced_without_a_request() {
     on_hosts(async |fleet| {
         // Groups 1 and 67 share a bucket.
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
@@ -54,7 +54,7 @@ fn a_failed_leader_on_a_live_host_is_replaced_without_a_request() {
 }
 
 #[test]
-fn a_follower_that_stalls_during_compaction_gets_a_snapshot() {
+fn follower_that_stalls_during_compaction_gets_a_snapshot() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         fleet.quiesced(1).await;
@@ -96,7 +96,7 @@ fn learners_whose_host_dies_before_their_first_entry_catch_up() {
 }
 
 #[test]
-fn a_learner_that_was_removed_while_down_can_be_drained() {
+fn learner_that_was_removed_while_down_can_be_drained() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         leader.add_learner(4, 0, Some(TIMEOUT)).await.unwrap();
@@ -106,7 +106,11 @@ fn a_learner_that_was_removed_while_down_can_be_drained() {
         fleet.world.let_pass(TIMEOUT * 10).await;
         fleet.restart(4).await;
         let learner = fleet.live(1, 4).unwrap();
-        fleet.soon("news of the removal", || learner.metrics().latest().standing == Standing::Removed).await;
+        fleet
+            .soon("the node to learn of its removal", || {
+                learner.metrics().latest().standing == Standing::Removed
+            })
+            .await;
         assert!(fleet.host(4).drain(1, TIMEOUT, |_, _| None).await.is_empty());
         assert!(fleet.replica(1, 4).is_none());
     });

@@ -14,7 +14,7 @@ fn remove(id: u64) -> MembershipChange<Counter> {
     MembershipChange::Remove([id].into())
 }
 
-/// Voters 1 to 3, of which node 1 leads, and the learner 4.
+/// Bootstraps voters 1 to 3, led by node 1, and adds node 4 as a learner.
 async fn with_learner(fleet: &Fleet) -> Raft<Counter> {
     let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
     fleet.open(1, 4).await;
@@ -24,7 +24,7 @@ async fn with_learner(fleet: &Fleet) -> Raft<Counter> {
 }
 
 #[test]
-fn a_drain_keeps_a_replica_whose_removal_is_truncated() {
+fn drain_keeps_a_replica_whose_removal_is_truncated() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[3, 1, 2]).await.write(1).await.unwrap();
         fleet.set_filter(|from, to, _| from != 3 && to != 3);
@@ -44,7 +44,7 @@ fn a_drain_keeps_a_replica_whose_removal_is_truncated() {
 }
 
 #[test]
-fn a_drain_keeps_a_voter_that_is_needed_to_commit_its_own_removal() {
+fn drain_keeps_a_voter_that_is_needed_to_commit_its_own_removal() {
     on_hosts(async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2]).await;
         leader.write(1).await.unwrap();
@@ -62,7 +62,7 @@ fn a_drain_keeps_a_voter_that_is_needed_to_commit_its_own_removal() {
 }
 
 #[test]
-fn a_node_that_has_the_entry_but_misses_the_commit_learns_of_its_removal() {
+fn node_that_misses_the_commit_learns_of_its_removal() {
     for (id, is_paused) in [(3, false), (3, true), (4, false)] {
         in_both_modes(async |fleet| {
             let leader = with_learner(fleet).await;
@@ -79,13 +79,13 @@ fn a_node_that_has_the_entry_but_misses_the_commit_learns_of_its_removal() {
             fleet.world.let_pass(TIMEOUT * 10).await;
             assert_eq!(standing(fleet, id), before);
             fleet.set_filter(|_, _, _| true);
-            fleet.soon("news of the removal", || standing(fleet, id) == Standing::Removed).await;
+            fleet.soon("the node to learn of its removal", || standing(fleet, id) == Standing::Removed).await;
         });
     }
 }
 
 #[test]
-fn a_node_knows_of_its_removal_after_a_restart() {
+fn node_knows_of_its_removal_after_a_restart() {
     for misses_entry in [false, true] {
         in_both_modes(async |fleet| {
             let leader = with_learner(fleet).await;
@@ -95,13 +95,13 @@ fn a_node_knows_of_its_removal_after_a_restart() {
             leader.change_membership(remove(4), None).await.unwrap();
             fleet.world.let_pass(TIMEOUT * 10).await;
             fleet.restart(4).await;
-            fleet.soon("news of the removal", || standing(fleet, 4) == Standing::Removed).await;
+            fleet.soon("the node to learn of its removal", || standing(fleet, 4) == Standing::Removed).await;
         });
     }
 }
 
 #[test]
-fn a_node_that_leaves_through_joint_consensus_is_a_voter_until_the_end_is_committed() {
+fn outgoing_voter_stays_voter_until_final_membership_commits() {
     in_both_modes(async |fleet| {
         let leader = with_learner(fleet).await;
         let ends_joint = |entries: &Entries<Counter>| {
@@ -123,7 +123,7 @@ fn a_node_that_leaves_through_joint_consensus_is_a_voter_until_the_end_is_commit
 }
 
 #[test]
-fn a_drain_reports_a_replica_that_failed_to_open_and_finishes_a_failed_deletion() {
+fn drain_reports_unopened_replica_and_retries_failed_deletion() {
     on_hosts(async |fleet| {
         join_all([1, 2].map(|group| fleet.bootstrap(group, &[1, 2, 3]))).await;
         fleet.disks[&3].lock().replicas.get_mut(&1).unwrap().count.panics_at_start = true;
@@ -139,7 +139,7 @@ fn a_drain_reports_a_replica_that_failed_to_open_and_finishes_a_failed_deletion(
 }
 
 #[test]
-fn an_invitation_never_deletes_a_node_that_has_just_heard_from_a_leader() {
+fn invitation_never_deletes_a_node_that_has_just_heard_from_a_leader() {
     on_hosts(async |fleet| {
         let host = fleet.host(2);
         let message = |group, to, term, body| {

@@ -1,4 +1,4 @@
-//! A replicated counter whose stores fail group by group.
+//! A replicated counter, with store faults that can be injected per replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +13,8 @@ use openconsensus::{
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::{AnyRuntime, FaultyLog, FaultyStateMachine, StoreFaults};
 
-/// A command is its own size in bytes, and the response counts the commands. Nodes 3, 13 and 23 are on machine 3.
+/// A command's value is its size in bytes, and the response is the number of commands applied. Nodes 3, 13 and 23 are
+/// on machine 3.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Counter;
 
