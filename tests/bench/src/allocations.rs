@@ -1,61 +1,61 @@
-//! Counts what is allocated.
+//! Counts heap allocations.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// The allocator of the system, which counts what it is asked for while [`Allocations::count`] runs.
+/// The system allocator, with counters that are active during an [`Allocations::count`].
 ///
 /// ```
 /// #[global_allocator]
 /// static ALLOCATOR: openconsensus_bench::CountingAllocator = openconsensus_bench::CountingAllocator;
 /// ```
 ///
-/// At any other time it costs one load and a branch, so that a contender that allocates more is not made slower than it is.
+/// Outside a count it costs one load and a branch, so it does not penalise a contender that allocates more.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CountingAllocator;
 
-/// What was allocated within a time, by all threads.
+/// The allocations of all threads during an interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allocations {
-    /// How often memory was asked for, growing included.
+    /// The number of allocations, including reallocations.
     pub count: u64,
-    /// How many bytes were asked for; of what grows, the whole new size.
+    /// Bytes allocated. A reallocation counts with its full new size.
     pub bytes: u64,
-    /// How many bytes were given back; of what grows, the whole old size.
+    /// Bytes freed. A reallocation counts with its full old size.
     pub freed_bytes: u64,
 }
 
 impl Allocations {
-    /// How many bytes more are in use at the end than at the beginning.
+    /// The net growth of the heap in bytes, or 0 if it shrank.
     pub fn kept_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.freed_bytes)
     }
 
-    /// What all threads allocate from now on until [`Counting::stop`]. One at a time in a process.
+    /// Counts the allocations of all threads until [`Counting::stop`].
     ///
     /// # Panics
     ///
-    /// If somebody else is counting.
+    /// If another count is active in this process.
     pub fn count() -> Counting {
-        assert!(!IS_COUNTING.swap(true, Ordering::SeqCst), "allocations are being counted already");
+        assert!(!IS_COUNTING.swap(true, Ordering::SeqCst), "another allocation count is active");
         Counting { before: total() }
     }
 }
 
-/// A count that runs.
+/// An active allocation count.
 #[derive(Debug)]
 pub struct Counting {
     before: Allocations,
 }
 
 impl Counting {
-    /// Stops counting, and says what was allocated.
+    /// Stops counting and returns the totals.
     pub fn stop(self) -> Allocations {
         self.so_far()
     }
 
-    /// What has been allocated since the count began.
+    /// Returns the totals since the count started.
     pub fn so_far(&self) -> Allocations {
         let after = total();
         Allocations {
@@ -74,7 +74,7 @@ impl Drop for Counting {
 
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 
-/// Counters of some of the threads, on a cache line of their own so that threads do not wait for each other.
+/// The counters of a subset of the threads, aligned to a cache line to avoid false sharing.
 #[repr(align(128))]
 struct Shard {
     count: AtomicU64,
@@ -89,7 +89,7 @@ static COUNTED: [Shard; SHARDS] =
 static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    // Made at compile time and never dropped: to use it allocates nothing, also when a thread begins or ends.
+    // Const-initialised and without a destructor, so access never allocates, even during thread start or exit.
     static SHARD: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
@@ -103,22 +103,21 @@ fn total() -> Allocations {
     }
 }
 
-fn note(bytes: usize) {
+fn record_alloc(bytes: usize) {
     if IS_COUNTING.load(Ordering::Relaxed) {
-        let shard = own_shard();
+        let shard = thread_shard();
         shard.count.fetch_add(1, Ordering::Relaxed);
         shard.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
-fn note_freed(bytes: usize) {
+fn record_free(bytes: usize) {
     if IS_COUNTING.load(Ordering::Relaxed) {
-        own_shard().freed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        thread_shard().freed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
-/// That of this thread.
-fn own_shard() -> &'static Shard {
+fn thread_shard() -> &'static Shard {
     let shard = SHARD.with(|shard| {
         if shard.get() == usize::MAX {
             shard.set(NEXT_SHARD.fetch_add(1, Ordering::Relaxed) % SHARDS);
@@ -128,32 +127,32 @@ fn own_shard() -> &'static Shard {
     &COUNTED[shard]
 }
 
-// SAFETY: every method hands its arguments unchanged to the same method of `System` and returns what that returns, so the
-// contract of `GlobalAlloc` is kept because `System` keeps it, and the caller's promises are those that `System` needs.
-// What is noted besides touches atomics and a thread-local without destructor, neither of which allocates or panics.
+// SAFETY: every method forwards its arguments to the same method of `System` and returns its result. The caller's
+// guarantees are those that `System` requires, and `System` upholds the `GlobalAlloc` contract. The counting touches
+// only atomics and a thread-local without a destructor, so it neither allocates nor panics.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note(layout.size());
+        record_alloc(layout.size());
         // SAFETY: as above.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note(layout.size());
+        record_alloc(layout.size());
         // SAFETY: as above.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        note(new_size);
-        note_freed(layout.size());
+        record_alloc(new_size);
+        record_free(layout.size());
         // SAFETY: as above.
         unsafe { System.realloc(memory, layout, new_size) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        note_freed(layout.size());
+        record_free(layout.size());
         // SAFETY: as above.
         unsafe { System.dealloc(memory, layout) }
     }
@@ -167,7 +166,7 @@ mod tests {
     static ALLOCATOR: CountingAllocator = CountingAllocator;
 
     #[test]
-    fn what_is_allocated_while_it_counts_is_counted() {
+    fn counts_allocations_of_all_threads() {
         let uncounted = std::hint::black_box(vec![1_u8; 1 << 20]);
         let counting = Allocations::count();
         let thread = std::thread::spawn(|| std::hint::black_box(vec![0_u8; 300 << 20]).len());
@@ -178,10 +177,10 @@ mod tests {
         let other = thread.join().unwrap();
         let counted = counting.stop();
         assert_eq!((uncounted.len(), grown.len(), other), (1 << 20, 100, 300 << 20));
-        // Other tests run beside this one, and allocate less. The 300 MiB are never touched, so that they take no memory.
+        // Concurrent tests are counted too, but allocate less. The 300 MiB are never touched, so they are not resident.
         assert!(7 < counted.count, "{counted:?}");
         assert!(300 << 20 <= counted.bytes && counted.bytes < 500 << 20, "{counted:?}");
-        // What the thread had is freed.
+        // The thread's buffer has been freed.
         assert!(counted.kept_bytes() < 100 << 20, "{counted:?}");
     }
 }

@@ -1,9 +1,8 @@
 //! Code shared by the benchmarks and the comparisons with other libraries.
 //!
-//! A benchmark compares *contenders* that do the same work. Each *case* (so many clients, so many bytes) is measured in
-//! *rounds*: in every round each contender has its turn, in an order that alternates, so that whatever else the machine
-//! does falls on all of them alike. What may be quoted are medians over the rounds, and ratios, each the median of the
-//! ratios within the rounds.
+//! A benchmark compares *contenders* that do the same work. Each *case*, such as a client count and payload size, is
+//! measured in *rounds*. Every round runs each contender once, in alternating order, so that background noise affects
+//! all of them equally. Results are medians over the rounds, and a ratio is the median of the per-round ratios.
 //!
 //! ```no_run
 //! use openconsensus_bench::{Failure, Options, Report, Sample, Stopwatch, parameters};
@@ -54,5 +53,5 @@ pub use rounds::{Spread, median, turns};
 pub use sample::{Latencies, Sample};
 pub use table::number;
 
-/// Whatever ends a measurement early.
+/// An error that aborts a measurement.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -1,11 +1,10 @@
-//! Which versions of other crates a program was built with.
+//! Looks up dependency versions in a lock file.
 
-/// The version of a crate in the text of a `Cargo.lock`, which a benchmark includes when it is built. The first one, if there
-/// are several.
+/// Returns the first version of the crate `name` in the text of a `Cargo.lock`.
 ///
 /// # Panics
 ///
-/// If the crate is not in it: what a result says of its peers must be true.
+/// If the crate is missing, so that a result never records a wrong version.
 pub fn version_in(lock_file: &str, name: &str) -> String {
     let line = format!("name = \"{name}\"\nversion = \"");
     let (_, after) =
@@ -18,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_stands_behind_the_name() {
+    fn finds_version_by_exact_name() {
         let text = "[[package]]\nname = \"raft-engine\"\nversion = \"0.4.2\"\n\n[[package]]\nname = \"raft\"\nversion = \"0.7.0\"\n";
         assert_eq!(version_in(text, "raft"), "0.7.0");
         assert_eq!(version_in(text, "raft-engine"), "0.4.2");

@@ -1,4 +1,4 @@
-//! On which machine something was measured.
+//! Describes the hardware that ran a benchmark.
 
 use std::fs;
 use std::io;
@@ -6,21 +6,21 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// On which machine something was measured. What cannot be found out is said to be unknown. Linux only.
+/// The machine that ran a benchmark. Detection needs Linux; elsewhere the fields hold placeholders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// The model of its processors.
+    /// The CPU model.
     pub processor: String,
-    /// How many of them this process may use.
+    /// The number of cores available to this process.
     pub cores: usize,
-    /// Its memory, in bytes.
+    /// Total memory in bytes.
     pub memory_bytes: u64,
-    /// The version of its kernel.
+    /// The kernel version.
     pub kernel: String,
 }
 
 impl Machine {
-    /// This one.
+    /// Describes the current machine.
     pub fn this() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Self {
@@ -34,44 +34,44 @@ impl Machine {
     }
 }
 
-/// The first value of that name in lines of `name : value`.
+/// Returns the first value for `name` in lines of the form `name : value`.
 fn field(text: &str, name: &str) -> Option<String> {
     let mut fields = text.lines().filter_map(|line| line.split_once(':'));
     fields.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().to_owned())
 }
 
-/// What a folder stands on.
+/// The mount that holds a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
-    /// The type of its filesystem.
+    /// The file system type.
     pub filesystem: String,
-    /// The device below.
+    /// The block device.
     pub device: String,
-    /// Options of the mount that matter to what a sync does.
+    /// The mount options, which affect the cost of an fsync.
     pub options: String,
 }
 
 impl Disk {
-    /// That of `folder`. Linux only.
+    /// Finds the mount that holds `directory`. Linux only.
     ///
     /// # Errors
     ///
-    /// When there is no such folder, or the kernel does not tell.
-    pub fn of(folder: &Path) -> io::Result<Self> {
-        let folder = folder.canonicalize()?;
-        Self::in_mounts(&fs::read_to_string("/proc/self/mounts")?, &folder).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::NotFound, format!("no mount holds {}", folder.display()))
+    /// If the directory does not exist, or the mount table is unreadable or has no match.
+    pub fn of(directory: &Path) -> io::Result<Self> {
+        let directory = directory.canonicalize()?;
+        Self::in_mounts(&fs::read_to_string("/proc/self/mounts")?, &directory).ok_or_else(|| {
+            io::Error::new(io::ErrorKind::NotFound, format!("no mount holds {}", directory.display()))
         })
     }
 
-    /// Lines of `device folder type options 0 0`; the longest folder above the one asked for is its mount, and of several
-    /// with the same name the last.
-    fn in_mounts(mounts: &str, folder: &Path) -> Option<Self> {
+    /// Parses lines of `device mount_point type options 0 0`. The longest mount point that contains `directory` wins,
+    /// and among equal ones the last.
+    fn in_mounts(mounts: &str, directory: &Path) -> Option<Self> {
         let lines = mounts.lines().filter_map(|line| {
             let mut words = line.split(' ');
             Some((words.next()?, words.next()?, words.next()?, words.next()?))
         });
-        let above = lines.filter(|(_, mount, _, _)| folder.starts_with(mount));
+        let above = lines.filter(|(_, mount, _, _)| directory.starts_with(mount));
         let (device, _, filesystem, options) = above.max_by_key(|(_, mount, _, _)| mount.len())?;
         Some(Self { filesystem: filesystem.into(), device: device.into(), options: options.into() })
     }
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn this_machine_is_known() {
+    fn detects_current_machine() {
         let machine = Machine::this();
         assert!(
             0 < machine.cores && 1 << 20 < machine.memory_bytes && !machine.kernel.is_empty(),
@@ -96,9 +96,9 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_mount_above_a_folder_holds_it() {
+    fn longest_matching_mount_point_wins() {
         let mounts = "/dev/a / ext4 rw 0 0\n/dev/b /data xfs rw,noatime 0 0\n/dev/c /data2 btrfs rw 0 0\n";
-        let of = |folder: &str| Disk::in_mounts(mounts, Path::new(folder)).unwrap();
+        let of = |directory: &str| Disk::in_mounts(mounts, Path::new(directory)).unwrap();
         assert_eq!(of("/data/log").filesystem, "xfs");
         assert_eq!(of("/data/log").options, "rw,noatime");
         assert_eq!(of("/dat").device, "/dev/a");

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The processor time that all threads of this process have used, in user mode and in the kernel.
+/// The user and system CPU time of all threads of this process.
 #[cfg(unix)]
 pub fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
@@ -16,8 +16,8 @@ pub fn processor_time() -> Duration {
     Duration::ZERO
 }
 
-/// The processor time of another process, of all its threads, also of those that have ended. Not of its children. Known
-/// to a hundredth of a second. Linux only.
+/// The CPU time of another process, including its exited threads but not its children. The resolution is 10 ms. Linux
+/// only.
 ///
 /// # Errors
 ///
@@ -25,16 +25,16 @@ pub fn processor_time() -> Duration {
 pub fn processor_time_of(process: u32) -> io::Result<Duration> {
     let ticks = parse(&std::fs::read_to_string(format!("/proc/{process}/stat"))?)?;
     #[cfg(unix)]
-    let for_each_second = rustix::param::clock_ticks_per_second();
+    let ticks_per_second = rustix::param::clock_ticks_per_second();
     #[cfg(not(unix))]
-    let for_each_second = 100;
-    Ok(Duration::from_nanos(ticks * (1_000_000_000 / for_each_second)))
+    let ticks_per_second = 100;
+    Ok(Duration::from_nanos(ticks * (1_000_000_000 / ticks_per_second)))
 }
 
-/// The ticks in user mode and in the kernel, which are the fields 14 and 15.
+/// Returns the sum of `utime` and `stime`, fields 14 and 15, in clock ticks.
 fn parse(stat: &str) -> io::Result<u64> {
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("not a stat: {stat:?}"));
-    // The second field is a name in brackets, in which anything may stand.
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("invalid /proc stat: {stat:?}"));
+    // The second field is the command name in parentheses, which may contain any character.
     let (_, after_name) = stat.rsplit_once(')').ok_or_else(invalid)?;
     let fields: Vec<&str> = after_name.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).and_then(|field| field.parse::<u64>().ok());
@@ -48,22 +48,22 @@ pub struct Stopwatch {
     processor: Duration,
 }
 
-/// What a [`Stopwatch`] has measured.
+/// An interval measured by a [`Stopwatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed {
-    /// Time on the clock.
+    /// Wall-clock time.
     pub wall: Duration,
-    /// Processor time of all threads.
+    /// CPU time of all threads.
     pub processor: Duration,
 }
 
 impl Stopwatch {
-    /// Begins now.
+    /// Starts measuring.
     pub fn start() -> Self {
         Self { processor: processor_time(), begun: Instant::now() }
     }
 
-    /// What has passed until now.
+    /// Returns the time since the start. The stopwatch keeps running.
     pub fn stop(&self) -> Elapsed {
         Elapsed { wall: self.begun.elapsed(), processor: processor_time().saturating_sub(self.processor) }
     }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_are_found_behind_any_name() {
+    fn parses_ticks_after_any_command_name() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 31 11 0 0 20 0 1 0 5 0 0\n";
         assert_eq!(parse(stat).unwrap(), 42);
         assert!(parse("7 (a) S 1").is_err());
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn work_takes_processor_time() {
+    fn busy_loop_uses_cpu_time() {
         let watch = Stopwatch::start();
         let mut sum = 0_u64;
         while watch.stop().processor < Duration::from_millis(20) {

@@ -1,4 +1,4 @@
-//! The result of a benchmark: for people as a table, for programs as a file.
+//! Benchmark results, printed as a table and stored as JSON.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use crate::rounds::{Spread, turns};
 use crate::sample::Sample;
 use crate::{Failure, table};
 
-/// What makes a case different from others: names and values, in the order in which they are shown.
+/// The names and values that identify a case, in display order.
 pub type Parameters = Vec<(String, Value)>;
 
 /// The value of a parameter.
@@ -20,7 +20,7 @@ pub type Parameters = Vec<(String, Value)>;
 pub enum Value {
     /// A number.
     Number(u64),
-    /// A word.
+    /// A string.
     Text(String),
 }
 
@@ -38,7 +38,7 @@ impl From<usize> for Value {
 
 impl From<i32> for Value {
     fn from(number: i32) -> Self {
-        Self::Number(u64::try_from(number).expect("no parameter is negative"))
+        Self::Number(u64::try_from(number).expect("parameters must not be negative"))
     }
 }
 
@@ -65,7 +65,7 @@ macro_rules! parameters {
     };
 }
 
-/// All that a benchmark has measured, and where.
+/// The results of a benchmark, and the environment that produced them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The name of the benchmark, which is also that of its file.
@@ -75,9 +75,9 @@ pub struct Report {
     /// The Cargo profile of the build. Empty if the file does not record it.
     #[serde(default)]
     pub profile: String,
-    /// What was measured.
+    /// The measured cases.
     pub cases: Vec<Case>,
-    /// Where the file goes.
+    /// The output directory.
     #[serde(skip)]
     out: Option<PathBuf>,
 }
@@ -85,40 +85,40 @@ pub struct Report {
 /// How, when and where a benchmark was run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// When it began, in UTC.
+    /// The start time, in UTC.
     pub date: String,
     /// The name and the arguments of the program.
     pub command: String,
-    /// The commit that it was run from, with `changed` behind it if files differed from it.
+    /// The Git commit, followed by `changed` if the checkout was dirty.
     pub commit: String,
     /// The compiler.
     pub rustc: String,
-    /// Whether it was compiled without optimisation: then its figures say nothing.
+    /// Whether this was a debug build, whose figures are meaningless.
     pub debug_build: bool,
-    /// Whether it only looked that all works: then its figures say nothing.
+    /// Whether this was a smoke run, whose figures are meaningless.
     pub smoke: bool,
     /// How many rounds each case had.
     pub rounds: usize,
-    /// How long each contender was measured in a round, where that is not said otherwise.
+    /// The duration of one round for one contender, unless the benchmark sets its own.
     pub seconds: f64,
     /// The machine.
     pub machine: Machine,
-    /// What the files of the benchmark stood on, if it has any.
+    /// The disk that held the benchmark's files, if it wrote any.
     pub disk: Option<Disk>,
-    /// The versions of all that it was compared with.
+    /// The names and versions of the software it was compared with.
     pub versions: Vec<(String, String)>,
 }
 
-/// What was measured of one amount and kind of work.
+/// The results for one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Case {
-    /// What makes it different from others.
+    /// The parameters of the workload.
     pub parameters: Parameters,
-    /// What each contender has shown.
+    /// The results of each contender.
     pub contenders: Vec<Measured>,
 }
 
-/// What one contender has shown in one case.
+/// The results of one contender in one case.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Measured {
     /// The name of the contender.
@@ -127,7 +127,7 @@ pub struct Measured {
     pub metrics: Vec<Metric>,
 }
 
-/// What one contender has shown in one case, of one kind.
+/// One metric of one contender in one case.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Metric {
     /// Its name, which ends with its unit.
@@ -136,11 +136,11 @@ pub struct Metric {
     pub rounds: Vec<f64>,
 }
 
-/// A contender: its name, and what measures it in the round whose number it is given.
+/// A contender's name, and a function that measures it given the round number.
 pub type Contender<'a> = (&'a str, Box<dyn FnMut(usize) -> Result<Sample, Failure> + 'a>);
 
 impl Report {
-    /// One without cases.
+    /// Creates an empty report.
     pub fn new(benchmark: &str, options: &Options) -> Self {
         let date = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let mut arguments = std::env::args();
@@ -169,29 +169,29 @@ impl Report {
         }
     }
 
-    /// Says which version of something it was compared with.
+    /// Records the version of a peer.
     #[must_use]
     pub fn version(mut self, name: &str, version: &str) -> Self {
         self.run.versions.push((name.to_owned(), version.to_owned()));
         self
     }
 
-    /// Says where its files are.
+    /// Records the disk that holds `directory`.
     ///
     /// # Errors
     ///
-    /// When there is no such folder.
-    pub fn on_disk_of(mut self, folder: &Path) -> Result<Self, Failure> {
-        self.run.disk = Some(Disk::of(folder)?);
+    /// If the directory does not exist.
+    pub fn on_disk_of(mut self, directory: &Path) -> Result<Self, Failure> {
+        self.run.disk = Some(Disk::of(directory)?);
         Ok(self)
     }
 
-    /// Measures all contenders in turn, as many rounds as the options say, and prints the result. The first contender is
-    /// ours, or whatever else is compared with each of the others.
+    /// Measures the contenders in interleaved rounds, and prints the result. Ratios compare the first contender with
+    /// each of the others.
     ///
     /// # Errors
     ///
-    /// The first of a contender ends the case, which is not in the report then.
+    /// Returns the first error of any contender. The case is then left out of the report.
     pub fn compare(
         &mut self,
         parameters: Parameters,
@@ -208,11 +208,11 @@ impl Report {
         Ok(())
     }
 
-    /// Adds what contenders have shown, in samples of all rounds, and prints it.
+    /// Adds a case from each contender's per-round samples, and prints it.
     ///
     /// # Panics
     ///
-    /// If the samples of a contender have different values.
+    /// If a contender's samples do not all have the same metrics.
     pub fn add(&mut self, parameters: Parameters, contenders: Vec<(String, Vec<Sample>)>) {
         let contenders = contenders.into_iter().map(|(name, samples)| Measured::of(name, &samples)).collect();
         let case = Case { parameters, contenders };
@@ -220,12 +220,12 @@ impl Report {
         self.cases.push(case);
     }
 
-    /// The values of all cases as a table, one line for each contender. What has no ratio stands alone.
+    /// Renders all cases as a table with one row per contender.
     pub fn table(&self) -> String {
         table::of_cases(&self.cases)
     }
 
-    /// Prints the whole table, and writes the file if a folder was named.
+    /// Prints the full table, and writes the JSON file if `--out` was given.
     ///
     /// # Errors
     ///
@@ -241,17 +241,17 @@ impl Report {
         Ok(())
     }
 
-    /// What [`finish`](Self::finish) has written.
+    /// Reads a file written by [`finish`](Self::finish).
     ///
     /// # Errors
     ///
-    /// When there is no such file, or it holds something else.
+    /// If the file is unreadable or is not a report.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
         serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()).into())
     }
 
-    /// The case with all these parameters, and any others.
+    /// Returns the first case whose parameters include all of `parameters`.
     pub fn case(&self, parameters: Parameters) -> Option<&Case> {
         self.cases.iter().find(|case| parameters.iter().all(|wanted| case.parameters.contains(wanted)))
     }
@@ -263,7 +263,7 @@ impl Case {
         self.parameters.iter().find(|(own, _)| own == name).map(|(_, value)| value)
     }
 
-    /// What this contender has shown.
+    /// The results of the named contender.
     pub fn contender(&self, name: &str) -> Option<&Measured> {
         self.contenders.iter().find(|contender| contender.name == name)
     }
@@ -292,12 +292,12 @@ impl Measured {
         Self { name, metrics }
     }
 
-    /// Its values of one kind, round by round.
+    /// The per-round values of a metric.
     pub fn rounds(&self, metric: &str) -> Option<&[f64]> {
         self.metrics.iter().find(|own| own.name == metric).map(|metric| metric.rounds.as_slice())
     }
 
-    /// The median of its values of one kind, and how far they reach.
+    /// The median and range of a metric.
     pub fn spread(&self, metric: &str) -> Option<Spread> {
         Spread::of(self.rounds(metric)?)
     }
@@ -326,14 +326,15 @@ mod tests {
     }
 
     #[test]
-    fn contenders_take_turns_and_what_they_show_can_be_read_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut report = Report::new("turns", &options(Some(folder.path().into()))).version("other", "1.2");
+    fn interleaved_results_round_trip_through_json() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut report =
+            Report::new("turns", &options(Some(directory.path().into()))).version("other", "1.2");
         let order = std::cell::RefCell::new(String::new());
-        let contender = |letter: char, values: [f64; 3]| {
+        let contender = |label: char, values: [f64; 3]| {
             let order = &order;
             move |round: usize| {
-                order.borrow_mut().push(letter);
+                order.borrow_mut().push(label);
                 Ok(Sample::new().with("ops_per_s", values[round]).with("p99_us", 7.0))
             }
         };
@@ -344,7 +345,7 @@ mod tests {
         report.finish().unwrap();
         assert_eq!(*order.borrow(), "abbaab");
 
-        let read = Report::read(&folder.path().join("turns.json")).unwrap();
+        let read = Report::read(&directory.path().join("turns.json")).unwrap();
         assert_eq!(read.cases, report.cases);
         assert_eq!(read.run.versions, [("other".to_owned(), "1.2".to_owned())]);
         assert!(read.run.rustc.starts_with("rustc "), "{}", read.run.rustc);

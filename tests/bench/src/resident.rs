@@ -1,4 +1,4 @@
-//! How much memory a process occupies, as the kernel sees it.
+//! The resident set size of a process.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use std::io;
 ///
 /// # Errors
 ///
-/// Where there is no `/proc`, or one that says something else.
+/// If `/proc` is missing or has an unexpected format.
 pub fn resident_bytes() -> io::Result<u64> {
     parse(&std::fs::read_to_string("/proc/self/status")?)
 }
@@ -20,7 +20,7 @@ pub fn resident_bytes_of(process: u32) -> io::Result<u64> {
     parse(&std::fs::read_to_string(format!("/proc/{process}/status"))?)
 }
 
-/// The most resident memory that this process has had, in bytes. Linux only.
+/// The peak resident memory of this process in bytes. Linux only.
 ///
 /// # Errors
 ///
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn what_is_filled_is_resident() {
+    fn touched_pages_are_resident() {
         let before = resident_bytes().unwrap();
         let filled = vec![7_u8; 64 << 20];
         let after = resident_bytes_of(std::process::id()).unwrap();

@@ -1,10 +1,10 @@
-//! Rounds: whose turn it is, and what is made of what they have shown.
+//! Round scheduling and summary statistics.
 
 use serde::{Deserialize, Serialize};
 
-/// Whose turn it is: `(round, contender)` in the order in which they are to be measured.
+/// Yields `(round, contender)` pairs in measurement order.
 ///
-/// Every second round goes backwards, so that nobody always comes after the same neighbour.
+/// Every second round is reversed, so that no contender always runs after the same one.
 pub fn turns(rounds: usize, contenders: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..rounds).flat_map(move |round| {
         (0..contenders).map(move |turn| {
@@ -14,19 +14,19 @@ pub fn turns(rounds: usize, contenders: usize) -> impl Iterator<Item = (usize, u
     })
 }
 
-/// The middle one of some values, and how far they reach.
+/// The median and range of a set of values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The middle one, or the mean of the two in the middle.
+    /// The middle value, or the mean of the two middle values.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub min: f64,
-    /// The greatest.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Spread {
-    /// What `values` show; `None` if there are none, or one is not a number.
+    /// Summarises `values`. Returns `None` if it is empty or contains NaN.
     pub fn of(values: &[f64]) -> Option<Self> {
         if values.iter().any(|value| value.is_nan()) {
             return None;
@@ -43,16 +43,16 @@ impl Spread {
         Some(Self { median, min, max })
     }
 
-    /// The ratios of `ours` to `theirs`, round by round.
+    /// Summarises the per-round ratios of `ours` to `theirs`.
     ///
-    /// The median of ratios, not the ratio of medians: what the machine did in one round fell on both.
+    /// The median of ratios is more robust than the ratio of medians, because noise within a round affects both sides.
     pub fn of_ratios(ours: &[f64], theirs: &[f64]) -> Option<Self> {
         let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
         Self::of(&ratios)
     }
 }
 
-/// The median of some values; not a number if there are none.
+/// The median of `values`, or NaN if there are none.
 pub fn median(values: &[f64]) -> f64 {
     Spread::of(values).map_or(f64::NAN, |spread| spread.median)
 }
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn a_ratio_is_the_median_of_the_ratios_of_the_rounds() {
-        // The machine was slow in the last two rounds: the medians alone would say 1.
+        // The machine was slow in the last two rounds. The ratio of medians would be 1.
         let ratio = Spread::of_ratios(&[30.0, 10.0, 10.0], &[10.0, 5.0, 10.0]).unwrap();
         assert_eq!(ratio, Spread { median: 2.0, min: 1.0, max: 3.0 });
     }

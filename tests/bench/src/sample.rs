@@ -1,4 +1,4 @@
-//! What one contender has shown in one round.
+//! The measurements of one contender in one round.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use hdrhistogram::Histogram;
 use crate::allocations::Allocations;
 use crate::processor::Elapsed;
 
-/// What one contender has shown in one round: named values, whose names end with their unit.
+/// The measurements of one contender in one round. Each name ends with its unit.
 ///
-/// The first one is what ratios in the table are made of.
+/// The printed table computes its ratio from the first value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sample {
     pub(crate) values: Vec<(String, f64)>,
 }
 
 impl Sample {
-    /// One without values.
+    /// Creates an empty sample.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a value. A name with `_per_s` says that more is better, any other that less is.
+    /// Adds a value. Higher is better for names with `_per_s`, and lower for all others.
     ///
     /// # Panics
     ///
-    /// If there is one of that name, or the value is not a finite number: then nothing was measured.
+    /// If the name is a duplicate, or the value is not finite, which means that nothing was measured.
     #[must_use]
     pub fn with(mut self, name: &str, value: f64) -> Self {
         assert!(self.value(name).is_none(), "{name} was added before");
@@ -44,14 +44,14 @@ impl Sample {
         self.values.iter().find(|(own, _)| own == name).map(|(_, value)| *value)
     }
 
-    /// Adds what `operations` have taken in this process: `ops_per_s`, and `cpu_us`, the processor time of one.
+    /// Adds `ops_per_s`, and `cpu_us`, this process's CPU time per operation.
     #[must_use]
     pub fn throughput(self, operations: u64, elapsed: &Elapsed) -> Self {
         self.with("ops_per_s", operations as f64 / elapsed.wall.as_secs_f64())
             .with("cpu_us", elapsed.processor.as_secs_f64() * 1e6 / operations as f64)
     }
 
-    /// Adds how long operations have taken: `p50_us`, `p99_us` and `max_us`.
+    /// Adds the latencies `p50_us`, `p99_us` and `max_us`.
     #[must_use]
     pub fn latencies(self, latencies: &Latencies) -> Self {
         self.with("p50_us", latencies.quantile_us(0.5))
@@ -59,7 +59,7 @@ impl Sample {
             .with("max_us", latencies.max_us())
     }
 
-    /// Adds what one of `operations` has allocated: `allocations` and `allocated_bytes`.
+    /// Adds `allocations` and `allocated_bytes`, both per operation.
     #[must_use]
     pub fn allocations(self, operations: u64, allocations: Allocations) -> Self {
         self.with("allocations", allocations.count as f64 / operations as f64)
@@ -67,40 +67,40 @@ impl Sample {
     }
 }
 
-/// How long operations have taken: a histogram with an error of at most a thousandth.
+/// A latency histogram with a relative error of at most 0.1%.
 #[derive(Clone, Debug)]
 pub struct Latencies {
     nanoseconds: Histogram<u64>,
 }
 
 impl Latencies {
-    /// One without operations.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
-        Self { nanoseconds: Histogram::new(3).expect("three digits are allowed") }
+        Self { nanoseconds: Histogram::new(3).expect("3 significant digits are supported") }
     }
 
-    /// One operation has taken so long.
+    /// Records the latency of one operation.
     pub fn record(&mut self, latency: Duration) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        self.nanoseconds.record(nanoseconds).expect("a histogram that grows takes every value");
+        self.nanoseconds.record(nanoseconds).expect("the histogram resizes automatically");
     }
 
-    /// Adds those of another client.
+    /// Merges another histogram into this one.
     pub fn add(&mut self, other: &Self) {
-        self.nanoseconds.add(&other.nanoseconds).expect("a histogram that grows takes every value");
+        self.nanoseconds.add(&other.nanoseconds).expect("the histogram resizes automatically");
     }
 
-    /// How many were recorded.
+    /// The number of recorded operations.
     pub fn count(&self) -> u64 {
         self.nanoseconds.len()
     }
 
-    /// What so large a part of them has not exceeded, in microseconds. Not a number if there are none.
+    /// The latency at `quantile` in microseconds, or NaN if the histogram is empty.
     pub fn quantile_us(&self, quantile: f64) -> f64 {
         self.us_if_any(self.nanoseconds.value_at_quantile(quantile))
     }
 
-    /// The longest one, in microseconds. Not a number if there are none.
+    /// The maximum latency in microseconds, or NaN if the histogram is empty.
     pub fn max_us(&self) -> f64 {
         self.us_if_any(self.nanoseconds.max())
     }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_knows_what_one_operation_takes() {
+    fn sample_computes_per_operation_costs() {
         let elapsed = Elapsed { wall: Duration::from_secs(2), processor: Duration::from_secs(3) };
         let sample = Sample::new()
             .throughput(1_000_000, &elapsed)

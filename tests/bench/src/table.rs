@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Renders results as plain-text tables.
 
 use std::borrow::Borrow;
 
@@ -7,8 +7,8 @@ use comfy_table::{CellAlignment, Table, presets};
 use crate::report::{Case, Measured};
 use crate::rounds::Spread;
 
-/// One line for each contender of each case: its parameters, its values as `median (min to max)`, and how many times the
-/// first value of the first contender is that of this one.
+/// Renders one row per case and contender: the parameters, each metric as `median (min to max)`, and the ratio of the
+/// first contender to this one in the first metric.
 pub(crate) fn of_cases<C: Borrow<Case>>(cases: impl IntoIterator<Item = C>) -> String {
     let cases: Vec<C> = cases.into_iter().collect();
     let cases: Vec<&Case> = cases.iter().map(Borrow::borrow).collect();
@@ -26,7 +26,9 @@ pub(crate) fn of_cases<C: Borrow<Case>>(cases: impl IntoIterator<Item = C>) -> S
             let own = |name: &String| case.parameter(name).map(ToString::to_string).unwrap_or_default();
             let mut row: Vec<String> = parameters.iter().map(own).collect();
             row.push(contender.name.clone());
-            row.extend(metrics.iter().map(|name| contender.spread(name).map(shown).unwrap_or_default()));
+            row.extend(
+                metrics.iter().map(|name| contender.spread(name).map(format_spread).unwrap_or_default()),
+            );
             row.push(ratio(case, contender).unwrap_or_default());
             table.add_row(row);
         }
@@ -36,12 +38,12 @@ pub(crate) fn of_cases<C: Borrow<Case>>(cases: impl IntoIterator<Item = C>) -> S
     table.trim_fmt()
 }
 
-/// The ratio of the first contender to this one in the first value that they have.
+/// The ratio of the first contender to this one in the first metric.
 fn ratio(case: &Case, contender: &Measured) -> Option<String> {
     let first = case.contenders.first().filter(|first| first.name != contender.name)?;
     let metric = &first.metrics.first()?.name;
     let ratio = case.ratio(&first.name, &contender.name, metric)?;
-    Some(format!("{} ×", shown(ratio)))
+    Some(format!("{} ×", format_spread(ratio)))
 }
 
 fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
@@ -54,7 +56,7 @@ fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
     distinct
 }
 
-fn shown(spread: Spread) -> String {
+fn format_spread(spread: Spread) -> String {
     let Spread { median, min, max } = spread;
     if min == max {
         number(median)
@@ -63,7 +65,7 @@ fn shown(spread: Spread) -> String {
     }
 }
 
-/// Three digits that count, and no more than a reader can compare.
+/// Formats `value` with three significant digits or as an integer, grouping thousands from five digits on.
 pub fn number(value: f64) -> String {
     match value.abs() {
         size if size < 1.0 => format!("{value:.3}"),
@@ -91,8 +93,8 @@ mod tests {
     #[test]
     fn numbers_are_short() {
         let cases = [0.12345, 1.234, 56.78, 999.6, 9999.0, 1_234_567.0, -12_345.0];
-        let shown: Vec<String> = cases.into_iter().map(number).collect();
-        assert_eq!(shown, ["0.123", "1.23", "56.8", "1000", "9999", "1 234 567", "-12 345"]);
+        let format_spread: Vec<String> = cases.into_iter().map(number).collect();
+        assert_eq!(format_spread, ["0.123", "1.23", "56.8", "1000", "9999", "1 234 567", "-12 345"]);
     }
 
     #[test]

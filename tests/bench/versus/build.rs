@@ -1,4 +1,4 @@
-//! Compiles the messages of etcd without a `protoc` on the machine.
+//! Compiles etcd's protobuf messages without needing `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/etcd.proto");

@@ -60,7 +60,8 @@ impl Hosts {
         stream::iter(groups).map(|group| self.bootstrap(group)).buffered(16).try_collect().await
     }
 
-    /// The heap once all replicas have quiesced and it has not shrunk for 1.5 s: a worker frees buffers up to a second late.
+    /// Returns the heap size once all replicas have quiesced and it has not shrunk for 1.5 s. A worker frees buffers up
+    /// to a second late.
     async fn quiesced_bytes(&self, counting: &Counting) -> Result<u64, Failure> {
         const SAMPLES: u64 = 15;
         let (mut least, mut samples) = (u64::MAX, 0);

@@ -1,6 +1,6 @@
-//! What the comparisons of openconsensus with its peers have in common.
+//! Code shared by the comparisons with other libraries.
 //!
-//! `openconsensus_bench` has what is common to all benchmarks: options, rounds, reports.
+//! Options, rounds and reports are in `openconsensus_bench`.
 
 #![forbid(unsafe_code)]
 

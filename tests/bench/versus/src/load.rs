@@ -1,4 +1,4 @@
-//! Clients that write as fast as they are answered, and what they see.
+//! Closed-loop clients and their measurements.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -9,59 +9,59 @@ use openconsensus_bench::{Allocations, Failure, Latencies, Sample, Stopwatch};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// How much is written at a time.
+/// A write workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
-    /// How many clients write at the same time, each one call after the other.
+    /// The number of clients, each with one call in flight.
     pub clients: u64,
-    /// How many commands one call has.
+    /// Commands per call.
     pub batch: u64,
-    /// How many bytes a command has.
+    /// Bytes per command.
     pub payload_bytes: u64,
 }
 
-/// A command: bytes that are cheap to share, because one of the libraries clones each of them several times.
+/// A command. It is reference-counted because one of the libraries clones each command several times.
 #[derive(Clone, Debug)]
 pub struct Payload(pub Arc<[u8]>);
 
-/// Three nodes.
+/// A three-node cluster.
 pub trait Cluster: Sized {
-    /// Who writes to them.
+    /// The cluster's client.
     type Client: Client;
 
-    /// Starts them on the current runtime. Their leader sends heartbeats that often.
+    /// Starts the nodes on the current runtime.
     fn start(heartbeat_interval_ms: u64) -> impl Future<Output = Result<Self, Failure>>;
 
-    /// Somebody who can write to the leader.
+    /// Returns a client of the leader.
     fn client(&self) -> Self::Client;
 
-    /// Stops them.
+    /// Stops the nodes.
     fn stop(self) -> impl Future<Output = Result<(), Failure>>;
 }
 
-/// Who can write.
+/// A handle for writing to a cluster.
 pub trait Client: Clone + Send + Sync + 'static {
     /// Writes one command and waits until it is applied.
     fn write(&self, payload: Payload) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Writes several in one call and waits until all are applied.
+    /// Writes several commands in one call and waits until all are applied.
     fn write_many(&self, payloads: Vec<Payload>) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// What the clients are in.
+/// The phases of a round.
 const WARM_UP: u8 = 0;
 const MEASURED: u8 = 1;
 const ALLOCATIONS: u8 = 2;
 const END: u8 = 3;
 
-/// One of so many calls is timed: looking at the clock twice for each would be a sizeable part of what is measured.
+/// Only one in this many calls is timed, because two clock reads per call would distort the result.
 const TIMED_EVERY: u64 = 16;
 
-/// Lets clients write, as tasks of `runtime`, and says what it took.
+/// Runs the clients as tasks on `runtime`, and measures them.
 ///
 /// # Errors
 ///
-/// The first of a client.
+/// Returns the first client error.
 pub fn load<C: Client>(
     runtime: &Handle,
     client: C,
@@ -77,11 +77,11 @@ pub fn load<C: Client>(
             runtime.spawn(write(client.clone(), number, work, phase, latencies, counted))
         })
         .collect();
-    // On a busy machine a short time may pass without a single call.
-    let wait = |duration: Duration, is_seen: &dyn Fn() -> bool| {
+    // On a busy machine a short phase may complete no call, so extend it until one does.
+    let wait = |duration: Duration, has_progress: &dyn Fn() -> bool| {
         std::thread::sleep(duration);
-        let latest = Instant::now() + Duration::from_secs(60);
-        while !is_seen() && Instant::now() < latest && !clients.iter().any(JoinHandle::is_finished) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !has_progress() && Instant::now() < deadline && !clients.iter().any(JoinHandle::is_finished) {
             std::thread::sleep(Duration::from_millis(10));
         }
     };
@@ -116,7 +116,7 @@ pub fn load<C: Client>(
         .allocations(counted, allocations))
 }
 
-/// Writes until the end, and says how many calls were begun in each phase.
+/// Writes until the `END` phase, and returns the number of calls started in each phase.
 async fn write<C: Client>(
     client: C,
     number: u64,
@@ -126,7 +126,7 @@ async fn write<C: Client>(
     counted_calls: Arc<AtomicU64>,
 ) -> Result<[u64; 3], Failure> {
     let mut calls = [0; 3];
-    // Not all clients are timed in the same turn.
+    // Stagger the timed calls across clients.
     let mut turn = number;
     loop {
         let now = phase.load(Ordering::Relaxed);
@@ -152,11 +152,11 @@ async fn write<C: Client>(
     }
 }
 
-/// A command of so many bytes, at least 8, that differs from others.
+/// Creates a command that starts with `number`. `bytes` must be from 8 to 4096.
 pub fn payload(number: u64, bytes: u64) -> Payload {
     const ZEROES: [u8; 4096] = [0; 4096];
     let mut bytes: Arc<[u8]> = Arc::from(&ZEROES[..bytes as usize]);
-    let own = Arc::get_mut(&mut bytes).expect("nobody else has it yet");
+    let own = Arc::get_mut(&mut bytes).expect("the Arc is not shared yet");
     own[..8].copy_from_slice(&number.to_le_bytes());
     Payload(bytes)
 }

@@ -1,6 +1,6 @@
 //! Three nodes of openraft.
 //!
-//! With its newest network trait, which hands the stream of appends of a leader to the follower, where it is pipelined.
+//! They use openraft's streaming network trait, which pipelines the leader's appends to the follower.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -78,9 +78,9 @@ impl NetStreamAppend<Types> for Connection {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let answers = self.target()?.stream_append(input);
-            let answers = answers.map_err(|fatal| RPCError::Unreachable(unreachable(&fatal)));
-            Ok(answers.boxed())
+            let responses = self.target()?.stream_append(input);
+            let responses = responses.map_err(|fatal| RPCError::Unreachable(unreachable(&fatal)));
+            Ok(responses.boxed())
         })
     }
 }
@@ -105,7 +105,7 @@ impl NetSnapshot<Types> for Connection {
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        Err(StreamingError::Unreachable(unreachable(&AnyError::error("nobody falls behind here"))))
+        Err(StreamingError::Unreachable(unreachable(&AnyError::error("this benchmark sends no snapshots"))))
     }
 }
 
@@ -115,7 +115,9 @@ impl NetTransferLeader<Types> for Connection {
         _request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(unreachable(&AnyError::error("nobody gives up leadership here"))))
+        Err(RPCError::Unreachable(unreachable(&AnyError::error(
+            "this benchmark does not transfer leadership",
+        ))))
     }
 }
 
@@ -138,17 +140,17 @@ impl Cluster for Nodes {
 
     async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
         let config = Config {
-            // Longer than other programs may keep this one from the processor.
+            // Long enough that CPU contention causes no election.
             election_timeout_min: 2000,
             election_timeout_max: 4000,
             heartbeat_interval: heartbeat_interval_ms,
-            // The limits of a message and of a write are those of the batches that it makes.
+            // Allow messages and log writes as large as openraft's own batches.
             max_payload_entries: 4096,
             max_append_entries: Some(4096),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(100_000),
             max_in_snapshot_log_to_keep: 10_000,
             purge_batch_size: 10_000,
-            // Nobody is to be sent a snapshot.
+            // Never replicate by snapshot.
             replication_lag_threshold: u64::MAX / 2,
             ..Config::default()
         };
@@ -170,7 +172,7 @@ impl Cluster for Nodes {
             nodes[&1].wait(timeout).metrics(|metrics| metrics.current_leader.is_some(), "a leader").await?;
         let leader = nodes[&metrics.current_leader.unwrap_or(1)].clone();
         leader.wait(timeout).state(ServerState::Leader, "leads").await?;
-        // A node says that it leads a moment before it takes writes.
+        // A node reports leadership shortly before it accepts writes.
         while let Err(error) = leader.client_write(payload(0, 16)).await {
             if error.forward_to_leader().is_none() {
                 return Err(error.into());
@@ -198,9 +200,9 @@ impl Client for Raft {
     }
 
     async fn write_many(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
-        let mut answers = self.client_write_many(payloads).await?;
-        while let Some(answer) = answers.try_next().await? {
-            answer?;
+        let mut responses = self.client_write_many(payloads).await?;
+        while let Some(response) = responses.try_next().await? {
+            response?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A log and a state machine for openraft, as lean as ours: a queue behind a lock, and a counter.
+//! Stores for openraft that are as minimal as those for openconsensus: a mutex-protected queue and a counter.
 
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
@@ -16,7 +16,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, S
 use crate::load::Payload;
 
 openraft::declare_raft_types!(
-    /// Commands are bytes, and are answered with how many came before.
+    /// Commands are bytes, and the response is a running count of commands.
     pub Types:
         D = Payload,
         R = u64,
@@ -31,7 +31,7 @@ impl fmt::Display for Payload {
 
 type Entry = <Types as openraft::RaftTypeConfig>::Entry;
 
-/// Invariant: the entries are consecutive; the first one comes behind `purged`.
+/// Invariant: the entries are consecutive, and start right after `purged`.
 #[derive(Default)]
 struct Data {
     entries: VecDeque<Entry>,
@@ -50,7 +50,7 @@ impl Data {
     }
 }
 
-/// The log, and the reader of it.
+/// The log, which is also its own reader.
 #[derive(Clone, Default)]
 pub struct Log {
     data: Arc<Mutex<Data>>,
@@ -68,15 +68,15 @@ impl RaftLogReader<Types> for Log {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         let data = self.data();
-        let place = |index: u64| (index.saturating_sub(data.first()) as usize).min(data.entries.len());
+        let offset = |index: u64| (index.saturating_sub(data.first()) as usize).min(data.entries.len());
         let start = match range.start_bound() {
-            Bound::Included(index) => place(*index),
-            Bound::Excluded(index) => place(index + 1),
+            Bound::Included(index) => offset(*index),
+            Bound::Excluded(index) => offset(index + 1),
             Bound::Unbounded => 0,
         };
         let end = match range.end_bound() {
-            Bound::Included(index) => place(index + 1),
-            Bound::Excluded(index) => place(*index),
+            Bound::Included(index) => offset(index + 1),
+            Bound::Excluded(index) => offset(*index),
             Bound::Unbounded => data.entries.len(),
         };
         Ok(data.entries.range(start..end.max(start)).cloned().collect())
@@ -135,12 +135,12 @@ impl RaftLogStorage<Types> for Log {
 pub struct Counter {
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
-    /// Nobody else changes it.
+    /// This state machine is the only writer.
     count: Arc<AtomicU64>,
 }
 
 impl Counter {
-    /// One that adds to `count`.
+    /// Creates a state machine that adds to `count`.
     pub fn adding_to(count: Arc<AtomicU64>) -> Self {
         Self { count, ..Self::default() }
     }
@@ -199,7 +199,7 @@ impl RaftStateMachine<Types> for Counter {
         _meta: &SnapshotMetaOf<Types>,
         _snapshot: (),
     ) -> Result<(), io::Error> {
-        Err(io::Error::other("nobody falls behind here"))
+        Err(io::Error::other("this benchmark sends no snapshots"))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, ()>>, io::Error> {

@@ -18,7 +18,7 @@ use openconsensus_memstore::MemLog;
 
 use crate::load::{Client, Cluster, Payload};
 
-/// Commands are bytes, and are answered with how many came before.
+/// Commands are bytes, and the response is the number of earlier commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Types;
 
@@ -33,7 +33,7 @@ impl TypeConfig for Types {
     }
 }
 
-/// Hands messages over in the call that sends them.
+/// Delivers messages synchronously in `send`.
 #[derive(Clone)]
 struct Direct {
     id: u64,
@@ -44,7 +44,7 @@ impl RaftNetwork<Types> for Direct {
     fn send(&self, peer: u64, _node: Option<&()>, messages: Vec<Message<Types>>) {
         let Some(raft) = self.nodes.get().and_then(|nodes| nodes.get(&peer)) else { return };
         let received = raft.receive(self.id, messages).now_or_never();
-        assert!(received.is_some(), "a node takes in more than all others may have in flight to it");
+        assert!(received.is_some(), "the receive budget must cover all messages in flight");
     }
 
     fn send_snapshot(
@@ -54,7 +54,7 @@ impl RaftNetwork<Types> for Direct {
         _request: InstallSnapshot<Types>,
         _data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
-        ready(Err(NetworkError::Unreachable(AnyError::error("nobody falls behind here"))))
+        ready(Err(NetworkError::Unreachable(AnyError::error("this benchmark sends no snapshots"))))
     }
 }
 
@@ -68,7 +68,7 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// One that adds to `count`.
+    /// Creates a state machine that adds to `count`.
     pub fn adding_to(count: Arc<AtomicU64>) -> Self {
         Self { count, ..Self::default() }
     }
@@ -108,7 +108,7 @@ impl RaftStateMachine<Types> for Counter {
     }
 
     async fn install_snapshot(&mut self, _snapshot: Snapshot<Types>) -> io::Result<()> {
-        Err(io::Error::other("nobody falls behind here"))
+        Err(io::Error::other("this benchmark sends no snapshots"))
     }
 }
 
@@ -119,7 +119,7 @@ pub struct Nodes<const APPLY_TASKS: bool = false> {
 }
 
 impl Nodes {
-    /// All three, for whoever watches them.
+    /// Returns all three nodes.
     pub fn all(&self) -> impl Iterator<Item = &Raft<Types>> {
         self.nodes.values()
     }
@@ -130,7 +130,7 @@ impl<const APPLY_TASKS: bool> Cluster for Nodes<APPLY_TASKS> {
 
     async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
         let config = Config {
-            // Longer than other programs may keep this one from the processor.
+            // Long enough that CPU contention causes no election.
             election_timeout_ms: 2000,
             snapshot_after_entries: Some(100_000),
             log_keep_entries: 10_000,

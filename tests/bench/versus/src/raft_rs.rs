@@ -1,4 +1,4 @@
-//! What every program around raft-rs needs: a log storage, and the order in which a `Ready` is handled.
+//! Shared raft-rs plumbing: a log store and the handling of a `Ready`.
 
 use std::collections::VecDeque;
 
@@ -6,15 +6,14 @@ use raft::eraftpb::{ConfState, Entry, HardState, Message, Snapshot};
 use raft::storage::{GetEntriesContext, RaftState, Storage};
 use raft::{RawNode, StorageError};
 
-/// A log storage in memory: takes entries over as they come out of a `Ready`, and so has nothing to clone, which the
-/// storage that comes with it has.
+/// An in-memory log that takes ownership of a `Ready`'s entries. The bundled `MemStorage` clones them.
 pub struct Log {
     hard_state: HardState,
     conf_state: ConfState,
     /// Index and term of the entry before the first one.
     before: (u64, u64),
     entries: VecDeque<Entry>,
-    /// Older ones are let go of, so that a run takes bounded memory.
+    /// Older entries are dropped to bound memory.
     entries_max: usize,
 }
 
@@ -38,8 +37,11 @@ impl Log {
         }
     }
 
-    fn place(&self, index: u64) -> raft::Result<usize> {
-        index.checked_sub(self.before.0 + 1).map(|place| place as usize).ok_or(StorageError::Compacted.into())
+    fn offset(&self, index: u64) -> raft::Result<usize> {
+        index
+            .checked_sub(self.before.0 + 1)
+            .map(|offset| offset as usize)
+            .ok_or(StorageError::Compacted.into())
     }
 }
 
@@ -55,7 +57,8 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        let mut entries: Vec<_> = self.entries.range(self.place(low)?..self.place(high)?).cloned().collect();
+        let mut entries: Vec<_> =
+            self.entries.range(self.offset(low)?..self.offset(high)?).cloned().collect();
         raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
@@ -64,7 +67,7 @@ impl Storage for Log {
         if index == self.before.0 {
             return Ok(self.before.1);
         }
-        self.entries.get(self.place(index)?).map(|entry| entry.term).ok_or(StorageError::Unavailable.into())
+        self.entries.get(self.offset(index)?).map(|entry| entry.term).ok_or(StorageError::Unavailable.into())
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -80,9 +83,9 @@ impl Storage for Log {
     }
 }
 
-/// Stores and applies what a node has ready, and returns what it has to send, in this order. Entries are passed to `apply` in their order, also those
-/// without data, which new leaders append.
-pub fn carry_out(node: &mut RawNode<Log>, mut apply: impl FnMut(Vec<Entry>)) -> [Vec<Message>; 3] {
+/// Persists and applies a node's `Ready`, and returns the messages in sending order. `apply` receives the committed
+/// entries in order, including the no-op entries of new leaders.
+pub fn handle_ready(node: &mut RawNode<Log>, mut apply: impl FnMut(Vec<Entry>)) -> [Vec<Message>; 3] {
     let mut ready = node.ready();
     let messages = ready.take_messages();
     apply(ready.take_committed_entries());

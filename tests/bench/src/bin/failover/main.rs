@@ -1,12 +1,12 @@
-//! How long a cluster cannot be written to when its leader is killed.
+//! Measures how long a cluster is unavailable for writes after its leader is killed.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin failover -- --out results
 //! ```
 //!
-//! The demonstration of `kv` does the work: three processes under load, the leader killed with SIGKILL again and again,
-//! each time a prober that writes until it is acknowledged, and the killed node brought back and caught up before the next
-//! one. At the end it checks that nothing that was acknowledged is lost; if something is, nothing is reported.
+//! It runs `kv demo`: three processes under load, whose leader is repeatedly killed with SIGKILL. After each kill a
+//! probe retries a write until it is acknowledged, and the killed node restarts and catches up. The demo finally checks
+//! that no acknowledged write was lost. If one was, this benchmark reports no result.
 
 use std::process::{Command, ExitCode, Stdio};
 
@@ -14,25 +14,25 @@ use clap::Parser;
 use openconsensus_bench::{Failure, Options, Report, Sample, parameters};
 use serde::Deserialize;
 
-/// How long the clusters of the demonstration wait for a leader before they elect another one: from this to twice this.
+/// The demo's minimum election timeout. The actual timeout is random, up to twice this value.
 const ELECTION_TIMEOUT_MS_MIN: u64 = 150;
 
-/// Measure for how long nothing can be written when the leader is killed
+/// Measure write unavailability after the leader is killed
 #[derive(Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// How often the leader is killed; each time is one round
+    /// Number of leader kills; each is one round
     #[arg(long, default_value_t = 50)]
     kills: usize,
-    /// How many clients write and read meanwhile
+    /// Number of clients that read and write meanwhile
     #[arg(long, default_value_t = 16)]
     clients: usize,
 }
 
-/// The part of what the demonstration prints that this program reads.
+/// The fields of the demo's JSON output that this benchmark uses.
 #[derive(Debug, Deserialize)]
-struct Demonstration {
+struct DemoOutput {
     ok: bool,
     kills: Vec<Kill>,
 }
@@ -63,14 +63,14 @@ fn run(args: &Args) -> Result<(), Failure> {
     let kills = if options.smoke { 1 } else { (*kills).max(1) };
     let mut report = Report::new("failover", options).on_disk_of(&std::env::temp_dir())?;
     report.run.rounds = kills;
-    let shown = demonstrate(kills, *clients)?;
+    let reported = run_demo(kills, *clients)?;
     let sample = |kill: &Kill| {
         Sample::new()
             .with("without_writes_ms", kill.write_ms)
             .with("without_leader_ms", kill.leader_ms)
             .with("restart_to_caught_up_ms", kill.caught_up_ms)
     };
-    let samples = shown.iter().map(sample).collect();
+    let samples = reported.iter().map(sample).collect();
     let case = parameters! {
         nodes: 3,
         clients: *clients,
@@ -81,8 +81,8 @@ fn run(args: &Args) -> Result<(), Failure> {
     report.finish()
 }
 
-/// Runs the demonstration in a process of its own, which starts its nodes by the same program.
-fn demonstrate(kills: usize, clients: usize) -> Result<Vec<Kill>, Failure> {
+/// Runs the demo in a child process, which starts its nodes from this same executable.
+fn run_demo(kills: usize, clients: usize) -> Result<Vec<Kill>, Failure> {
     let output = Command::new(std::env::current_exe()?)
         .args(["demo", "--json", "--lines", "1000"])
         .args(["--kills", &kills.to_string(), "--clients", &clients.to_string()])
@@ -90,11 +90,11 @@ fn demonstrate(kills: usize, clients: usize) -> Result<Vec<Kill>, Failure> {
         .output()?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stdout);
-        return Err(format!("the demonstration ended with {}:\n{text}", output.status).into());
+        return Err(format!("the demo failed with {}:\n{text}", output.status).into());
     }
-    let Demonstration { ok, kills: shown } = serde_json::from_slice(&output.stdout)?;
-    if !ok || shown.len() != kills {
-        return Err(format!("{} of {kills} kills were shown, and all is well: {ok}", shown.len()).into());
+    let DemoOutput { ok, kills: reported } = serde_json::from_slice(&output.stdout)?;
+    if !ok || reported.len() != kills {
+        return Err(format!("the demo reported {} of {kills} kills, ok: {ok}", reported.len()).into());
     }
-    Ok(shown)
+    Ok(reported)
 }

@@ -1,4 +1,4 @@
-//! What a host does.
+//! The child process that runs one host.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,10 +21,10 @@ use super::stalling::Stalling;
 const VALUE_BYTES: usize = 256;
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 
-/// Before an attempt is repeated.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The delay before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// A log on disk. The state is in memory, and made anew of the log after a restart.
+/// Logs on disk, and in-memory state machines that are rebuilt from the log after a restart.
 struct Stores {
     host: u64,
     log: HostLog<Kv, PostcardCodec>,
@@ -49,7 +49,9 @@ impl Groups<Kv> for Stores {
     }
 }
 
-/// Carries out the orders that come as lines, and answers each with a number.
+/// Executes one request per line of standard input, and responds to each with a number.
+///
+/// `--baseline` sends the same requests to hosts of an earlier commit, so their names must not change.
 #[tokio::main]
 pub(crate) async fn run(id: u64, ports: &[u16]) -> Result<(), Failure> {
     let nodes: BTreeMap<u64, String> =
@@ -69,13 +71,13 @@ pub(crate) async fn run(id: u64, ports: &[u16]) -> Result<(), Failure> {
     let host = Host::start(id, config, TokioRuntime, network.clone(), stores).await?;
     let _serving = server.serve(network.service(host.clone()), None);
     println!("0");
-    let mut orders = BufReader::new(tokio::io::stdin()).lines();
-    while let Some(order) = orders.next_line().await? {
-        let words: Vec<&str> = order.split(' ').collect();
+    let mut requests = BufReader::new(tokio::io::stdin()).lines();
+    while let Some(request) = requests.next_line().await? {
+        let words: Vec<&str> = request.split(' ').collect();
         let numbers: Vec<u64> = words[1..].iter().map(|word| word.parse()).collect::<Result<_, _>>()?;
-        let answer = match (words[0], &numbers[..]) {
-            ("begin", [groups]) => begin(&host, *groups, &nodes).await?,
-            ("rest", []) => rest(&host).await?,
+        let response = match (words[0], &numbers[..]) {
+            ("begin", [groups]) => bootstrap(&host, *groups, &nodes).await?,
+            ("rest", []) => wait_until_quiesced(&host).await?,
             ("write", [clients, ms]) => write(&host, *clients, Duration::from_millis(*ms)).await?,
             ("watch", [gone]) => tokio::time::timeout(FAILOVER_MAX, watch(&host, *gone))
                 .await
@@ -83,39 +85,39 @@ pub(crate) async fn run(id: u64, ports: &[u16]) -> Result<(), Failure> {
             ("read", [clients]) => read(&host, *clients).await?,
             ("hang", []) => hang(&host, &disk),
             ("go_on", []) => disk.send_replace(false).into(),
-            _ => return Err(format!("there is no order {order:?}").into()),
+            _ => return Err(format!("unknown request {request:?}").into()),
         };
-        println!("{answer}");
+        println!("{response}");
     }
     Ok(())
 }
 
-/// Begins a third of the groups.
-async fn begin(host: &Host<Kv>, groups: u64, nodes: &BTreeMap<u64, String>) -> Result<u64, Failure> {
+/// Bootstraps this host's third of the groups.
+async fn bootstrap(host: &Host<Kv>, groups: u64, nodes: &BTreeMap<u64, String>) -> Result<u64, Failure> {
     let own = (1..=groups).filter(|group| group % 3 + 1 == host.id());
-    let begin = async |group| {
+    let initialize = async |group| {
         let raft = host.open(group, host.id()).await?;
         raft.initialize(nodes.clone()).await?;
         Ok::<_, Failure>(())
     };
-    // All at once would wait for each other for longer than a node waits for an answer.
+    // Bootstrapping all groups at once would queue requests for longer than their timeout.
     let own: Vec<u64> = own.collect();
-    for some in own.chunks(100) {
-        try_join_all(some.iter().map(|group| begin(*group))).await?;
+    for chunk in own.chunks(100) {
+        try_join_all(chunk.iter().map(|group| initialize(*group))).await?;
     }
     Ok(own.len() as u64)
 }
 
-async fn rest(host: &Host<Kv>) -> Result<u64, Failure> {
+async fn wait_until_quiesced(host: &Host<Kv>) -> Result<u64, Failure> {
     for (_, raft) in host.nodes() {
-        raft.wait(Duration::from_secs(120)).until("rest", |metrics| metrics.is_resting).await?;
+        raft.wait(Duration::from_secs(120)).until("quiescence", |metrics| metrics.is_resting).await?;
     }
     Ok(0)
 }
 
-/// Clients write one after the other, each to the groups that this host leads in turn.
+/// Runs closed-loop clients, each writing round-robin to the groups that this host leads.
 async fn write(host: &Host<Kv>, clients: u64, duration: Duration) -> Result<u64, Failure> {
-    let led: Vec<Raft<Kv>> = host.nodes().into_iter().map(|(_, raft)| raft).filter(leads).collect();
+    let led: Vec<Raft<Kv>> = host.nodes().into_iter().map(|(_, raft)| raft).filter(is_leader).collect();
     let until = Instant::now() + duration;
     let client = async |number: usize| {
         let mut writes = 0;
@@ -128,7 +130,7 @@ async fn write(host: &Host<Kv>, clients: u64, duration: Duration) -> Result<u64,
                 Ok(_) => writes += 1,
                 // An election costs throughput, but does not end the run.
                 Err(WriteError::NotLeader { .. } | WriteError::Unknown { .. }) => {
-                    tokio::time::sleep(PAUSE).await
+                    tokio::time::sleep(RETRY_DELAY).await
                 }
                 Err(error) => return Err(error),
             }
@@ -139,11 +141,11 @@ async fn write(host: &Host<Kv>, clients: u64, duration: Duration) -> Result<u64,
     Ok(writes.iter().sum())
 }
 
-fn leads(raft: &Raft<Kv>) -> bool {
+fn is_leader(raft: &Raft<Kv>) -> bool {
     raft.metrics().latest().leader == Some(raft.id())
 }
 
-/// Waits until no group is led by host `gone` any more, and all have a leader.
+/// Waits until every group has a leader on a host other than `gone`.
 async fn watch(host: &Host<Kv>, gone: u64) -> u64 {
     let waits = host.nodes().into_iter().map(async |(_, raft)| {
         let mut metrics = raft.metrics();
@@ -155,21 +157,21 @@ async fn watch(host: &Host<Kv>, gone: u64) -> u64 {
     0
 }
 
-/// The disk hangs from now on, in the middle of a write to one of the groups.
+/// Stalls the disk, and starts a write that blocks on it.
 fn hang(host: &Host<Kv>, disk: &watch::Sender<bool>) -> u64 {
     disk.send_replace(true);
-    // Of a single group, this host may lead none.
-    if let Some(led) = host.nodes().into_iter().map(|(_, raft)| raft).find(leads) {
+    // With a single group, this host may have no leader.
+    if let Some(led) = host.nodes().into_iter().map(|(_, raft)| raft).find(is_leader) {
         tokio::spawn(async move { led.write(Command::Put { key: "key".into(), value: Vec::new() }).await });
     }
     0
 }
 
-/// Reads each group once, as it is now. As many clients as write do it.
+/// Makes one linearizable read of each group, `clients` at a time.
 async fn read(host: &Host<Kv>, clients: u64) -> Result<u64, Failure> {
     let read = async |(_, raft): (GroupId, Raft<Kv>)| {
         while raft.read().await.is_err() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     stream::iter(host.nodes()).for_each_concurrent(clients as usize, read).await;

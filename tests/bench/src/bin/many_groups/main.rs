@@ -4,7 +4,7 @@
 //! cargo run --profile fast -p openconsensus-bench --bin many_groups -- --out results
 //! ```
 //!
-//! Each host is a process with a log on disk. They talk over gRPC, on one machine. Each leads a third of the groups.
+//! Each host is a process with a log on disk, and leads a third of the groups. The hosts use gRPC over loopback.
 
 mod host;
 mod process;
@@ -27,16 +27,16 @@ use process::Process;
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// How many groups there are
+    /// Numbers of groups
     #[arg(long, value_delimiter = ',', default_values_t = [1, 1_000, 10_000])]
     groups: Vec<u64>,
-    /// How many clients write on each host
+    /// Number of writing clients per host
     #[arg(long, default_value_t = 128)]
     clients: u64,
     /// Compare writes and memory with the hosts of this commit, which `tests/bench/build-baseline` has built
     #[arg(long, value_name = "COMMIT")]
     baseline: Option<String>,
-    /// A host of the measurement: its number and the ports of all of them
+    /// Run as a host: its id, then the ports of all three hosts
     #[arg(long, hide = true, num_args = 4)]
     host: Vec<u16>,
 }
@@ -110,7 +110,7 @@ fn measure(
 fn bootstrap(start: Start<'_>, groups: u64) -> Result<([Process; 3], u64), Failure> {
     let mut hosts = [start(1)?, start(2)?, start(3)?];
     let empty = resident_bytes_of(hosts[0].id())?;
-    ask_all(&mut hosts, &format!("begin {groups}"))?;
+    call_all(&mut hosts, &format!("begin {groups}"))?;
     quiesce(&mut hosts)?;
     let replica_bytes = resident_bytes_of(hosts[0].id())?.saturating_sub(empty) / groups;
     Ok((hosts, replica_bytes))
@@ -122,7 +122,7 @@ fn writes_only(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
         hosts.iter().map(|host| processor_time_of(host.id())).sum::<Result<Duration, _>>()
     };
     let before = cpu(&hosts)?;
-    let writes = ask_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))? as f64;
+    let writes = call_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))? as f64;
     Ok(Sample::new()
         .with("ops_per_s", writes / duration.as_secs_f64())
         .with("cpu_us", (cpu(&hosts)? - before).as_secs_f64() * 1e6 / writes)
@@ -135,32 +135,32 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
     let before = (processor_time_of(hosts[0].id())?, sent_bytes()?);
     std::thread::sleep(duration);
     let idle_cpu = processor_time_of(hosts[0].id())? - before.0;
-    // Each of the three pairs of hosts has the same to say.
+    // The three pairs of hosts exchange the same traffic.
     let pair_bytes = (sent_bytes()? - before.1) / 3;
 
-    let writes = ask_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))?;
+    let writes = call_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))?;
 
-    // Host 2 watches how long it takes until groups that another host has led have another leader.
+    // Host 2 measures how long the groups of a failed host take to elect new leaders.
     quiesce(&mut hosts)?;
-    hosts[1].tell("watch 3")?;
+    hosts[1].send("watch 3")?;
     let hung = Instant::now();
-    hosts[2].ask("hang")?;
-    hosts[1].answer()?;
-    let given_away = hung.elapsed();
-    hosts[2].ask("go_on")?;
+    hosts[2].call("hang")?;
+    hosts[1].receive()?;
+    let stall_failover = hung.elapsed();
+    hosts[2].call("go_on")?;
 
     quiesce(&mut hosts)?;
-    hosts[1].tell("watch 1")?;
+    hosts[1].send("watch 1")?;
     std::thread::sleep(Duration::from_millis(100));
     hosts[0].kill()?;
     let killed = Instant::now();
-    hosts[1].answer()?;
+    hosts[1].receive()?;
     let leaderless = killed.elapsed();
 
     quiesce(&mut hosts[1..])?;
     let restarted = Instant::now();
     hosts[0] = start(1)?;
-    hosts[0].ask(&format!("read {clients}"))?;
+    hosts[0].call(&format!("read {clients}"))?;
     let served = restarted.elapsed();
     let seconds = duration.as_secs_f64();
     Ok(Sample::new()
@@ -168,30 +168,30 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
         .with("idle_replica_kib", replica_bytes as f64 / 1024.0)
         .with("idle_cpu_percent", 100.0 * idle_cpu.as_secs_f64() / seconds)
         .with("idle_pair_kib_per_s", pair_bytes as f64 / 1024.0 / seconds)
-        .with("hung_to_led_ms", given_away.as_secs_f64() * 1e3)
+        .with("hung_to_led_ms", stall_failover.as_secs_f64() * 1e3)
         .with("killed_to_led_ms", leaderless.as_secs_f64() * 1e3)
         .with("restart_to_served_ms", served.as_secs_f64() * 1e3))
 }
 
 /// Waits until all groups have quiesced. A host publishes metrics on demand, so the first check may see old ones.
 fn quiesce(hosts: &mut [Process]) -> Result<(), Failure> {
-    ask_all(hosts, "rest")?;
+    call_all(hosts, "rest")?;
     std::thread::sleep(Duration::from_millis(200));
-    ask_all(hosts, "rest").map(drop)
+    call_all(hosts, "rest").map(drop)
 }
 
-/// Gives all hosts an order, and returns the sum of their answers.
-fn ask_all(hosts: &mut [Process], order: &str) -> Result<u64, Failure> {
+/// Sends a request to every host, and returns the sum of their responses.
+fn call_all(hosts: &mut [Process], request: &str) -> Result<u64, Failure> {
     for host in &mut *hosts {
-        host.tell(order)?;
+        host.send(request)?;
     }
-    hosts.iter_mut().map(Process::answer).sum()
+    hosts.iter_mut().map(Process::receive).sum()
 }
 
-/// All that has passed between processes of this machine, headers included.
+/// Total traffic on the loopback device, including headers.
 fn sent_bytes() -> Result<u64, Failure> {
     let devices = std::fs::read_to_string("/proc/net/dev")?;
     let loopback = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
     let received = loopback.and_then(|counts| counts.split_whitespace().next());
-    Ok(received.ok_or("there is no loopback device")?.parse()?)
+    Ok(received.ok_or("no loopback device in /proc/net/dev")?.parse()?)
 }

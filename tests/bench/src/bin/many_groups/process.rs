@@ -1,4 +1,4 @@
-//! A host in a process of its own, which gets its orders by lines.
+//! A handle to a host process, which takes one request per line.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,21 +12,21 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Returns when all groups that the host has had before run.
-    pub(crate) fn start(program: &Path, folder: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
-        let folder = folder.join(id.to_string());
-        std::fs::create_dir_all(&folder)?;
+    /// Returns once the host has restarted all of its stored groups.
+    pub(crate) fn start(program: &Path, directory: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
+        let directory = directory.join(id.to_string());
+        std::fs::create_dir_all(&directory)?;
         let mut command = Command::new(program);
         command
             .arg("--host")
             .arg(id.to_string())
             .args(ports.iter().map(u16::to_string))
-            .current_dir(folder)
+            .current_dir(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let child = Child::spawn(&mut command).map_err(|error| format!("{}: {error}", program.display()))?;
         let mut process = Self { child };
-        process.answer()?;
+        process.receive()?;
         Ok(process)
     }
 
@@ -34,19 +34,19 @@ impl Process {
         self.child.id()
     }
 
-    pub(crate) fn tell(&mut self, order: &str) -> Result<(), Failure> {
-        Ok(self.child.write_line(order)?)
+    pub(crate) fn send(&mut self, request: &str) -> Result<(), Failure> {
+        Ok(self.child.write_line(request)?)
     }
 
-    /// The answer to the earliest order that has none.
-    pub(crate) fn answer(&mut self) -> Result<u64, Failure> {
+    /// Waits for the response to the oldest pending request.
+    pub(crate) fn receive(&mut self) -> Result<u64, Failure> {
         let line = self.child.read_line(Duration::MAX)?.unwrap_or_default();
-        Ok(line.trim().parse().map_err(|_| format!("a host has stopped and left {line:?}"))?)
+        Ok(line.trim().parse().map_err(|_| format!("host exited or sent an invalid response: {line:?}"))?)
     }
 
-    pub(crate) fn ask(&mut self, order: &str) -> Result<u64, Failure> {
-        self.tell(order)?;
-        self.answer()
+    pub(crate) fn call(&mut self, request: &str) -> Result<u64, Failure> {
+        self.send(request)?;
+        self.receive()
     }
 
     pub(crate) fn kill(&mut self) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! A log whose disk can hang.
+//! A log store that simulates a disk stall.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use openconsensus::{Entries, HardState, Index, LogId, LogState, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use tokio::sync::watch;
 
-/// Begins no write as long as it is told that the disk hangs.
+/// Blocks new writes while `hangs` is true.
 pub(crate) struct Stalling<L> {
     log: L,
     hangs: watch::Receiver<bool>,
@@ -17,9 +17,9 @@ impl<L> Stalling<L> {
         Self { log, hangs }
     }
 
-    async fn until_it_goes_on(&mut self) {
+    async fn wait_while_stalled(&mut self) {
         if *self.hangs.borrow() {
-            // An error says that nobody can end it any more.
+            // An error means that the sender was dropped, so the stall could never end.
             let _ = self.hangs.wait_for(|hangs| !hangs).await;
         }
     }
@@ -37,22 +37,22 @@ impl<L: RaftLogStorage<Kv> + Sync> RaftLogStorage<Kv> for Stalling<L> {
     }
 
     async fn save_hard_state(&mut self, state: HardState<Kv>) -> io::Result<()> {
-        self.until_it_goes_on().await;
+        self.wait_while_stalled().await;
         self.log.save_hard_state(state).await
     }
 
     async fn append(&mut self, entries: Entries<Kv>, commit: Index) -> io::Result<()> {
-        self.until_it_goes_on().await;
+        self.wait_while_stalled().await;
         self.log.append(entries, commit).await
     }
 
     async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.until_it_goes_on().await;
+        self.wait_while_stalled().await;
         self.log.truncate(from).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.until_it_goes_on().await;
+        self.wait_while_stalled().await;
         self.log.purge(upto).await
     }
 }

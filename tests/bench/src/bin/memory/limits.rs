@@ -1,22 +1,22 @@
-//! The limits that are measured.
+//! The memory limits under test.
 
 use clap::ValueEnum;
 use openconsensus::{Config, Tuning};
 use openconsensus_network_grpc::GrpcConfig;
 
-/// Which limits the nodes have.
+/// A set of memory limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Limits {
-    /// Those of `Config::default()`.
+    /// The limits of `Config::default()`.
     Default,
-    /// A fraction of them: what grows where it should not is seen sooner.
+    /// A fraction of the defaults, which exposes unbounded growth sooner.
     Small,
 }
 
 const MIB: u64 = 1 << 20;
 
-/// The configuration of a node. Elections are slow: a machine that is busy with the load must not take its leader for dead.
-/// Little of the log is kept, for this is about memory and not about disks.
+/// The node configuration. The election timeout is long so that CPU saturation causes no elections. Log retention is
+/// short because this benchmark measures memory, not disks.
 pub(crate) fn node(limits: Limits) -> Config {
     let config = Config {
         election_timeout_ms: 2000,
@@ -48,7 +48,7 @@ pub(crate) fn node(limits: Limits) -> Config {
     }
 }
 
-/// The configuration of its network.
+/// The network configuration.
 pub(crate) fn network(limits: Limits) -> GrpcConfig {
     let config = GrpcConfig::new("memory");
     match limits {

@@ -1,7 +1,7 @@
-//! Measures the memory of nodes under full load, with everything slow or dead that can make it grow.
+//! Measures node memory under full load, with each fault that could make it grow.
 //!
-//! Three nodes, each in a process of its own, over gRPC. The parent reads what the leader says of itself, and compares its
-//! resident memory, and that of its followers, with the sum of all limits.
+//! Three node processes communicate over gRPC. The parent collects the leader's metrics, and compares the resident
+//! memory of every node with the sum of the configured limits.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin memory -- --seconds 10
@@ -27,22 +27,22 @@ use limits::Limits;
 use node::LogKind;
 use scenario::Scenario;
 
-/// Prints how much memory nodes take under full load, and fails if it is more than its limits allow.
+/// Prints the memory of nodes under full load, and fails if it exceeds their limits.
 #[derive(Parser, Debug)]
 #[command(name = "memory")]
 struct Arguments {
     #[command(subcommand)]
     child: Option<Child>,
-    /// How long each scenario is measured.
+    /// Duration of each scenario.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// What is slow or dead; all of them if none is named.
+    /// The fault to inject; all of them by default.
     #[arg(long, value_enum)]
     scenario: Vec<Scenario>,
     /// The limits of the nodes.
     #[arg(long, value_enum, default_value_t = Limits::Small)]
     limits: Limits,
-    /// Where the log of each node is.
+    /// The log store.
     #[arg(long, value_enum, default_value_t = LogKind::Sparse)]
     log: LogKind,
     /// The directory for temporary files.
@@ -54,14 +54,14 @@ struct Arguments {
     /// The largest command, in bytes.
     #[arg(long, default_value_t = 65_536)]
     bytes_max: u64,
-    /// Writes everything that was measured to this file.
+    /// Writes all samples to this file.
     #[arg(long)]
     json: Option<PathBuf>,
 }
 
 #[derive(Subcommand, Debug)]
 enum Child {
-    /// One node. Started by the measurement itself.
+    /// Runs one node. Used by the benchmark itself.
     #[command(hide = true)]
     Node(node::NodeArgs),
 }
@@ -82,14 +82,14 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Whether every scenario has kept within the bound.
+/// Returns whether every scenario stayed within the bound.
 async fn measure(arguments: &Arguments) -> Result<bool, Failure> {
     let scenarios = match arguments.scenario.as_slice() {
         [] => Scenario::ALL.to_vec(),
         some => some.to_vec(),
     };
     let bound = node::bound(arguments.limits, 2);
-    report::print_head(arguments.limits, bound);
+    report::print_header(arguments.limits, bound);
     let mut results = Vec::new();
     for scenario in scenarios {
         if !scenario.works_with(arguments.log) {

@@ -1,4 +1,4 @@
-//! A node in a process of its own, and the load on it if it is the one that leads.
+//! The child process that runs one node. The leader's process also generates the load.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
@@ -22,14 +22,14 @@ use super::Failure;
 use super::limits::{self, Limits};
 use super::stores::{Command, Load, Pace, Paced, SparseLog, Sum};
 
-/// Where the log is.
+/// The log store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogKind {
-    /// Nowhere: of each entry only so much is remembered as it takes to make it again.
+    /// In memory, with only enough data to regenerate each entry.
     Sparse,
-    /// In a redb file.
+    /// A redb file.
     Redb,
-    /// In the segments of a write-ahead log.
+    /// The write-ahead log.
     Wal,
 }
 
@@ -42,10 +42,10 @@ impl LogKind {
     }
 }
 
-/// So many streams of writes are kept going. Each of them alone would use up all that may be admitted.
+/// The number of concurrent write streams. Any one of them could exhaust the admission budget.
 const STREAMS: u64 = 8;
 
-/// What one node is told.
+/// The arguments of a node process.
 #[derive(Args, Debug)]
 pub(crate) struct NodeArgs {
     #[arg(long)]
@@ -54,13 +54,13 @@ pub(crate) struct NodeArgs {
     pub(crate) limits: Limits,
     #[arg(long, value_enum)]
     pub(crate) log: LogKind,
-    /// Where files go.
-    #[arg(long)]
-    pub(crate) folder: PathBuf,
-    /// Where peers reach it; a port is chosen for 0.
+    /// The data directory.
+    #[arg(long = "folder")]
+    pub(crate) directory: PathBuf,
+    /// The listen address. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:0")]
     pub(crate) listen: String,
-    /// The others, as `2=127.0.0.1:7002`. Who is told of others leads, and writes.
+    /// A peer, as `2=127.0.0.1:7002`. The node that is given peers leads and generates the load.
     #[arg(long, value_parser = peer)]
     pub(crate) peer: Vec<(u64, String)>,
     /// How long to write.
@@ -72,25 +72,25 @@ pub(crate) struct NodeArgs {
     /// The largest command, in bytes.
     #[arg(long, default_value_t = 65_536)]
     pub(crate) bytes_max: u64,
-    /// Each write to the log takes so long, and a second for each 16 MiB.
+    /// Delays each log append by this many milliseconds, plus one second per 16 MiB.
     #[arg(long)]
     pub(crate) disk_ms: Option<u64>,
-    /// The state machine takes a second for so many bytes.
+    /// Limits the apply rate of the state machine.
     #[arg(long)]
     pub(crate) apply_bytes_per_second: Option<u64>,
 }
 
 fn peer(text: &str) -> Result<(u64, String), String> {
     let (id, address) = text.split_once('=').ok_or("write ID=HOST:PORT")?;
-    Ok((id.parse().map_err(|_| "an id is a number")?, address.to_owned()))
+    Ok((id.parse().map_err(|_| "the id must be a number")?, address.to_owned()))
 }
 
-/// What is seen of the leader at one moment.
+/// One sample of the leader's metrics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sample {
     pub(crate) ms: u64,
     pub(crate) resident_bytes: u64,
-    /// The larger of the two followers.
+    /// The resident memory of the larger follower.
     #[serde(default)]
     pub(crate) follower_bytes: u64,
     pub(crate) applied_commands: u64,
@@ -106,8 +106,8 @@ pub(crate) struct Sample {
     pub(crate) catch_up_reads: u64,
 }
 
-/// Runs a node until its standard input ends, or, on the one that leads, for as long as it is to write. The first line
-/// that it prints is its address, each further one a [`Sample`] as JSON.
+/// Runs a follower until its standard input closes, or the leader for `--seconds`. Prints the listen address, then one
+/// JSON [`Sample`] per line.
 pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
     let server = GrpcServer::bind(&args.listen).await?;
     let address = server.local_addr().to_string();
@@ -117,19 +117,19 @@ pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
         bytes_per_second: Some(16 << 20),
     });
     let machine = Pace { bytes_per_second: args.apply_bytes_per_second, ..Pace::default() };
-    std::fs::create_dir_all(&args.folder)?;
-    let sum = Sum::new(machine, args.log.is_durable().then(|| args.folder.join("snapshot.json")))?;
+    std::fs::create_dir_all(&args.directory)?;
+    let sum = Sum::new(machine, args.log.is_durable().then(|| args.directory.join("snapshot.json")))?;
     let raft = match args.log {
         LogKind::Sparse => {
             start(&args, &network, Paced { log: SparseLog::default(), pace: disk }, sum).await?
         }
         LogKind::Redb => {
-            let log = RedbLog::open(args.folder.join("log.redb"), &Identity::new("memory", args.id))?;
+            let log = RedbLog::open(args.directory.join("log.redb"), &Identity::new("memory", args.id))?;
             start(&args, &network, Paced { log, pace: disk }, sum).await?
         }
         LogKind::Wal => {
-            let (folder, identity) = (args.folder.join("log"), Identity::new("memory", args.id));
-            let log = WalLog::<Load, PostcardCodec>::open(folder, &identity, &WalOptions::default())?;
+            let (directory, identity) = (args.directory.join("log"), Identity::new("memory", args.id));
+            let log = WalLog::<Load, PostcardCodec>::open(directory, &identity, &WalOptions::default())?;
             start(&args, &network, Paced { log, pace: disk }, sum).await?
         }
     };
@@ -138,7 +138,7 @@ pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
     std::io::stdout().flush()?;
     if args.peer.is_empty() {
         raft.pause_elections(true)?;
-        // Until the process that has started this one ends, whatever becomes of it.
+        // Standard input closes when the parent exits, even if it is killed.
         let ended = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().for_each(drop));
         ended.await?;
         return Ok(());
@@ -192,7 +192,7 @@ fn sample(
     Ok(Sample {
         ms: began.elapsed().as_millis() as u64,
         resident_bytes: resident_bytes()?,
-        // Seen from outside.
+        // The parent fills this in.
         follower_bytes: 0,
         applied_commands,
         is_leader: metrics.role == RoleName::Leader,
@@ -208,7 +208,7 @@ fn sample(
     })
 }
 
-/// Keeps one stream of writes going for ever.
+/// Writes a stream of commands until the node stops.
 async fn write(raft: Raft<Load>, commands: Commands, applied: Arc<AtomicU64>) {
     let mut outcomes = std::pin::pin!(raft.write_stream(commands));
     while let Some(outcome) = outcomes.next().await {
@@ -217,7 +217,7 @@ async fn write(raft: Raft<Load>, commands: Commands, applied: Arc<AtomicU64>) {
                 applied.fetch_add(1, Ordering::Relaxed);
             }
             Err(WriteError::Fatal(_)) => return,
-            // Not the leader for the moment: it asks for its leadership again, and there is nobody else to write to.
+            // Leadership was lost. Campaign again, since the load goes to this node only.
             Err(_) => {
                 let _ = raft.force_campaign();
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -226,7 +226,7 @@ async fn write(raft: Raft<Load>, commands: Commands, applied: Arc<AtomicU64>) {
     }
 }
 
-/// Commands without end, of all sizes between two limits, small ones as often as large ones.
+/// An endless sequence of commands with log-uniform sizes between `min` and `max`.
 struct Commands {
     state: u64,
     min: u64,
@@ -249,7 +249,7 @@ impl Iterator for Commands {
     }
 }
 
-/// The limits of a node of this measurement.
+/// The sum of the memory limits of a node and its network.
 pub(crate) fn bound(limits: Limits, peers: u64) -> u64 {
     let config: Config = limits::node(limits);
     let network: GrpcConfig = limits::network(limits);

@@ -1,4 +1,4 @@
-//! A connection that carries few bytes in a second, in one direction.
+//! A TCP proxy that throttles one direction.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Listens, and carries what comes to `target`, no more than `bytes_per_second` of each connection. What comes back is not
-/// slowed down. Ends with the runtime.
+/// Forwards connections to `target`, each at up to `bytes_per_second`. The reverse direction is not throttled. Runs
+/// until the runtime shuts down.
 pub(crate) async fn slow(target: String, bytes_per_second: u64) -> std::io::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -15,15 +15,15 @@ pub(crate) async fn slow(target: String, bytes_per_second: u64) -> std::io::Resu
         while let Ok((incoming, _)) = listener.accept().await {
             let target = target.clone();
             tokio::spawn(async move {
-                // A connection that breaks is the business of its two ends.
-                let _ = carry(incoming, &target, bytes_per_second).await;
+                // The endpoints handle a broken connection.
+                let _ = forward(incoming, &target, bytes_per_second).await;
             });
         }
     });
     Ok(address)
 }
 
-async fn carry(incoming: TcpStream, target: &str, bytes_per_second: u64) -> std::io::Result<()> {
+async fn forward(incoming: TcpStream, target: &str, bytes_per_second: u64) -> std::io::Result<()> {
     let outgoing = TcpStream::connect(target).await?;
     outgoing.set_nodelay(true)?;
     incoming.set_nodelay(true)?;

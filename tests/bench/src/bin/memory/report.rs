@@ -1,4 +1,4 @@
-//! What was measured, for people and for programs.
+//! Results as a table and as JSON.
 
 use serde::Serialize;
 
@@ -6,8 +6,8 @@ use super::limits::Limits;
 use super::node::Sample;
 use super::scenario::Scenario;
 
-/// What a node may take on top of its limits: the process itself with its threads, code and connections, the index of its
-/// log, and what the allocator adds by rounding and by keeping what was freed.
+/// The allowance above the configured limits. It covers threads, code, connections, the log index, and allocator
+/// rounding and caching.
 const OVERHEAD_BYTES: u64 = 64 << 20;
 
 const MIB: f64 = (1 << 20) as f64;
@@ -25,10 +25,10 @@ pub(crate) struct Result {
     samples: Vec<Sample>,
 }
 
-/// Says what is compared.
-pub(crate) fn print_head(limits: Limits, bound: u64) {
+/// Prints the bound and the table header.
+pub(crate) fn print_header(limits: Limits, bound: u64) {
     println!(
-        "limits {limits:?}: their sum is {:.0} MiB; a node may take {} MiB more",
+        "limits {limits:?}: {:.0} MiB in total, plus {} MiB of allowed overhead",
         bound as f64 / MIB,
         OVERHEAD_BYTES >> 20
     );
@@ -65,10 +65,10 @@ impl Result {
         }
     }
 
-    /// Whether memory has stayed under what the limits allow.
+    /// Whether memory stayed within the limits.
     pub(crate) fn is_within(&self) -> bool {
         let most = self.resident_bytes_max.max(self.follower_bytes_max);
-        // Without commands nothing was measured.
+        // A run that applied no commands proves nothing.
         0 < self.commands_per_second && most <= self.bound_bytes + self.overhead_bytes
     }
 
@@ -93,7 +93,7 @@ impl Result {
         );
     }
 
-    /// Resident memory over time, in fortieths of it; the highest bar is the bound with its overhead.
+    /// Resident memory over time, in up to 40 columns. A full bar is the bound plus the overhead.
     fn sparkline(&self) -> String {
         const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
         const COLUMNS: usize = 40;
@@ -118,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn more_than_the_bound_with_its_overhead_is_too_much_and_so_is_no_load() {
+    fn fails_above_the_bound_or_without_load() {
         let most = (100 << 20) + OVERHEAD_BYTES;
         assert!(result(most, 1).is_within());
         assert!(!result(most + 1, 1).is_within());
         assert!(!result(most, 0).is_within());
         let mut result = result(most, 1);
         result.follower_bytes_max = most + 1;
-        assert!(!result.is_within(), "a follower counts too");
+        assert!(!result.is_within(), "the bound also applies to followers");
     }
 }

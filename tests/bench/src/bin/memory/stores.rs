@@ -1,4 +1,4 @@
-//! Stores that take next to no memory: what is resident is the node, not its state.
+//! Stores that use almost no memory, so that resident memory reflects the node and not its data.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,11 +15,11 @@ use openconsensus::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The application: commands that are nothing but bytes.
+/// The type configuration: commands are opaque bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Load;
 
-/// So many bytes, all of them `fill`: a log needs to remember no more of it.
+/// A body that repeats `fill`, so a log only needs to store that byte and the length.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Command {
     fill: u8,
@@ -43,7 +43,7 @@ impl TypeConfig for Load {
     }
 }
 
-/// A log that remembers of each entry only how to make it again.
+/// A log that stores only enough to regenerate each entry.
 #[derive(Clone, Default)]
 pub(crate) struct SparseLog {
     data: Arc<Mutex<Data>>,
@@ -53,27 +53,27 @@ pub(crate) struct SparseLog {
 struct Data {
     hard_state: HardState<Load>,
     purged: LogId,
-    /// Those behind `purged`, in order.
-    entries: VecDeque<(LogId, Kept)>,
+    /// The entries after `purged`, in order.
+    entries: VecDeque<(LogId, SparsePayload)>,
 }
 
-enum Kept {
+enum SparsePayload {
     Blank,
     Command { fill: u8, bytes: u32 },
     Membership(Box<Membership<Load>>),
 }
 
-/// How long a call of a store takes at least.
+/// An artificial delay for store calls.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pace {
-    /// Each call.
+    /// The fixed delay per call.
     pub(crate) call: Duration,
-    /// Bytes in a second; `None` for no limit.
+    /// The throughput limit, if any.
     pub(crate) bytes_per_second: Option<u64>,
 }
 
 impl Pace {
-    async fn keep(self, bytes: u64) {
+    async fn delay(self, bytes: u64) {
         let transfer = self
             .bytes_per_second
             .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(bytes as f64 / rate as f64));
@@ -84,7 +84,7 @@ impl Pace {
     }
 }
 
-/// A log whose writer is as slow as it is told to be.
+/// A log whose appends are delayed by `pace`.
 pub(crate) struct Paced<L> {
     pub(crate) log: L,
     pub(crate) pace: Pace,
@@ -106,7 +106,7 @@ impl<L: RaftLogStorage<Load> + Send> RaftLogStorage<Load> for Paced<L> {
     }
 
     async fn append(&mut self, entries: Entries<Load>, commit: Index) -> io::Result<()> {
-        self.pace.keep(entries.size_bytes()).await;
+        self.pace.delay(entries.size_bytes()).await;
         self.log.append(entries, commit).await
     }
 
@@ -152,12 +152,14 @@ impl RaftLogStorage<Load> for SparseLog {
         let mut data = self.data();
         for entry in entries.iter() {
             let kept = match &entry.payload {
-                Payload::Blank => Kept::Blank,
+                Payload::Blank => SparsePayload::Blank,
                 Payload::Command(command) => {
-                    Kept::Command { fill: command.fill, bytes: command.body.len() as u32 }
+                    SparsePayload::Command { fill: command.fill, bytes: command.body.len() as u32 }
                 }
-                Payload::Membership(membership) => Kept::Membership(Box::new(membership.clone())),
-                Payload::InSession(_) => return Err(io::Error::other("nobody writes in a session here")),
+                Payload::Membership(membership) => SparsePayload::Membership(Box::new(membership.clone())),
+                Payload::InSession(_) => {
+                    return Err(io::Error::other("this benchmark does not use sessions"));
+                }
             };
             data.entries.push_back((entry.log_id, kept));
         }
@@ -194,9 +196,11 @@ impl RaftLogReader<Load> for SparseLog {
                 break;
             }
             let payload = match kept {
-                Kept::Blank => Payload::Blank,
-                Kept::Command { fill, bytes } => Payload::Command(Command::new(*fill, *bytes as usize)),
-                Kept::Membership(membership) => Payload::Membership((**membership).clone()),
+                SparsePayload::Blank => Payload::Blank,
+                SparsePayload::Command { fill, bytes } => {
+                    Payload::Command(Command::new(*fill, *bytes as usize))
+                }
+                SparsePayload::Membership(membership) => Payload::Membership((**membership).clone()),
             };
             let entry = Entry::new(*log_id, payload);
             bytes += entry.size_bytes();
@@ -209,17 +213,17 @@ impl RaftLogReader<Load> for SparseLog {
     }
 }
 
-/// Counts bytes, as fast as it is told to.
+/// A state machine that sums command sizes, throttled by `pace`.
 pub(crate) struct Sum {
     applied: AppliedState<Load>,
     bytes: u64,
     pace: Pace,
     snapshot: Option<SnapshotMeta<Load>>,
-    /// The snapshot is kept here, where the log outlives the process.
+    /// The snapshot file, if the log is durable.
     file: Option<PathBuf>,
 }
 
-/// What stands in the file.
+/// The contents of the snapshot file.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     meta: SnapshotMeta<Load>,
@@ -235,7 +239,7 @@ impl Sum {
         Ok(Self { applied, bytes, snapshot: Some(meta), ..empty })
     }
 
-    /// Makes the state as it is the current snapshot.
+    /// Makes the current state the latest snapshot.
     fn take_snapshot(&mut self) -> io::Result<SnapshotMeta<Load>> {
         let meta = SnapshotMeta::of(&self.applied, Some(8));
         if let Some(path) = &self.file {
@@ -255,7 +259,7 @@ impl RaftStateMachine<Load> for Sum {
     }
 
     async fn apply(&mut self, batch: ApplyBatch<Load>) -> io::Result<Vec<u64>> {
-        self.pace.keep(batch.entries().size_bytes()).await;
+        self.pace.delay(batch.entries().size_bytes()).await;
         let mut responses = Vec::new();
         for (_, command) in batch.commands() {
             self.bytes += command.body.len() as u64;

@@ -59,7 +59,7 @@ fn run(is_check: bool) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_documents_show_what_was_measured() {
+    fn documents_match_stored_results() {
         super::run(true)
             .unwrap_or_else(|error| panic!("{error}; `cargo run -p openconsensus-bench --bin publish`"));
     }

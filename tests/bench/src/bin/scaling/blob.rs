@@ -1,19 +1,19 @@
-//! The application that is measured: commands that are nothing but bytes.
+//! The application under test, whose commands are opaque bytes.
 
 use bytes::Bytes;
 use openconsensus::TypeConfig;
 use serde::{Deserialize, Serialize};
 
-/// A cluster of nodes with numbers, reached at a `host:port`.
+/// Numeric node ids and `host:port` addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Blob;
 
-/// So many bytes.
+/// An opaque command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Payload(pub(crate) Bytes);
 
 impl Payload {
-    /// `bytes` bytes that a compressor could not make fewer of.
+    /// Generates `bytes` incompressible bytes.
     pub(crate) fn new(seed: u64, bytes: usize) -> Self {
         let mut state = seed;
         let mut words = std::iter::repeat_with(move || {
@@ -35,7 +35,7 @@ impl Payload {
 
 impl TypeConfig for Blob {
     type Command = Payload;
-    /// How many bytes were applied so far.
+    /// The total bytes applied so far.
     type Response = u64;
     type NodeId = u64;
     type Node = String;

@@ -1,4 +1,4 @@
-//! How long a follower that was away takes to catch up, and what that does to those who write meanwhile.
+//! Measures how fast a restarted follower catches up, and the effect on concurrent writes.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::blob::{Blob, Payload};
 use super::load::Load;
-use super::nodes::{Cluster, LogKind, NetKind, PATIENCE, Plan, patient, pieces};
+use super::nodes::{Cluster, LogKind, NetKind, Plan, TIMEOUT, base_config, chunks};
 
 const MIB: f64 = (1 << 20) as f64;
-/// So many clients write meanwhile, each of them so often: far less than the nodes could do.
+/// The background load: this many clients write once per `PAUSE`, far below the cluster's capacity.
 const CLIENTS: u64 = 16;
 const PAUSE: Duration = Duration::from_millis(8);
 const COMMAND_BYTES: usize = 256;
@@ -23,22 +23,22 @@ pub(crate) struct CatchUp {
     pub(crate) log: LogKind,
     pub(crate) net: NetKind,
     pub(crate) from: From,
-    /// How many entries it lacks.
+    /// How many entries the follower is behind.
     pub(crate) entries: u64,
     pub(crate) payload: usize,
-    /// Whether anybody writes meanwhile.
+    /// Whether the background load runs.
     pub(crate) writes: bool,
-    /// How long is looked at those who write, before.
+    /// How long the background load is measured before the follower restarts.
     pub(crate) duration: Duration,
     pub(crate) folder: PathBuf,
 }
 
-/// What it is fed with.
+/// What the follower catches up from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum From {
-    /// The entries, which are still in the log.
+    /// The leader's log.
     Log,
-    /// A snapshot of as many bytes: the entries are gone.
+    /// A snapshot of the same size, because the entries have been purged.
     Snapshot,
 }
 
@@ -60,14 +60,14 @@ pub(crate) async fn run(task: CatchUp) -> Result<Sample, Failure> {
         snapshot_after_entries: None,
         snapshot_after_bytes: None,
         log_keep_entries: keep,
-        tuning: Tuning { log_keep_bytes: keep, log_hold_entries_max: keep, ..patient().tuning },
-        ..patient()
+        tuning: Tuning { log_keep_bytes: keep, log_hold_entries_max: keep, ..base_config().tuning },
+        ..base_config()
     };
     let plan = Plan {
         log: task.log,
         net: task.net,
         config,
-        folder: task.folder.clone(),
+        directory: task.folder.clone(),
         slots: match task.from {
             From::Log => 0,
             From::Snapshot => task.entries as usize,
@@ -83,27 +83,27 @@ pub(crate) async fn run(task: CatchUp) -> Result<Sample, Failure> {
         let snapshot = leader.snapshot().await?;
         leader.purge_log(snapshot.last.index).await?;
     }
-    let load = task.writes.then(|| Load::begin(&leader, CLIENTS, COMMAND_BYTES, Some(PAUSE)));
+    let load = task.writes.then(|| Load::start(&leader, CLIENTS, COMMAND_BYTES, Some(PAUSE)));
     let before = match load {
         Some(mut load) => {
-            let seen = load.watch(task.duration).await;
+            let seen = load.measure(task.duration).await;
             Some((load, seen))
         }
         None => None,
     };
-    let timed = catch_up(&mut cluster).await?;
+    let timings = catch_up(&mut cluster).await?;
     let megabytes = task.entries as f64 * task.payload as f64 / MIB;
     let mut sample = Sample::new()
-        .with("mib_per_s", megabytes / timed.fed.as_secs_f64())
-        .with("entries_per_s", task.entries as f64 / timed.fed.as_secs_f64())
-        .with("noticed_ms", timed.noticed.as_secs_f64() * 1e3)
-        .with("fed_s", timed.fed.as_secs_f64())
-        .with("cpu_us_per_entry", timed.processor.as_secs_f64() * 1e6 / task.entries as f64);
+        .with("mib_per_s", megabytes / timings.transfer.as_secs_f64())
+        .with("entries_per_s", task.entries as f64 / timings.transfer.as_secs_f64())
+        .with("noticed_ms", timings.detection.as_secs_f64() * 1e3)
+        .with("fed_s", timings.transfer.as_secs_f64())
+        .with("cpu_us_per_entry", timings.processor.as_secs_f64() * 1e6 / task.entries as f64);
     if let Some((mut load, before)) = before {
         let during = load.take();
-        // A smoke may be over before anybody has written.
-        let during = if during.latencies.count() == 0 { load.watch(Duration::ZERO).await } else { during };
-        load.end().await?;
+        // A smoke run may end before any write completes.
+        let during = if during.latencies.count() == 0 { load.measure(Duration::ZERO).await } else { during };
+        load.stop().await?;
         sample = sample
             .with("writes_before_per_s", before.per_second())
             .with("writes_during_per_s", during.per_second())
@@ -116,40 +116,41 @@ pub(crate) async fn run(task: CatchUp) -> Result<Sample, Failure> {
     Ok(sample)
 }
 
-/// Writes what the one that is away will lack.
+/// Writes the entries that the stopped follower misses.
 async fn write(leader: &Raft<Blob>, entries: u64, payload: usize) -> Result<(), Failure> {
     let command = Payload::new(7, payload);
     let batch = (1 << 20) / (payload as u64 + 256).max(1);
-    for range in pieces(0..entries, batch.max(1)) {
+    for range in chunks(0..entries, batch.max(1)) {
         leader.write_many(range.map(|_| command.clone()).collect::<Vec<_>>()).await?;
     }
     Ok(())
 }
 
-/// How it went.
-struct Timed {
-    /// Until the first entries, or the snapshot, had come.
-    noticed: Duration,
-    /// From then until it had applied all that the leader had committed when it came back.
-    fed: Duration,
+/// The phases of a catch-up.
+struct Timings {
+    /// From the restart until the first entry or snapshot arrives.
+    detection: Duration,
+    /// From then until the follower has applied the leader's commit index as of the restart.
+    transfer: Duration,
     processor: Duration,
 }
 
-async fn catch_up(cluster: &mut Cluster) -> Result<Timed, Failure> {
+async fn catch_up(cluster: &mut Cluster) -> Result<Timings, Failure> {
     let goal: Index = cluster.leader().metrics().latest().committed;
     let watch = Stopwatch::start();
     let began = Instant::now();
     cluster.start_node(3, 3).await?;
-    let back = cluster.node(3);
-    back.pause_elections(true)?;
-    let had = back.metrics().latest().last.index;
-    let is_fed = |index: Index, installing: bool| had < index || installing;
-    back.wait(PATIENCE)
-        .until("the first entry to come", |metrics| {
-            is_fed(metrics.last.index, metrics.is_installing_snapshot)
+    let follower = cluster.node(3);
+    follower.pause_elections(true)?;
+    let initial_index = follower.metrics().latest().last.index;
+    let is_receiving = |index: Index, installing: bool| initial_index < index || installing;
+    follower
+        .wait(TIMEOUT)
+        .until("the first entry or snapshot", |metrics| {
+            is_receiving(metrics.last.index, metrics.is_installing_snapshot)
         })
         .await?;
-    let noticed = began.elapsed();
-    back.wait(PATIENCE).applied(goal).await?;
-    Ok(Timed { noticed, fed: began.elapsed() - noticed, processor: watch.stop().processor })
+    let detection = began.elapsed();
+    follower.wait(TIMEOUT).applied(goal).await?;
+    Ok(Timings { detection, transfer: began.elapsed() - detection, processor: watch.stop().processor })
 }

@@ -1,4 +1,4 @@
-//! Clients that write, and what became of it.
+//! The write load generator.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::blob::{Blob, Payload};
 
-/// Clients that write one command after the other each.
+/// Clients with one write in flight each.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     seen: Vec<Arc<Mutex<Latencies>>>,
@@ -18,29 +18,29 @@ pub(crate) struct Load {
     since: Stopwatch,
 }
 
-/// What was written within a time.
-pub(crate) struct Seen {
+/// The writes completed during an interval.
+pub(crate) struct Interval {
     pub(crate) latencies: Latencies,
     pub(crate) elapsed: Elapsed,
 }
 
-impl Seen {
+impl Interval {
     pub(crate) fn per_second(&self) -> f64 {
         self.latencies.count() as f64 / self.elapsed.wall.as_secs_f64()
     }
 }
 
 impl Load {
-    /// Begins. With a `pause`, each client begins a write so long after it began the one before, or as soon as that is
-    /// answered: latencies count from the moment at which it should have begun.
-    pub(crate) fn begin(raft: &Raft<Blob>, clients: u64, payload: usize, pause: Option<Duration>) -> Self {
+    /// Starts the clients. With a `pause`, each client schedules writes at that interval, and starts a late write as
+    /// soon as the previous one completes. Latency counts from the scheduled time, which avoids coordinated omission.
+    pub(crate) fn start(raft: &Raft<Blob>, clients: u64, payload: usize, pause: Option<Duration>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut load = Self { stop, seen: Vec::new(), clients: Vec::new(), since: Stopwatch::start() };
         for client in 0..clients {
             let seen = Arc::new(Mutex::new(Latencies::new()));
             load.seen.push(seen.clone());
             let command = Payload::new(client, payload);
-            // Each at a moment of its own.
+            // Stagger the clients.
             let due = Instant::now() + pause.unwrap_or_default() * client as u32 / clients as u32;
             load.clients.push(tokio::spawn(write(
                 raft.clone(),
@@ -54,8 +54,8 @@ impl Load {
         load
     }
 
-    /// What is written from now on in so long a time, or longer where nothing was.
-    pub(crate) async fn watch(&mut self, duration: Duration) -> Seen {
+    /// Measures the next `duration`, extended until at least one write completes.
+    pub(crate) async fn measure(&mut self, duration: Duration) -> Interval {
         self.take();
         let mut elapsed = Duration::ZERO;
         while elapsed < duration || !self.seen.iter().any(|seen| 0 < lock(seen).count()) {
@@ -66,18 +66,18 @@ impl Load {
         self.take()
     }
 
-    /// What was written since the last call, or since it began.
-    pub(crate) fn take(&mut self) -> Seen {
+    /// Returns the writes since the previous call, or since the start.
+    pub(crate) fn take(&mut self) -> Interval {
         let mut latencies = Latencies::new();
         for seen in &self.seen {
             latencies.add(&std::mem::take(&mut *lock(seen)));
         }
         let elapsed = std::mem::replace(&mut self.since, Stopwatch::start()).stop();
-        Seen { latencies, elapsed }
+        Interval { latencies, elapsed }
     }
 
-    /// Ends when each client has its last answer.
-    pub(crate) async fn end(self) -> Result<(), Failure> {
+    /// Stops the clients and waits for their writes in flight.
+    pub(crate) async fn stop(self) -> Result<(), Failure> {
         self.stop.store(true, Ordering::Relaxed);
         for client in self.clients {
             client.await??;

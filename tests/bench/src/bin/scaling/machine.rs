@@ -1,4 +1,4 @@
-//! A state machine with as much state as is asked for, and snapshots of it on a disk.
+//! A state machine of configurable size, with snapshots in memory or on disk.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -13,24 +13,24 @@ use openconsensus::{
 
 use super::blob::Blob;
 
-/// A snapshot is sent in pieces of so many bytes.
+/// The chunk size for sending a snapshot.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Counts the bytes of commands, and keeps the latest commands in some slots.
+/// Sums command sizes, and stores recent commands in a fixed number of slots.
 ///
-/// A command in a slot is a copy: a view of what came over the wire would keep its whole batch in memory.
+/// Slots hold copies, because a slice of a received message would keep its whole batch in memory.
 pub(crate) struct Table {
     applied: AppliedState<Blob>,
     bytes: u64,
     slots: Vec<Bytes>,
-    /// Snapshots are written here, and synced. Without it they stay in memory.
-    folder: Option<PathBuf>,
-    snapshot: Option<Taken>,
+    /// Where snapshots are written and fsynced. With `None` they stay in memory.
+    directory: Option<PathBuf>,
+    snapshot: Option<StoredSnapshot>,
 }
 
-/// A snapshot that is current.
+/// The latest snapshot.
 #[derive(Clone)]
-struct Taken {
+struct StoredSnapshot {
     meta: SnapshotMeta<Blob>,
     content: Content,
 }
@@ -42,18 +42,18 @@ enum Content {
 }
 
 impl Table {
-    /// An empty one with so many slots.
-    pub(crate) fn new(slots: usize, folder: Option<&Path>) -> Self {
+    /// Creates an empty table with `slots` slots.
+    pub(crate) fn new(slots: usize, directory: Option<&Path>) -> Self {
         Self {
             applied: AppliedState::default(),
             bytes: 0,
             slots: vec![Bytes::new(); slots],
-            folder: folder.map(Path::to_path_buf),
+            directory: directory.map(Path::to_path_buf),
             snapshot: None,
         }
     }
 
-    /// One that is persistent, in effect: it has come as far as `applied` before the node is started.
+    /// Simulates a durable state machine that has already reached `applied` when the node starts.
     pub(crate) fn up_to_date(applied: AppliedState<Blob>) -> Self {
         Self { applied, ..Self::new(0, None) }
     }
@@ -85,12 +85,12 @@ impl RaftStateMachine<Blob> for Table {
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Blob>>> {
         let meta = self.meta();
         let view: Arc<[Bytes]> = self.slots.clone().into();
-        let Some(folder) = self.folder.clone() else {
-            self.snapshot = Some(Taken { meta: meta.clone(), content: Content::Memory(view) });
+        let Some(directory) = self.directory.clone() else {
+            self.snapshot = Some(StoredSnapshot { meta: meta.clone(), content: Content::Memory(view) });
             return Box::pin(async move { Ok(meta) });
         };
-        let path = folder.join("snapshot");
-        self.snapshot = Some(Taken { meta: meta.clone(), content: Content::File(path.clone()) });
+        let path = directory.join("snapshot");
+        self.snapshot = Some(StoredSnapshot { meta: meta.clone(), content: Content::File(path.clone()) });
         Box::pin(async move {
             let written = tokio::task::spawn_blocking(move || write(&path, &view)).await;
             written.map_err(io::Error::other)??;
@@ -99,7 +99,7 @@ impl RaftStateMachine<Blob> for Table {
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Blob>>> {
-        let Some(Taken { meta, content }) = self.snapshot.clone() else { return Ok(None) };
+        let Some(StoredSnapshot { meta, content }) = self.snapshot.clone() else { return Ok(None) };
         let data = match content {
             Content::Memory(view) => snapshot_stream(futures::stream::iter(
                 (0..view.len()).map(move |slot| Ok(framed(&view[slot]))),
@@ -124,17 +124,17 @@ impl RaftStateMachine<Blob> for Table {
             rest.drain(..at);
         }
         if !rest.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is cut off"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is truncated"));
         }
         self.slots = slots;
         self.applied = snapshot.meta.applied_state();
         let meta = self.build_snapshot().await?;
-        assert_eq!(meta.last, snapshot.meta.last, "what was installed is the state");
+        assert_eq!(meta.last, snapshot.meta.last, "the state must match the installed snapshot");
         Ok(())
     }
 }
 
-/// One slot with its length before it.
+/// Encodes one slot with a length prefix.
 fn framed(slot: &Bytes) -> Bytes {
     let mut frame = Vec::with_capacity(4 + slot.len());
     frame.extend_from_slice(&(slot.len() as u32).to_le_bytes());

@@ -1,5 +1,5 @@
-//! How openconsensus scales: with the size of commands, the number of nodes, the length of the log, a follower that was
-//! away, a large import, and time.
+//! Measures scaling with command size, cluster size and log length, plus follower catch-up, a large import and
+//! sustained load.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin scaling -- --data DIR
@@ -52,7 +52,7 @@ struct CommandLine {
 
 #[derive(Subcommand, Debug)]
 enum Child {
-    /// One measurement. Started by the benchmark itself.
+    /// Runs one measurement. Used by the benchmark itself.
     #[command(hide = true)]
     Task { json: String },
 }
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Carries out one measurement and prints its values, one in a line.
+/// Runs one measurement and prints one value per line.
 fn run(json: &str) -> Result<(), Failure> {
     let task: Task = serde_json::from_str(json)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -90,7 +90,7 @@ fn run(json: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has a process of its own carry out `task`.
+/// Runs `task` in a child process.
 pub(crate) fn measure(task: &Task) -> Result<Sample, Failure> {
     let output = std::process::Command::new(std::env::current_exe()?)
         .args(["task", &serde_json::to_string(task)?])
@@ -101,7 +101,7 @@ pub(crate) fn measure(task: &Task) -> Result<Sample, Failure> {
     }
     let mut sample = Sample::new();
     for line in String::from_utf8(output.stdout)?.lines() {
-        let (name, value) = line.split_once(' ').ok_or_else(|| format!("not a value: {line:?}"))?;
+        let (name, value) = line.split_once(' ').ok_or_else(|| format!("invalid output line: {line:?}"))?;
         sample = sample.with(name, value.parse()?);
     }
     Ok(sample)

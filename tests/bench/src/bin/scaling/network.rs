@@ -1,4 +1,4 @@
-//! Ways from node to node: a function call, or gRPC over the loopback.
+//! The transports: direct function calls, or gRPC over loopback.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -37,7 +37,7 @@ impl Switch {
 /// The network of one node.
 #[derive(Clone)]
 pub(crate) enum Net {
-    /// Messages are handed over in the call that sends them.
+    /// Delivers messages synchronously in `send`.
     Call {
         id: u64,
         switch: Switch,
@@ -57,7 +57,7 @@ impl RaftNetwork<Blob> for Net {
         match self {
             Self::Grpc(network) => network.send(peer, node, messages),
             Self::Call { id, switch } => match switch.node(peer) {
-                // What the receiver has no room for is lost, as in any network.
+                // Messages are dropped if the receiver's queue is full.
                 Some(raft) => drop(raft.receive(*id, messages).now_or_never()),
                 None => {
                     if let Some(own) = switch.node(*id) {
@@ -81,7 +81,7 @@ impl RaftNetwork<Blob> for Net {
                 let raft = switch.node(peer);
                 Either::Right(async move {
                     let Some(raft) = raft else {
-                        return Err(NetworkError::Unreachable(AnyError::error("the node is away")));
+                        return Err(NetworkError::Unreachable(AnyError::error("the node is stopped")));
                     };
                     raft.receive_snapshot(request, data)
                         .await

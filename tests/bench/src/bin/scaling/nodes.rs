@@ -1,4 +1,4 @@
-//! Nodes of one process, on one runtime: started, stopped and started again.
+//! A cluster in one process, whose nodes can be stopped and restarted.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,18 +21,18 @@ use super::blob::Blob;
 use super::machine::Table;
 use super::network::{Net, Switch};
 
-/// Longer than anything takes that works.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout of every wait. Only a failed run reaches it.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Where the log is.
+/// The log store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogKind {
     /// In memory.
     Memory,
-    /// In a redb file.
+    /// A redb file.
     Redb,
-    /// In the segments of a write-ahead log.
+    /// The write-ahead log.
     Wal,
 }
 
@@ -55,13 +55,13 @@ impl LogKind {
     }
 }
 
-/// How messages travel.
+/// The transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NetKind {
-    /// By a function call.
+    /// Direct function calls.
     Call,
-    /// Over gRPC on the loopback.
+    /// gRPC over loopback.
     Grpc,
 }
 
@@ -115,8 +115,8 @@ impl<L: RaftLogStorage<Blob> + Send> RaftLogStorage<Blob> for Paced<L> {
     }
 }
 
-/// Elections are slow: a machine that is busy with the load must not take its leader for dead.
-pub(crate) fn patient() -> Config {
+/// Uses long timeouts, so that CPU saturation causes no elections.
+pub(crate) fn base_config() -> Config {
     Config {
         election_timeout_ms: 2000,
         tuning: Tuning {
@@ -128,14 +128,14 @@ pub(crate) fn patient() -> Config {
     }
 }
 
-/// What the nodes of a cluster have in common.
+/// The settings of a cluster.
 pub(crate) struct Plan {
     pub(crate) log: LogKind,
     pub(crate) net: NetKind,
     pub(crate) config: Config,
     /// The parent of the nodes' data directories.
-    pub(crate) folder: PathBuf,
-    /// Of each state machine.
+    pub(crate) directory: PathBuf,
+    /// The number of slots in each state machine.
     pub(crate) slots: usize,
     /// Whether snapshots are files.
     pub(crate) snapshots_on_disk: bool,
@@ -158,7 +158,7 @@ struct Node {
 }
 
 impl Cluster {
-    /// Starts `nodes` nodes, of which the first is elected.
+    /// Starts `nodes` nodes and elects node 1.
     pub(crate) async fn start(plan: Plan, nodes: u64) -> Result<Self, Failure> {
         let mut cluster = Self {
             plan,
@@ -175,15 +175,15 @@ impl Cluster {
         let leader = cluster.leader();
         leader.initialize(cluster.addresses.clone()).await?;
         leader.force_campaign()?;
-        leader.wait(PATIENCE).role(RoleName::Leader).await?;
+        leader.wait(TIMEOUT).role(RoleName::Leader).await?;
         let last = leader.metrics().latest().last.index;
         for node in cluster.nodes.values() {
-            node.raft.wait(PATIENCE).applied(last).await?;
+            node.raft.wait(TIMEOUT).applied(last).await?;
         }
         Ok(cluster)
     }
 
-    /// Starts a node, or starts it again on what it has stored. Its state begins empty.
+    /// Starts a node, or restarts it from its stored log. Its state machine starts empty.
     pub(crate) async fn start_node(&mut self, id: u64, of: u64) -> Result<(), Failure> {
         let (server, network) = match self.plan.net {
             NetKind::Call => {
@@ -199,9 +199,9 @@ impl Cluster {
                 (Some(server), Net::Grpc(network))
             }
         };
-        let folder = self.plan.folder.join(id.to_string());
-        std::fs::create_dir_all(&folder)?;
-        let snapshots = self.plan.snapshots_on_disk.then_some(folder.as_path());
+        let directory = self.plan.directory.join(id.to_string());
+        std::fs::create_dir_all(&directory)?;
+        let snapshots = self.plan.snapshots_on_disk.then_some(directory.as_path());
         let machine = Table::new(self.plan.slots, snapshots);
         let pause = if id == of { self.plan.last_pause } else { Duration::ZERO };
         let raft = match self.plan.log {
@@ -210,11 +210,11 @@ impl Cluster {
                 start(id, &self.plan.config, network.clone(), log, machine).await?
             }
             LogKind::Redb => {
-                let log = RedbLog::open(folder.join("log.redb"), &Identity::new("scaling", id))?;
+                let log = RedbLog::open(directory.join("log.redb"), &Identity::new("scaling", id))?;
                 start(id, &self.plan.config, network.clone(), Paced { inner: log, pause }, machine).await?
             }
             LogKind::Wal => {
-                let log = open_wal(&folder.join("log"), id)?;
+                let log = open_wal(&directory.join("log"), id)?;
                 start(id, &self.plan.config, network.clone(), Paced { inner: log, pause }, machine).await?
             }
         };
@@ -229,7 +229,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node; what it has stored stays.
+    /// Stops a node and keeps its data.
     pub(crate) async fn stop_node(&mut self, id: u64) {
         self.switch.disconnect(id);
         if let Some(Node { raft, serving }) = self.nodes.remove(&id) {
@@ -255,9 +255,9 @@ impl Cluster {
     }
 }
 
-/// The write-ahead log of node `id`, with the limits that it has by itself.
-pub(crate) fn open_wal(folder: &Path, id: u64) -> Result<WalLog<Blob, PostcardCodec>, Failure> {
-    Ok(WalLog::open(folder, &Identity::new("scaling", id), &WalOptions::default())?)
+/// Opens the write-ahead log of node `id` with default options.
+pub(crate) fn open_wal(directory: &Path, id: u64) -> Result<WalLog<Blob, PostcardCodec>, Failure> {
+    Ok(WalLog::open(directory, &Identity::new("scaling", id), &WalOptions::default())?)
 }
 
 async fn start<L: RaftLogStorage<Blob>>(
@@ -270,8 +270,8 @@ async fn start<L: RaftLogStorage<Blob>>(
     Ok(Raft::start(id, config.clone(), TokioRuntime, network, log, machine).await?)
 }
 
-/// The part of `range` that is not behind `end`, in pieces of `step`.
-pub(crate) fn pieces(range: Range<Index>, step: u64) -> impl Iterator<Item = Range<Index>> {
+/// Splits `range` into chunks of at most `step` indexes.
+pub(crate) fn chunks(range: Range<Index>, step: u64) -> impl Iterator<Item = Range<Index>> {
     let end = range.end;
     range.step_by(step as usize).map(move |start| start..(start + step).min(end))
 }

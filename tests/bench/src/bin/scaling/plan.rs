@@ -1,4 +1,4 @@
-//! What is measured, and in which order.
+//! The cases, in the order in which they run.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::{Task, measure};
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-/// What can be measured by itself.
+/// A part of the benchmark that can run alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
     /// Throughput against the size of commands.
@@ -26,7 +26,7 @@ pub(crate) enum Part {
     Nodes,
     /// The restart of a node with a long log.
     Restart,
-    /// A follower that was away.
+    /// Catch-up of a restarted follower.
     CatchUp,
     /// Small writes during a large import.
     Import,
@@ -39,7 +39,7 @@ impl Part {
         [Self::Payload, Self::Nodes, Self::Restart, Self::CatchUp, Self::Import, Self::Soak];
 }
 
-/// What the benchmark can be told.
+/// Command-line arguments.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -56,10 +56,10 @@ pub(crate) struct Arguments {
     /// The length of the log whose restart is measured
     #[arg(long, default_value_t = 10_000_000)]
     entries: u64,
-    /// How long full load is kept up, in seconds
+    /// Duration of the soak test, in seconds
     #[arg(long, default_value_t = 60)]
     soak_seconds: u64,
-    /// How much a follower lacks that was away, in MiB
+    /// How far the restarted follower is behind, in MiB
     #[arg(long, default_value_t = 256)]
     lacking_mib: u64,
     /// The size of the concurrent import, in MiB
@@ -72,14 +72,14 @@ impl Arguments {
         if self.logs.is_empty() { LogKind::ALL.to_vec() } else { self.logs.clone() }
     }
 
-    /// A folder of this name without anything in it.
-    fn folder(&self, name: &str) -> Result<PathBuf, Failure> {
-        let folder = self.data.join(name);
-        if folder.exists() {
-            std::fs::remove_dir_all(&folder)?;
+    /// Creates an empty directory, deleting any previous contents.
+    fn directory(&self, name: &str) -> Result<PathBuf, Failure> {
+        let directory = self.data.join(name);
+        if directory.exists() {
+            std::fs::remove_dir_all(&directory)?;
         }
-        std::fs::create_dir_all(&folder)?;
-        Ok(folder)
+        std::fs::create_dir_all(&directory)?;
+        Ok(directory)
     }
 }
 
@@ -100,31 +100,31 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     report.finish()
 }
 
-/// In memory by function calls, and everything over gRPC.
-fn ways(logs: &[LogKind]) -> Vec<(String, LogKind, NetKind)> {
-    let mut ways = Vec::new();
+/// Every combination of log store and transport.
+fn setups(logs: &[LogKind]) -> Vec<(String, LogKind, NetKind)> {
+    let mut setups = Vec::new();
     for log in logs {
         for net in [NetKind::Call, NetKind::Grpc] {
-            ways.push((format!("{}, {}", log.name(), net.name()), *log, net));
+            setups.push((format!("{}, {}", log.name(), net.name()), *log, net));
         }
     }
-    ways
+    setups
 }
 
-/// Measures what `task` says of each way, in turn.
+/// Compares `task` across `setups` in interleaved rounds.
 fn compare(
     report: &mut Report,
     case: openconsensus_bench::Parameters,
-    ways: &[(String, LogKind, NetKind)],
+    setups: &[(String, LogKind, NetKind)],
     task: impl Fn(LogKind, NetKind) -> Result<(PathBuf, Task), Failure>,
 ) -> Result<(), Failure> {
     let task = &task;
     let mut contenders: Vec<openconsensus_bench::Contender<'_>> = Vec::new();
-    for (name, log, net) in ways {
+    for (name, log, net) in setups {
         let once = move |_| {
-            let (folder, task) = task(*log, *net)?;
+            let (directory, task) = task(*log, *net)?;
             let sample = measure(&task);
-            std::fs::remove_dir_all(&folder)?;
+            std::fs::remove_dir_all(&directory)?;
             sample
         };
         contenders.push((name, Box::new(once)));
@@ -140,16 +140,16 @@ fn throughput(
     clients: u64,
 ) -> Result<(), Failure> {
     let case = parameters! { nodes: nodes, payload_bytes: payload, clients: clients };
-    compare(report, case, &ways(&arguments.logs()), |log, net| {
-        let folder = arguments.folder("throughput")?;
+    compare(report, case, &setups(&arguments.logs()), |log, net| {
+        let directory = arguments.directory("throughput")?;
         let duration = arguments.options.duration();
-        let task = Throughput { log, net, nodes, payload, clients, duration, folder: folder.clone() };
-        Ok((folder, Task::Throughput(task)))
+        let task = Throughput { log, net, nodes, payload, clients, duration, folder: directory.clone() };
+        Ok((directory, Task::Throughput(task)))
     })
 }
 
 fn payload(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
-    // As many clients as it takes to keep nodes busy, and no more than have room at once.
+    // Enough clients to saturate the nodes without exceeding the admission budget.
     let cases = [(16, 256), (256, 256), (4 * KIB, 256), (64 * KIB, 64), (MIB, 16)];
     for (payload, clients) in arguments.options.cases(&cases) {
         throughput(arguments, report, 3, payload, clients)?;
@@ -169,10 +169,11 @@ fn restart(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
     for log in arguments.logs().into_iter().filter(|log| log.is_durable()) {
         let lengths = [arguments.entries / 100, arguments.entries / 10, arguments.entries];
         for entries in if is_smoke { vec![1000] } else { lengths.to_vec() } {
-            let folder = arguments.folder("restart")?;
+            let directory = arguments.directory("restart")?;
             let (payload, terms) = (256, 16);
-            let task =
-                |what| Task::Restart(Restart { log, folder: folder.clone(), entries, payload, terms, what });
+            let task = |what| {
+                Task::Restart(Restart { log, folder: directory.clone(), entries, payload, terms, what })
+            };
             measure(&task(What::Fill))?;
             let case =
                 parameters! { log: log.name(), entries: entries, payload_bytes: payload, terms: terms };
@@ -183,26 +184,26 @@ fn restart(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
             }
             report.compare(case, &mut contenders)?;
             drop(contenders);
-            std::fs::remove_dir_all(&folder)?;
+            std::fs::remove_dir_all(&directory)?;
         }
     }
     Ok(())
 }
 
 fn catch_up(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
-    let ways = ways(&arguments.logs());
+    let setups = setups(&arguments.logs());
     for from in [From::Log, From::Snapshot] {
         for writes in arguments.options.cases(&[true, false]) {
             let payload = 256;
             let lacking = if arguments.options.smoke { 1 } else { arguments.lacking_mib };
             let entries = (lacking << 20) / payload as u64;
             let case = parameters! { catch_up_from: from.name(), entries: entries, writes: if writes { "2000/s" } else { "none" } };
-            compare(report, case, &ways, |log, net| {
-                let folder = arguments.folder("catch-up")?;
+            compare(report, case, &setups, |log, net| {
+                let directory = arguments.directory("catch-up")?;
                 let duration = arguments.options.duration();
                 let task =
-                    CatchUp { log, net, from, entries, payload, writes, duration, folder: folder.clone() };
-                Ok((folder, Task::CatchUp(task)))
+                    CatchUp { log, net, from, entries, payload, writes, duration, folder: directory.clone() };
+                Ok((directory, Task::CatchUp(task)))
             })?;
         }
     }
@@ -214,15 +215,15 @@ fn import(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
     let mebibytes = if arguments.options.smoke { 1 } else { arguments.import_mib };
     let commands = (mebibytes << 20) / payload as u64;
     let case = parameters! { import_mib: mebibytes, payload_bytes: payload };
-    compare(report, case, &ways(&arguments.logs()), |log, net| {
-        let folder = arguments.folder("import")?;
+    compare(report, case, &setups(&arguments.logs()), |log, net| {
+        let directory = arguments.directory("import")?;
         let duration = arguments.options.duration();
-        let task = Import { log, net, commands, payload, duration, folder: folder.clone() };
-        Ok((folder, Task::Import(task)))
+        let task = Import { log, net, commands, payload, duration, folder: directory.clone() };
+        Ok((directory, Task::Import(task)))
     })
 }
 
-/// Once each: it takes long, and what it shows are its own beginning and end.
+/// Runs one round per case, because a soak test is long and compares its own start with its end.
 fn soak(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
     let duration = if arguments.options.smoke {
         arguments.options.duration()
@@ -231,7 +232,7 @@ fn soak(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
     };
     for slow_follower in [false, true] {
         for log in arguments.logs().into_iter().filter(|log| log.is_durable()) {
-            let folder = arguments.folder("soak")?;
+            let directory = arguments.directory("soak")?;
             let task = Soak {
                 log,
                 net: NetKind::Grpc,
@@ -241,12 +242,12 @@ fn soak(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
                 snapshot_after_bytes: 64 * MIB as u64,
                 slow_follower,
                 duration,
-                folder: folder.clone(),
+                folder: directory.clone(),
             };
             let sample: Sample = measure(&Task::Soak(task))?;
             let case = parameters! { seconds: duration.as_secs(), slow_follower: if slow_follower { "yes" } else { "no" } };
             report.add(case, vec![(format!("{}, grpc", log.name()), vec![sample])]);
-            std::fs::remove_dir_all(&folder)?;
+            std::fs::remove_dir_all(&directory)?;
         }
     }
     Ok(())

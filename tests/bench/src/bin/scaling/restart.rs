@@ -14,34 +14,34 @@ use super::blob::{Blob, Payload as Bytes};
 use super::cold;
 use super::machine::Table;
 use super::network::{Net, Switch};
-use super::nodes::{LogKind, PATIENCE, open_wal, patient, pieces};
+use super::nodes::{LogKind, TIMEOUT, base_config, chunks, open_wal};
 
-/// A log that is made, or looked at.
+/// A step that writes or reads a long log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Restart {
     pub(crate) log: LogKind,
     pub(crate) folder: PathBuf,
     pub(crate) entries: u64,
     pub(crate) payload: usize,
-    /// The entries are of so many terms.
+    /// The number of terms that the entries span.
     pub(crate) terms: u64,
     pub(crate) what: What,
 }
 
-/// What is done in a process of its own.
+/// A step, run in its own process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum What {
     /// Writes the log.
     Fill,
-    /// Reads its files, as fast as the disk gives them.
+    /// Reads the log's files sequentially.
     Files,
-    /// Opens it as a log storage.
+    /// Opens the log store.
     Store,
-    /// Starts a node on it whose state machine is up to date, until it leads and has answered a read.
+    /// Starts a node with an up-to-date state machine, and waits until it leads and has served a read.
     Node,
 }
 
-/// The node is the only voter, so that nothing but itself keeps it from coming back.
+/// The node is the only voter, so its restart depends on no peer.
 fn membership() -> MembershipAt<Blob> {
     MembershipAt {
         log_id: LogId::new(1, 1),
@@ -69,7 +69,7 @@ pub(crate) async fn run(task: Restart) -> Result<Sample, Failure> {
             std::fs::create_dir_all(&task.folder)?;
             let watch = Stopwatch::start();
             match task.log {
-                LogKind::Memory => return Err("a log in memory does not come back".into()),
+                LogKind::Memory => return Err("an in-memory log does not survive a restart".into()),
                 LogKind::Redb => fill(&task, open_redb(&task.path())?).await?,
                 LogKind::Wal => fill(&task, open_wal(&task.path(), 1)?).await?,
             }
@@ -85,12 +85,12 @@ pub(crate) async fn run(task: Restart) -> Result<Sample, Failure> {
             .await
         }
         What::Store => match task.log {
-            LogKind::Memory => Err("a log in memory does not come back".into()),
+            LogKind::Memory => Err("an in-memory log does not survive a restart".into()),
             LogKind::Redb => measure(&task, async |task| load(task, open_redb(&task.path())?).await).await,
             LogKind::Wal => measure(&task, async |task| load(task, open_wal(&task.path(), 1)?).await).await,
         },
         What::Node => match task.log {
-            LogKind::Memory => Err("a log in memory does not come back".into()),
+            LogKind::Memory => Err("an in-memory log does not survive a restart".into()),
             LogKind::Redb => measure(&task, async |task| start(task, open_redb(&task.path())?).await).await,
             LogKind::Wal => measure(&task, async |task| start(task, open_wal(&task.path(), 1)?).await).await,
         },
@@ -101,7 +101,7 @@ fn open_redb(path: &Path) -> Result<RedbLog<Blob>, Failure> {
     Ok(RedbLog::open(path, &Identity::new("scaling", 1))?)
 }
 
-/// Empties the page cache of the files, then does it. What it returns is kept until the memory has been looked at.
+/// Evicts the log from the page cache, then times `what`. Its result is kept alive until memory has been measured.
 async fn measure<T>(
     task: &Restart,
     what: impl AsyncFnOnce(&Restart) -> Result<T, Failure>,
@@ -127,7 +127,7 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Writes the log as a node would have: the membership first, then commands.
+/// Writes a membership entry followed by commands, as a node would.
 async fn fill<L: RaftLogStorage<Blob>>(task: &Restart, mut log: L) -> Result<(), Failure> {
     log.load().await?;
     log.save_hard_state(HardState {
@@ -137,9 +137,9 @@ async fn fill<L: RaftLogStorage<Blob>>(task: &Restart, mut log: L) -> Result<(),
         ..HardState::default()
     })
     .await?;
-    // As large as a group of writes under load.
+    // The size of a group commit under load.
     let batch = (1 << 20) / task.payload.max(1) as u64;
-    for range in pieces(1..task.entries + 1, batch.max(1)) {
+    for range in chunks(1..task.entries + 1, batch.max(1)) {
         let commit = range.start - 1;
         let entry = |index| {
             Entry::new(
@@ -171,12 +171,12 @@ async fn start<L: RaftLogStorage<Blob>>(task: &Restart, log: L) -> Result<Raft<B
         election_timeout_ms: 10,
         snapshot_after_entries: None,
         snapshot_after_bytes: None,
-        tuning: Tuning { heartbeat_interval_ms: Some(5), ..patient().tuning },
-        ..patient()
+        tuning: Tuning { heartbeat_interval_ms: Some(5), ..base_config().tuning },
+        ..base_config()
     };
     let network = Net::Call { id: 1, switch: Switch::default() };
     let raft = Raft::start(1, config, TokioRuntime, network, log, Table::up_to_date(applied)).await?;
-    raft.wait(PATIENCE).role(RoleName::Leader).await?;
+    raft.wait(TIMEOUT).role(RoleName::Leader).await?;
     raft.read().await?;
     Ok(raft)
 }

@@ -1,4 +1,4 @@
-//! Full load for a long time, with snapshots and purges going on: whether anything grows, slows down or stops.
+//! Runs full load with snapshots and log compaction, to detect memory growth, slowdowns and stalls.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,12 +8,12 @@ use openconsensus_bench::{Failure, Latencies, Sample, Stopwatch, median, residen
 use serde::{Deserialize, Serialize};
 
 use super::load::Load;
-use super::nodes::{Cluster, LogKind, NetKind, Plan, patient};
+use super::nodes::{Cluster, LogKind, NetKind, Plan, base_config};
 
 const MIB: u64 = 1 << 20;
-/// How finely time is cut.
+/// The sampling interval.
 const SLICE: Duration = Duration::from_millis(100);
-/// A follower that is slow waits so long before each append.
+/// The append latency of the slow follower.
 const SLOW: Duration = Duration::from_millis(50);
 
 /// One measurement.
@@ -48,16 +48,16 @@ pub(crate) async fn run(task: Soak) -> Result<Sample, Failure> {
             snapshot_after_entries: None,
             snapshot_after_bytes: Some(task.snapshot_after_bytes),
             log_keep_entries: 10_000,
-            ..patient()
+            ..base_config()
         },
-        folder: task.folder.clone(),
+        directory: task.folder.clone(),
         slots: task.slots,
         snapshots_on_disk: task.log.is_durable(),
         last_pause: if task.slow_follower { SLOW } else { Duration::ZERO },
     };
     let cluster = Cluster::start(plan, 3).await?;
     let leader = cluster.leader();
-    let mut load = Load::begin(&leader, task.clients, task.payload, None);
+    let mut load = Load::start(&leader, task.clients, task.payload, None);
     let mut slices = Slices::default();
     let (watch, began) = (Stopwatch::start(), Instant::now());
     let mut ticks = tokio::time::interval(SLICE);
@@ -75,7 +75,7 @@ pub(crate) async fn run(task: Soak) -> Result<Sample, Failure> {
     }
     let elapsed = watch.stop();
     let metrics = leader.metrics().latest();
-    load.end().await?;
+    load.stop().await?;
     cluster.stop().await;
     Ok(slices
         .sample(Sample::new().throughput(slices.all.count(), &elapsed))
@@ -87,7 +87,7 @@ impl Slices {
     fn sample(&self, sample: Sample) -> Sample {
         let quarter = (self.rates.len() / 4).max(1);
         let (first, last) = (&self.rates[..quarter], &self.rates[self.rates.len() - quarter..]);
-        // What is idle in ten slices of a second is seen by its clients.
+        // Average over seconds, because clients notice a stall of that length.
         let seconds: Vec<f64> =
             self.rates.chunks(10).map(|slices| slices.iter().sum::<f64>() / slices.len() as f64).collect();
         let worst = seconds.iter().copied().fold(f64::INFINITY, f64::min);
@@ -103,7 +103,7 @@ impl Slices {
     }
 }
 
-/// 0 where there was nothing of the kind.
+/// Returns 0 if no latency was recorded.
 fn p99(latencies: &Latencies) -> f64 {
     if latencies.count() == 0 { 0.0 } else { latencies.quantile_us(0.99) }
 }

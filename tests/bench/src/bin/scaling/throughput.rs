@@ -8,7 +8,7 @@ use openconsensus_bench::{Failure, Sample, resident_bytes};
 use serde::{Deserialize, Serialize};
 
 use super::load::Load;
-use super::nodes::{Cluster, LogKind, NetKind, Plan, patient};
+use super::nodes::{Cluster, LogKind, NetKind, Plan, base_config};
 
 const MIB: u64 = 1 << 20;
 
@@ -24,14 +24,14 @@ pub(crate) struct Throughput {
     pub(crate) folder: PathBuf,
 }
 
-/// Little of the log is kept, so that neither the memory nor the disk fills.
+/// Log retention is short, so that neither memory nor the disk fills up.
 fn config() -> Config {
     Config {
         snapshot_after_entries: None,
         snapshot_after_bytes: Some(256 * MIB),
         log_keep_entries: 1000,
-        tuning: Tuning { log_keep_bytes: 32 * MIB, log_hold_entries_max: 1_000_000, ..patient().tuning },
-        ..patient()
+        tuning: Tuning { log_keep_bytes: 32 * MIB, log_hold_entries_max: 1_000_000, ..base_config().tuning },
+        ..base_config()
     }
 }
 
@@ -40,18 +40,18 @@ pub(crate) async fn run(task: Throughput) -> Result<Sample, Failure> {
         log: task.log,
         net: task.net,
         config: config(),
-        folder: task.folder.clone(),
+        directory: task.folder.clone(),
         slots: 0,
         snapshots_on_disk: false,
         last_pause: Duration::ZERO,
     };
     let cluster = Cluster::start(plan, task.nodes).await?;
-    let mut load = Load::begin(&cluster.leader(), task.clients, task.payload, None);
-    // Warms up.
-    load.watch(task.duration / 4).await;
-    let seen = load.watch(task.duration).await;
+    let mut load = Load::start(&cluster.leader(), task.clients, task.payload, None);
+    // Warm up.
+    load.measure(task.duration / 4).await;
+    let seen = load.measure(task.duration).await;
     let resident = resident_bytes()?;
-    load.end().await?;
+    load.stop().await?;
     cluster.stop().await;
     let bytes = seen.per_second() * task.payload as f64;
     Ok(Sample::new()

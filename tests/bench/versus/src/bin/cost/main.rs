@@ -1,16 +1,16 @@
-//! What it costs to be watched: writes for each second of processor time, with and without.
+//! Measures the CPU overhead of observability per write.
 //!
 //! ```sh
 //! cargo build --profile fast --bin cost
 //! target/fast/cost --compare OLDER/target/fast/cost
 //! ```
 //!
-//! Three nodes in memory on one thread, and clients that write one command after the other. Each round is a process of its
-//! own, and rounds of all variants take turns, so that whatever else the machine does falls on all of them alike. What is
-//! compared is the processor time of a write, which other processes disturb less than the time on the wall.
+//! Three in-memory nodes and closed-loop clients share one thread. Each round is a separate process, and the variants
+//! are interleaved so that noise affects them equally. The metric is CPU time per write, which other processes disturb
+//! less than wall time.
 //!
-//! What cannot be switched off, counting and measuring inside of a node, is compared with an older build of this program
-//! (`--compare`).
+//! A node's built-in counters and histograms cannot be turned off. To measure them, pass an older build of this program
+//! to `--compare`.
 
 mod watching;
 
@@ -24,7 +24,7 @@ use openconsensus_versus::ours::{Nodes, Types};
 
 use watching::Watching;
 
-/// Seldom enough not to be seen.
+/// Long enough that heartbeats do not affect the result.
 const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
 /// Measure what metrics, an exporter and tracing cost
@@ -35,10 +35,10 @@ struct Args {
     /// Another build of this program, to compare with
     #[arg(long, value_name = "PATH")]
     compare: Option<String>,
-    /// How many clients write at the same time; for each number all is measured
+    /// Numbers of concurrent clients, one case each
     #[arg(long, value_delimiter = ',', default_value = "64,1024")]
     clients: Vec<u64>,
-    /// Measure one round of one variant in this process, and print processor time and wall time of a write in nanoseconds
+    /// Run one round of one variant in this process, and print CPU and wall time per write in nanoseconds
     #[arg(long, hide = true)]
     round: Option<Watching>,
 }
@@ -85,7 +85,7 @@ fn measure(program: &str, watching: Watching, clients: u64, seconds: f64) -> Res
     }
 }
 
-/// Processor and wall time of one write, in nanoseconds.
+/// Returns the CPU time and wall time per write, in nanoseconds.
 fn round(watching: Watching, clients: u64, duration: Duration) -> Result<(f64, f64), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     watching.subscribe();
@@ -103,7 +103,7 @@ fn round(watching: Watching, clients: u64, duration: Duration) -> Result<(f64, f
     })
 }
 
-/// Lets `clients` write for so long, one command after the other each; says how many.
+/// Runs closed-loop clients for `duration`, and returns the number of writes.
 async fn load(cluster: &Nodes, clients: u64, duration: Duration) -> Result<u64, Failure> {
     let end = Instant::now() + duration;
     let clients: Vec<_> = (0..clients)

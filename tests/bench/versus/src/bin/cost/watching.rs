@@ -1,4 +1,4 @@
-//! Who watches the nodes while they work.
+//! The observers attached to the nodes.
 
 use std::io;
 use std::time::Duration;
@@ -11,27 +11,27 @@ use openconsensus_bench::Failure;
 use openconsensus_versus::ours::Nodes;
 use tracing_subscriber::filter::LevelFilter;
 
-/// Who watches.
+/// Which observers are attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Watching {
-    /// Nobody.
+    /// None.
     Nothing,
-    /// An exporter that records all nodes and is read.
+    /// A Prometheus exporter for all nodes, scraped periodically.
     Exporter,
-    /// A subscriber of tracing at `info`.
+    /// A tracing subscriber at level `info`.
     Tracing,
     /// Both.
     All,
 }
 
-/// Watches until it is told to end.
+/// The running exporter tasks.
 #[derive(Default)]
 pub(crate) struct Watched {
     tasks: Vec<JoinHandle<()>>,
     recorder: Option<PrometheusHandle>,
 }
 
-/// How often the exporter records, and how often it is read. More often than anybody does.
+/// The export and scrape interval, shorter than is usual in production.
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Watching {
@@ -44,7 +44,7 @@ impl Watching {
         }
     }
 
-    /// Before the nodes are started: what they open spans in.
+    /// Installs the tracing subscriber. Call this before the nodes start and open their spans.
     pub(crate) fn subscribe(self) {
         if matches!(self, Self::Tracing | Self::All) {
             tracing_subscriber::fmt().with_max_level(LevelFilter::INFO).with_writer(io::sink).init();
@@ -70,12 +70,12 @@ impl Watching {
 }
 
 impl Watched {
-    /// Ends, and makes sure that something was seen.
+    /// Stops the tasks, and checks that the exporter recorded writes.
     pub(crate) fn end(self) -> Result<(), Failure> {
         self.tasks.iter().for_each(JoinHandle::abort);
         let Some(recorder) = self.recorder else { return Ok(()) };
         let text = recorder.render();
         let count = text.lines().find(|line| line.starts_with("openconsensus_write_seconds_count"));
-        if count.is_none() { Err("the exporter has seen nothing".into()) } else { Ok(()) }
+        if count.is_none() { Err("the exporter recorded no writes".into()) } else { Ok(()) }
     }
 }

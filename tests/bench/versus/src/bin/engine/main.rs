@@ -1,4 +1,4 @@
-//! The engine alone: three nodes in one thread, without tasks, network and disk, beside raft-rs.
+//! Compares the sans-I/O engine with raft-rs: three nodes on one thread, without tasks, network or disk.
 //!
 //! ```sh
 //! cd tests/bench/versus
@@ -6,21 +6,20 @@
 //! cargo run --profile fast --bin engine -- --batch 1,256 --payload 16
 //! ```
 //!
-//! Both do the same: a batch of commands is given to the leader, every node stores the entries in a log in memory and says
-//! so, they are committed, and every node hands them to a state machine that counts commands and bytes. Then the next
-//! batch begins. A command is bytes of its own, as it would be if a client had sent it. What is compared is the processor
-//! time for one entry on all three nodes together: there is one thread, and it never waits.
+//! Both sides do the same work. The leader receives a batch of commands, and every node appends them to an in-memory
+//! log and acknowledges them. Once they commit, every node applies them to a state machine that counts commands and
+//! bytes, and the next batch starts. Each command has its own allocation, as if a client had sent it. The metric is CPU
+//! time per entry for all three nodes together; the thread never blocks.
 //!
-//! raft-rs is measured in two ways, of which the better one counts: each command by a call of its own, where
-//! `batch_append` joins the appends that follow, and all commands of a batch in one message. It has a log storage that
-//! takes entries over without cloning them, which the one that comes with it does. Its messages are structures in memory,
-//! as ours are: nothing is encoded.
+//! raft-rs runs in two modes, and the faster one counts: one `propose` call per command with `batch_append`, or one
+//! message per batch. Its log store takes ownership of entries, unlike the bundled `MemStorage`, which clones them.
+//! Neither side encodes messages.
 //!
 //! With `--groups`, batches go to many groups in turn, so their state is rarely in the CPU cache. A second case then turns off
 //! commit broadcasts on both sides.
 //!
-//! In favour of openconsensus: its nodes share one allocation of the entries of a batch, which is so within one process
-//! only; between machines each node would have one of its own.
+//! One bias favours openconsensus: its nodes share one allocation for the entries of a batch. On separate machines each
+//! node would have its own.
 
 #![forbid(unsafe_code)]
 
@@ -43,24 +42,24 @@ use theirs::{Mode, Theirs};
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Measure the engine without tasks, network and disk, beside raft-rs
+/// Compare the engine with raft-rs, without tasks, network or disk
 #[derive(Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// Only with so many commands at once
+    /// Only these batch sizes
     #[arg(long, value_delimiter = ',')]
     batch: Vec<u64>,
-    /// Only with commands of so many bytes
+    /// Only these command sizes, in bytes
     #[arg(long, value_delimiter = ',')]
     payload: Vec<u64>,
-    /// Write to so many groups in turn, and name the result `engine_groups`
+    /// Write to this many groups round-robin, and name the result `engine_groups`
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     groups: Option<u32>,
-    /// Measure only this one
+    /// Only this contender
     #[arg(long, value_enum)]
     only: Option<Which>,
-    /// Only commit so many batches and measure nothing: for a program that counts instructions
+    /// Commit this many batches without measuring, for use under an instruction counter
     #[arg(long)]
     batches: Option<u64>,
 }
@@ -70,7 +69,7 @@ enum Which {
     Openconsensus,
     /// With commits delayed until the next append
     OpenconsensusLazyCommit,
-    /// Each command by a call of its own
+    /// One call per command
     RaftRsEach,
     /// All commands in one message
     RaftRsTogether,
@@ -109,10 +108,9 @@ const MANY_GROUPS: &[Pairing] = &[
     ("with the next append", &[Which::OpenconsensusLazyCommit, Which::RaftRsLazyCommit]),
 ];
 
-/// How many nodes there are.
 const NODES: u64 = 3;
 
-/// So many entries each node keeps in memory.
+/// The number of entries that each node retains in memory.
 const KEPT_ENTRIES: usize = 65_536;
 
 /// How many batches are committed while allocations are counted.
@@ -121,7 +119,7 @@ const COUNTED_BATCHES: u64 = 100;
 /// The most that time advances between two batches of a group, so that a pause of the process causes no election.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// What a state machine has been given.
+/// The totals that a state machine has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Applied {
     commands: u64,
@@ -168,16 +166,16 @@ impl Measured {
             batches: 0,
             lag_max: if is_lazy { batch } else { 0 },
         };
-        // The first entries meet empty queues that have to grow.
+        // Warm up, so that queues have grown before the measurement.
         measured.run(|batches, _| batches * batch < KEPT_ENTRIES as u64 / 4);
         measured
     }
 
-    /// Commits batches while `goes_on` says so, which is told how many there were and how long they took.
-    fn run(&mut self, goes_on: impl Fn(u64, Duration) -> bool) -> u64 {
+    /// Commits batches while `should_continue(batches, elapsed)` holds. Returns the number of commands.
+    fn run(&mut self, should_continue: impl Fn(u64, Duration) -> bool) -> u64 {
         let step_max = PAUSE_MAX / self.groups.len() as u32;
         let (start, mut elapsed, before) = (Instant::now(), Duration::ZERO, self.batches);
-        while goes_on(self.batches - before, elapsed) {
+        while should_continue(self.batches - before, elapsed) {
             let turn = self.batches as usize % self.groups.len();
             self.groups[turn].commit(self.now, &self.template, self.batch);
             self.batches += 1;
@@ -214,7 +212,7 @@ impl Measured {
     }
 }
 
-/// A command of a client.
+/// Allocates a command, as receiving it from a client would.
 fn command(template: &[u8]) -> Bytes {
     Bytes::copy_from_slice(template)
 }
@@ -254,13 +252,13 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The ratio to the better way of raft-rs, and which one that is.
+/// Prints the ratio to the fastest raft-rs mode, and the name of that mode.
 fn print_ratios(report: &Report) {
     for case in &report.cases {
         let ratio = |theirs: Which| case.ratio(Which::Openconsensus.name(), theirs.name(), "cpu_ns");
         let ratios = [Which::RaftRsEach, Which::RaftRsTogether, Which::RaftRsLazyCommit];
         let ratios = ratios.into_iter().filter_map(|theirs| Some((theirs, ratio(theirs)?)));
-        // The better they are, the greater is the part of their time that we take.
+        // The ratio is our time over theirs, so their fastest mode has the highest ratio.
         let closest = ratios.max_by(|(_, one), (_, other)| one.median.total_cmp(&other.median));
         if let Some((theirs, Spread { median, min, max })) = closest {
             let parameters: Vec<_> =
@@ -274,7 +272,7 @@ fn print_ratios(report: &Report) {
     }
 }
 
-/// What was asked for, or everything.
-fn or<'a>(asked: &'a [u64], all: &'a [u64]) -> &'a [u64] {
-    if asked.is_empty() { all } else { asked }
+/// Returns the requested values, or `all` if there are none.
+fn or<'a>(requested: &'a [u64], all: &'a [u64]) -> &'a [u64] {
+    if requested.is_empty() { all } else { requested }
 }

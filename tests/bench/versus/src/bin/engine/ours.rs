@@ -10,7 +10,7 @@ use openconsensus::{Config, Entries, Entry, Payload, Tuning, TypeConfig};
 
 use super::{Applied, Group, KEPT_ENTRIES, NODES, command};
 
-/// Commands are bytes, as the peer's are.
+/// Commands are bytes, as in raft-rs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct App;
 
@@ -38,7 +38,7 @@ thread_local! {
 
 struct Node {
     engine: Engine<App>,
-    /// The log storage: batches of entries as they came, and how many entries there are.
+    /// The log, as appended batches. `logged` counts their entries.
     log: VecDeque<Entries<App>>,
     logged: usize,
     applied: Applied,
@@ -52,7 +52,10 @@ impl Node {
         self.engine.step(now, input);
         loop {
             self.engine.collect_effects(now, effects);
-            assert!(effects.reads.is_empty() && effects.snapshots.is_empty(), "everything is in memory");
+            assert!(
+                effects.reads.is_empty() && effects.snapshots.is_empty(),
+                "unexpected log read or snapshot"
+            );
             effects.leadership.clear();
             for (to, message) in effects.messages.drain(..) {
                 inputs.push_back((to, Input::Receive { from: id, message }));
@@ -62,7 +65,7 @@ impl Node {
             }
             if let Some(apply) = effects.apply.take() {
                 self.apply(&apply.entries);
-                let last = apply.entries.last().expect("it is in memory");
+                let last = apply.entries.last().expect("the apply batch is not empty");
                 self.engine.step(now, Input::Applied { last });
             }
             if let Some(write) = effects.write.take() {
@@ -76,13 +79,13 @@ impl Node {
         }
     }
 
-    /// Stores what is to be written, in the order of the fields.
+    /// Executes a log write.
     fn write(&mut self, write: LogWrite<App>) {
         let LogWrite { id: _, hard_state: _, truncate, purge, append, commit: _ } = write;
-        assert!(truncate.is_none() && purge.is_none(), "nothing fails here, and there are no snapshots");
+        assert!(truncate.is_none() && purge.is_none(), "unexpected truncation or purge");
         self.logged += append.len();
         self.log.push_back(append);
-        // Old entries are let go of so that a run takes bounded memory.
+        // Drop old entries to bound memory.
         while KEPT_ENTRIES < self.logged {
             self.logged -= self.log.pop_front().map_or(0, |batch| batch.len());
         }
@@ -114,11 +117,11 @@ impl Ours {
         };
         let node = |id| Node {
             engine: Engine::new(
-                config.clone().validate().expect("these values are allowed"),
+                config.clone().validate().expect("the configuration is valid"),
                 Recovered::empty(id, id),
                 now,
             )
-            .expect("an empty store does not contradict itself"),
+            .expect("an empty store is consistent"),
             log: VecDeque::new(),
             logged: 0,
             applied: Applied::default(),
@@ -132,15 +135,19 @@ impl Ours {
         );
         group.step(0, now, Input::ForceCampaign);
         assert_eq!(group.nodes[0].engine.leader(), Some(1));
-        assert_eq!(group.nodes[0].engine.membership().voters().len() as u64, NODES, "all vote");
+        assert_eq!(
+            group.nodes[0].engine.membership().voters().len() as u64,
+            NODES,
+            "every node must be a voter"
+        );
         group.nodes[0].engine.delay_commits(commit_delay);
         group
     }
 
     /// Steps a node, and delivers messages until none is left.
-    fn step(&mut self, place: usize, now: Instant, input: Input<App>) {
+    fn step(&mut self, slot: usize, now: Instant, input: Input<App>) {
         BUFFERS.with_borrow_mut(|buffers| {
-            self.nodes[place].visit(now, place as u64 + 1, input, buffers);
+            self.nodes[slot].visit(now, slot as u64 + 1, input, buffers);
             while let Some((id, input)) = buffers.inputs.pop_front() {
                 self.nodes[id as usize - 1].visit(now, id, input, buffers);
             }
@@ -150,9 +157,9 @@ impl Ours {
 
 impl Group for Ours {
     fn commit(&mut self, now: Instant, template: &[u8], batch: u64) {
-        for place in 0..self.nodes.len() {
-            if self.nodes[place].engine.next_deadline().is_some_and(|deadline| deadline <= now) {
-                self.step(place, now, Input::Timeout);
+        for slot in 0..self.nodes.len() {
+            if self.nodes[slot].engine.next_deadline().is_some_and(|deadline| deadline <= now) {
+                self.step(slot, now, Input::Timeout);
             }
         }
         let commands = (0..batch).map(|_| command(template)).collect::<Vec<_>>().into();

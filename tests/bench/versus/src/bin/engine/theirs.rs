@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use openconsensus_versus::raft_rs::{Log, carry_out};
+use openconsensus_versus::raft_rs::{Log, handle_ready};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
@@ -11,7 +11,7 @@ use super::{Applied, Group, KEPT_ENTRIES, NODES, command};
 /// How commands are proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Each by a call of its own; with `batch_append` the appends that follow are joined.
+    /// One call per command, with `batch_append` merging the resulting appends.
     Each,
     /// All in one message.
     Together,
@@ -25,7 +25,7 @@ struct Node {
 }
 
 fn count(applied: &mut Applied, entries: &[Entry]) {
-    // What a new leader appends has no data.
+    // Skip the no-op entry of a new leader.
     for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
         applied.count(&entry.data);
     }
@@ -47,7 +47,8 @@ impl Theirs {
         let node = |id| {
             let config = Config {
                 id,
-                // As ours: heartbeats every 30 ms, elections after 150 to 300 ms, appends of 1 MiB, 256 of them in flight.
+                // Matches openconsensus: 30 ms heartbeats, 150 to 300 ms election timeouts, 256 appends of 1 MiB in
+                // flight.
                 heartbeat_tick: 3,
                 election_tick: 15,
                 max_size_per_msg: 1 << 20,
@@ -63,20 +64,20 @@ impl Theirs {
             Node { raw, applied: Applied::default() }
         };
         let mut group = Self { nodes: voters.iter().map(|id| node(*id)).collect(), mode, ticked: now };
-        group.nodes[0].raw.campaign().expect("it may campaign");
+        group.nodes[0].raw.campaign().expect("a voter can campaign");
         group.settle();
         assert_eq!(group.nodes[0].raw.raft.state, StateRole::Leader);
         group
     }
 
-    /// Carries out everything that there is to do.
+    /// Handles `Ready`s until no node has one.
     fn settle(&mut self) {
         loop {
             let mut is_settled = true;
-            for place in 0..self.nodes.len() {
-                while self.nodes[place].raw.has_ready() {
+            for slot in 0..self.nodes.len() {
+                while self.nodes[slot].raw.has_ready() {
                     is_settled = false;
-                    self.carry_out(place);
+                    self.handle_ready(slot);
                 }
             }
             if is_settled {
@@ -85,11 +86,11 @@ impl Theirs {
         }
     }
 
-    fn carry_out(&mut self, place: usize) {
-        let Node { raw, applied } = &mut self.nodes[place];
-        for message in carry_out(raw, |entries| count(applied, &entries)).into_iter().flatten() {
+    fn handle_ready(&mut self, slot: usize) {
+        let Node { raw, applied } = &mut self.nodes[slot];
+        for message in handle_ready(raw, |entries| count(applied, &entries)).into_iter().flatten() {
             let to = message.to as usize - 1;
-            self.nodes[to].raw.step(message).expect("it is a message of a member");
+            self.nodes[to].raw.step(message).expect("the sender is a member");
         }
     }
 }
@@ -107,7 +108,7 @@ impl Group for Theirs {
             Mode::Each | Mode::LazyCommit => {
                 for _ in 0..batch {
                     let data = template.to_vec();
-                    leader.propose(vec![], data).expect("it leads");
+                    leader.propose(vec![], data).expect("node 1 is the leader");
                 }
             }
             Mode::Together => {
@@ -115,7 +116,7 @@ impl Group for Theirs {
                 let mut message = Message { from: leader.raft.id, ..Message::default() };
                 message.set_msg_type(MessageType::MsgPropose);
                 message.set_entries((0..batch).map(entry).collect::<Vec<_>>().into());
-                leader.step(message).expect("it leads");
+                leader.step(message).expect("node 1 is the leader");
             }
         }
         self.settle();

@@ -1,4 +1,4 @@
-//! What the clients ask for, in the words of either side.
+//! The client requests, in the protocols of `kv` and etcd.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ mod etcd_proto {
 use etcd_proto::kv_client::KvClient as EtcdClient;
 use etcd_proto::maintenance_client::MaintenanceClient;
 
-/// Who is asked.
+/// The system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Kv,
@@ -64,7 +64,7 @@ impl Connection {
         }
     }
 
-    /// Sets several keys with one request: each in an entry of its own here, all in one transaction there.
+    /// Sets several keys in one request: one entry per key in `kv`, one transaction in etcd.
     pub(crate) async fn put_many(&mut self, keys: Vec<String>, value: &Bytes) -> Result<(), Failure> {
         match self {
             Self::Kv(node) => {
@@ -78,8 +78,8 @@ impl Connection {
                     etcd_proto::Step { step: Some(etcd_proto::step::Step::Put(put)) }
                 };
                 let steps = keys.into_iter().map(step).collect();
-                let answer = node.txn(etcd_proto::TxnRequest { steps }).await?.into_inner();
-                if answer.succeeded { Ok(()) } else { Err("the transaction was not carried out".into()) }
+                let response = node.txn(etcd_proto::TxnRequest { steps }).await?.into_inner();
+                if response.succeeded { Ok(()) } else { Err("the transaction failed".into()) }
             }
         }
     }
@@ -88,15 +88,16 @@ impl Connection {
     pub(crate) async fn get(&mut self, key: String) -> Result<Bytes, Failure> {
         match self {
             Self::Kv(node) => {
-                let answer = node.get(kv_proto::GetRequest { key, freshness: None }).await?.into_inner();
-                match answer {
+                let response = node.get(kv_proto::GetRequest { key, freshness: None }).await?.into_inner();
+                match response {
                     kv_proto::GetResponse { failure: None, value: Some(value) } => Ok(value.into()),
                     other => Err(format!("no value: {other:?}").into()),
                 }
             }
             Self::Etcd(node) => {
-                let mut answer = node.range(etcd_proto::RangeRequest { key: key.into() }).await?.into_inner();
-                answer.pairs.pop().map(|pair| pair.value).ok_or_else(|| "no value".into())
+                let mut response =
+                    node.range(etcd_proto::RangeRequest { key: key.into() }).await?.into_inner();
+                response.pairs.pop().map(|pair| pair.value).ok_or_else(|| "no value".into())
             }
         }
     }
@@ -107,17 +108,17 @@ fn put(key: String, value: Bytes) -> kv_proto::Command {
     kv_proto::Command { command: Some(kv_proto::command::Command::Put(put)) }
 }
 
-fn applied(answer: kv_proto::ApplyResponse) -> Result<(), Failure> {
-    answer.failure.map_or(Ok(()), |failure| Err(format!("not applied: {failure:?}").into()))
+fn applied(response: kv_proto::ApplyResponse) -> Result<(), Failure> {
+    response.failure.map_or(Ok(()), |failure| Err(format!("not applied: {failure:?}").into()))
 }
 
-/// Whether the process at `address` leads a cluster of which it hears.
+/// Whether the process at `address` reports that it is the leader.
 pub(crate) async fn leads(side: Side, address: &str) -> Result<bool, Failure> {
     let channel = channel(address).await?;
     match side {
         Side::Kv => {
-            let answer = KvClient::new(channel).status(kv_proto::StatusRequest {}).await?.into_inner();
-            Ok(answer.status.is_some_and(|status| status.role == "leader"))
+            let response = KvClient::new(channel).status(kv_proto::StatusRequest {}).await?.into_inner();
+            Ok(response.status.is_some_and(|status| status.role == "leader"))
         }
         Side::Etcd => {
             let mut node = MaintenanceClient::new(channel);
@@ -127,7 +128,7 @@ pub(crate) async fn leads(side: Side, address: &str) -> Result<bool, Failure> {
     }
 }
 
-/// How often this process has synced its log, as it counts itself.
+/// The number of log fsyncs, according to the process's own metrics.
 pub(crate) async fn log_syncs(side: Side, address: &str) -> Result<u64, Failure> {
     match side {
         Side::Kv => {
@@ -140,7 +141,7 @@ pub(crate) async fn log_syncs(side: Side, address: &str) -> Result<u64, Failure>
             let text = http_get(address, "/metrics").await?;
             let name = "etcd_disk_wal_fsync_duration_seconds_count ";
             let count = text.lines().find_map(|line| line.strip_prefix(name));
-            Ok(count.and_then(|count| count.trim().parse().ok()).ok_or("no count of syncs in the metrics")?)
+            Ok(count.and_then(|count| count.trim().parse().ok()).ok_or("no fsync count in etcd's metrics")?)
         }
     }
 }
@@ -150,7 +151,7 @@ async fn http_get(address: &str, path: &str) -> Result<String, Failure> {
     let mut stream = tokio::net::TcpStream::connect(address).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }

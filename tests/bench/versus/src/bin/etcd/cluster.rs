@@ -1,4 +1,4 @@
-//! Three processes of one side: started with default settings, found out about, and ended.
+//! Starts, inspects and stops a three-process cluster with default settings.
 
 use std::ffi::OsString;
 use std::fs;
@@ -14,17 +14,16 @@ use crate::calls::{self, Connection, Side};
 
 const NODES: usize = 3;
 
-/// How long a new cluster may take until it has a leader.
+/// How long to wait for a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a new cluster may take until it is at rest.
-const REST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait for a new cluster's disk writes to stop.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster is at rest when it writes less than this
-const REST_BYTES_MAX: u64 = 256 << 10;
+/// A cluster is idle when it writes less than this in `IDLE_WINDOW`.
+const IDLE_BYTES_MAX: u64 = 256 << 10;
 
-/// in this time.
-const REST_LOOK: Duration = Duration::from_millis(500);
+const IDLE_WINDOW: Duration = Duration::from_millis(500);
 
 /// Lines of each log that an error shows.
 const TAIL_LINES: usize = 8;
@@ -35,7 +34,7 @@ pub(crate) struct Program {
     pub(crate) name: String,
     pub(crate) side: Side,
     path: PathBuf,
-    /// What stands before the arguments of a node.
+    /// Arguments that precede those of a node.
     pub(crate) prefix: Vec<OsString>,
 }
 
@@ -45,7 +44,7 @@ impl Program {
     }
 }
 
-/// Its processes. They end with this value.
+/// A running cluster. Dropping it kills its processes.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) side: Side,
@@ -54,29 +53,29 @@ pub(crate) struct Cluster {
     pub(crate) leader: String,
 }
 
-/// What all processes have used since they were started.
+/// The resources used by all processes since they started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Used {
-    /// Processor time, user and system.
+    /// User and system CPU time.
     pub(crate) cpu: Duration,
-    /// Syncs of their logs.
+    /// Log fsyncs.
     pub(crate) syncs: u64,
 }
 
 impl Cluster {
-    pub(crate) async fn start(program: &Program, folder: &Path) -> Result<Self, Failure> {
-        fs::create_dir_all(folder)?;
+    pub(crate) async fn start(program: &Program, directory: &Path) -> Result<Self, Failure> {
+        fs::create_dir_all(directory)?;
         let addresses: Vec<_> = free_addresses(2 * NODES)?.iter().map(ToString::to_string).collect();
         let (addresses, peers) = addresses.split_at(NODES);
         let mut processes = Vec::new();
         for number in 0..NODES {
             let name = format!("node-{}", number + 1);
-            let data = folder.join(&name);
+            let data = directory.join(&name);
             let args = match program.side {
                 Side::Kv => kv_args(number, addresses, &data),
                 Side::Etcd => etcd_args(number, addresses, peers, &data),
             };
-            let mut process = Process::new(&program.path, folder.join(format!("{name}.log")));
+            let mut process = Process::new(&program.path, directory.join(format!("{name}.log")));
             process.start(&[program.prefix.clone(), args].concat())?;
             processes.push(process);
         }
@@ -88,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// Looks for the leader, which may have changed.
+    /// Finds the current leader.
     pub(crate) async fn find_leader(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
@@ -112,7 +111,7 @@ impl Cluster {
         Ok(connections)
     }
 
-    /// A client of `kv` that knows the leader, with the connections that it makes by itself.
+    /// A `kv` client for the leader, which manages its own connections.
     pub(crate) fn kv_client(&self) -> Client {
         Client::new(vec![self.leader.clone()], ClientOptions::default())
     }
@@ -120,31 +119,31 @@ impl Cluster {
     pub(crate) async fn used(&self) -> Result<Used, Failure> {
         let mut used = Used { cpu: Duration::ZERO, syncs: 0 };
         for (process, address) in self.processes.iter().zip(&self.addresses) {
-            let id = process.id().ok_or("a process has ended")?;
+            let id = process.id().ok_or("a process has exited")?;
             used.cpu += processor_time_of(id)?;
             used.syncs += calls::log_syncs(self.side, address).await?;
         }
         Ok(used)
     }
 
-    /// Returns when its processes write next to nothing any more: a new log is filled with zeros ahead of need, which is
-    /// over before a cluster has served for long, and is not what is measured.
-    pub(crate) async fn come_to_rest(&self) -> Result<(), Failure> {
+    /// Waits until the processes have almost stopped writing. A new log preallocates zero-filled segments, a startup
+    /// cost that the benchmark excludes.
+    pub(crate) async fn wait_until_idle(&self) -> Result<(), Failure> {
         let written = || {
             let ids = self.processes.iter().filter_map(Process::id);
             ids.map(disk_bytes).sum::<Result<u64, Failure>>()
         };
-        let deadline = Instant::now() + REST_TIMEOUT;
+        let deadline = Instant::now() + IDLE_TIMEOUT;
         let mut before = written()?;
         while Instant::now() < deadline {
-            tokio::time::sleep(REST_LOOK).await;
+            tokio::time::sleep(IDLE_WINDOW).await;
             let now = written()?;
-            if now - before < REST_BYTES_MAX {
+            if now - before < IDLE_BYTES_MAX {
                 return Ok(());
             }
             before = now;
         }
-        Err(format!("it still writes {} s after its start", REST_TIMEOUT.as_secs()).into())
+        Err(format!("the cluster is still writing {} s after startup", IDLE_TIMEOUT.as_secs()).into())
     }
 
     fn explain(&self, error: &Failure) -> Failure {
@@ -159,7 +158,7 @@ impl Cluster {
 
     pub(crate) async fn stop(&mut self) {
         for process in &mut self.processes {
-            // What it does at the end is not measured, and its data is removed.
+            // Shutdown is not measured and the data is deleted, so a kill is enough.
             let _ = process.kill().await;
         }
     }
@@ -193,10 +192,12 @@ fn etcd_args(number: usize, addresses: &[String], peers: &[String], data: &Path)
     args
 }
 
-/// What a process has caused to be written. The kernel counts whole pieces of its cache for every write into them, so it
-/// tells rest from work, and no more.
+/// The bytes that a process has written to storage. The kernel counts whole cache pages, so this is only accurate
+/// enough to tell idle from busy.
 fn disk_bytes(id: u32) -> Result<u64, Failure> {
     let text = fs::read_to_string(format!("/proc/{id}/io"))?;
     let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    bytes.and_then(|bytes| bytes.parse().ok()).ok_or_else(|| format!("not an io: {text:?}").into())
+    bytes
+        .and_then(|bytes| bytes.parse().ok())
+        .ok_or_else(|| format!("no write_bytes in /proc io: {text:?}").into())
 }

@@ -1,4 +1,4 @@
-//! Clients in a closed loop, and what they measured.
+//! Closed-loop clients and their measurements.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use tokio::task::JoinSet;
 use crate::calls::Connection;
 use crate::cluster::Cluster;
 
-/// So many keys are written and read, chosen at random.
+/// The size of the key space. Keys are chosen uniformly at random.
 const KEYS: u64 = 10_000;
 
-/// What a client asks for.
+/// The request that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Put,
-    /// So many puts in one request.
+    /// This many puts in one request.
     Batch(usize),
     /// Puts through one stream that all clients share. Only with `kv`.
     Stream,
@@ -25,7 +25,7 @@ pub(crate) enum Operation {
     Get,
 }
 
-/// What all clients do.
+/// A workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) operation: Operation,
@@ -33,15 +33,15 @@ pub(crate) struct Load {
     pub(crate) value_bytes: usize,
 }
 
-/// Through what a client asks.
+/// How a client sends requests.
 #[derive(Clone)]
-enum Way {
+enum Transport {
     Connection(Connection),
     Writer(Writer),
 }
 
 impl Load {
-    /// What its clients see in `length`, after a fifth of that to get warm, and what the processes use meanwhile.
+    /// Warms up for a fifth of `length`, then measures the clients and the servers' resource use for `length`.
     pub(crate) async fn measure(
         self,
         cluster: &mut Cluster,
@@ -49,21 +49,21 @@ impl Load {
         length: Duration,
     ) -> Result<Sample, Failure> {
         cluster.find_leader().await?;
-        let ways: Vec<Way> = match self.operation {
+        let transports: Vec<Transport> = match self.operation {
             Operation::Put | Operation::Batch(_) => {
-                cluster.connect(connections).await?.into_iter().map(Way::Connection).collect()
+                cluster.connect(connections).await?.into_iter().map(Transport::Connection).collect()
             }
             Operation::Get => {
                 let connections = cluster.connect(connections).await?;
                 self.fill(connections[0].clone()).await?;
-                connections.into_iter().map(Way::Connection).collect()
+                connections.into_iter().map(Transport::Connection).collect()
             }
-            Operation::Stream => vec![Way::Writer(cluster.kv_client().writer())],
+            Operation::Stream => vec![Transport::Writer(cluster.kv_client().writer())],
         };
-        self.run(&ways, length / 5).await?;
+        self.run(&transports, length / 5).await?;
         let before = cluster.used().await?;
         let watch = Stopwatch::start();
-        let latencies = self.run(&ways, length).await?;
+        let latencies = self.run(&transports, length).await?;
         let elapsed = watch.stop();
         let after = cluster.used().await?;
         let keys = latencies.count() as f64 * self.keys_per_request() as f64;
@@ -86,7 +86,7 @@ impl Load {
     /// Puts every key, so that every get finds one.
     async fn fill(self, mut connection: Connection) -> Result<(), Failure> {
         let value = value(self.value_bytes);
-        // As many as etcd takes in one transaction.
+        // Stay below etcd's limit on operations per transaction.
         for first in (0..KEYS).step_by(100) {
             let keys = (first..(first + 100).min(KEYS)).map(key).collect();
             connection.put_many(keys, &value).await?;
@@ -95,12 +95,12 @@ impl Load {
     }
 
     /// Lets all clients work for `length`.
-    async fn run(self, ways: &[Way], length: Duration) -> Result<Latencies, Failure> {
+    async fn run(self, transports: &[Transport], length: Duration) -> Result<Latencies, Failure> {
         let until = Instant::now() + length;
         let mut clients = JoinSet::new();
         for number in 0..self.clients {
-            let way = ways[number % ways.len()].clone();
-            clients.spawn(self.client(way, number as u64, until));
+            let transport = transports[number % transports.len()].clone();
+            clients.spawn(self.client(transport, number as u64, until));
         }
         let mut latencies = Latencies::new();
         while let Some(ended) = clients.join_next().await {
@@ -111,37 +111,42 @@ impl Load {
         Ok(latencies)
     }
 
-    async fn client(self, mut way: Way, number: u64, until: Instant) -> Result<Vec<Duration>, Failure> {
+    async fn client(
+        self,
+        mut transport: Transport,
+        number: u64,
+        until: Instant,
+    ) -> Result<Vec<Duration>, Failure> {
         let mut random = fastrand::Rng::with_seed(number);
         let value = value(self.value_bytes);
         let mut latencies = Vec::new();
         loop {
-            let asked = Instant::now();
-            self.ask(&mut way, random.u64(..KEYS), &value).await?;
-            let answered = Instant::now();
-            latencies.push(answered - asked);
-            if until <= answered {
+            let sent = Instant::now();
+            self.request(&mut transport, random.u64(..KEYS), &value).await?;
+            let completed = Instant::now();
+            latencies.push(completed - sent);
+            if until <= completed {
                 return Ok(latencies);
             }
         }
     }
 
-    async fn ask(self, way: &mut Way, place: u64, value: &Bytes) -> Result<(), Failure> {
-        match (way, self.operation) {
-            (Way::Connection(connection), Operation::Put | Operation::Stream) => {
-                connection.put(key(place), value.clone()).await
+    async fn request(self, transport: &mut Transport, key_index: u64, value: &Bytes) -> Result<(), Failure> {
+        match (transport, self.operation) {
+            (Transport::Connection(connection), Operation::Put | Operation::Stream) => {
+                connection.put(key(key_index), value.clone()).await
             }
-            (Way::Connection(connection), Operation::Batch(count)) => {
-                // Different ones: etcd refuses a transaction that sets a key twice.
-                let keys = (0..count as u64).map(|next| key((place + next) % KEYS)).collect();
+            (Transport::Connection(connection), Operation::Batch(count)) => {
+                // The keys are distinct, because etcd rejects a transaction that sets a key twice.
+                let keys = (0..count as u64).map(|next| key((key_index + next) % KEYS)).collect();
                 connection.put_many(keys, value).await
             }
-            (Way::Connection(connection), Operation::Get) => {
-                let found = connection.get(key(place)).await?;
-                if found.len() == value.len() { Ok(()) } else { Err("a value of another length".into()) }
+            (Transport::Connection(connection), Operation::Get) => {
+                let found = connection.get(key(key_index)).await?;
+                if found.len() == value.len() { Ok(()) } else { Err("the value has the wrong length".into()) }
             }
-            (Way::Writer(writer), _) => {
-                writer.apply(Command::Put { key: key(place), value: value.to_vec() }).await?;
+            (Transport::Writer(writer), _) => {
+                writer.apply(Command::Put { key: key(key_index), value: value.to_vec() }).await?;
                 Ok(())
             }
         }

@@ -1,13 +1,13 @@
-//! Three `kv` processes beside three `etcd` processes: the same clients, the same requests, the same machine.
+//! Compares three `kv` processes with three `etcd` processes, using the same clients, requests and machine.
 //!
 //! ```sh
 //! cd tests/bench/versus && cargo run --profile fast --bin etcd -- --out results
 //! ```
 //!
-//! Both clusters are started by this program, with their default settings and their data in one folder, and stay up until
-//! the end; the one whose turn it is not is idle. The clients are tasks on one thread of this process, and talk gRPC to the
-//! leader over as many connections and with the same library on both sides. Each waits for its answer before it asks
-//! again. `kv` nodes are this program, called again, or another build of `kv` that is named.
+//! This program starts both clusters with default settings and with their data under one directory. Both stay up for
+//! the whole run, and one idles while the other is measured. The closed-loop clients are tasks on one thread of this
+//! process. They send gRPC to the leader, with the same library and number of connections on both sides. The `kv` nodes
+//! run this executable, or the build given with `--kv`.
 //!
 //! Without `etcd` on the machine, `kv` is measured alone.
 
@@ -30,12 +30,12 @@ use calls::Side;
 use cluster::{Cluster, Program};
 use load::{Load, Operation};
 
-/// Measure three kv processes beside three etcd processes
+/// Compare three kv processes with three etcd processes
 #[derive(Clone, Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// Only cases in whose name this occurs: a name is such as `put, 64 clients, 128 B`
+    /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
     /// Only cases with these numbers of clients
@@ -44,18 +44,18 @@ struct Args {
     /// Only cases with values of these sizes, in bytes
     #[arg(long, value_delimiter = ',')]
     payload: Vec<usize>,
-    /// Over how many connections clients talk, or over one for each client if that is less
+    /// Number of connections, at most one per client
     #[arg(long, value_name = "N", default_value_t = 4)]
     connections: usize,
-    /// Where etcd is; without it kv is measured alone
+    /// The etcd executable; if it is missing, kv is measured alone
     #[arg(long, value_name = "PATH", default_value = "etcd")]
     etcd: PathBuf,
     /// Measure this build of kv, under this name, instead of the one in this program; may be repeated
     #[arg(long, value_name = "NAME=PATH")]
     kv: Vec<String>,
-    /// Where data is kept meanwhile; by default where temporary files are
-    #[arg(long, value_name = "FOLDER")]
-    folder: Option<PathBuf>,
+    /// The data directory; the temporary directory by default
+    #[arg(long = "folder", value_name = "DIRECTORY")]
+    directory: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -74,11 +74,11 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<(), Failure> {
-    let folder = match &args.folder {
-        Some(folder) => tempfile::tempdir_in(folder)?,
+    let directory = match &args.directory {
+        Some(directory) => tempfile::tempdir_in(directory)?,
         None => tempfile::tempdir()?,
     };
-    let mut report = Report::new("etcd", &args.options).on_disk_of(folder.path())?;
+    let mut report = Report::new("etcd", &args.options).on_disk_of(directory.path())?;
     let mut programs = kv_programs(&args.kv)?;
     match etcd_version(&args.etcd) {
         Some(version) => {
@@ -87,18 +87,18 @@ fn run(args: &Args) -> Result<(), Failure> {
         }
         None => eprintln!("{} is not installed: kv is measured alone", args.etcd.display()),
     }
-    // One thread for all clients: what one side saves in them goes to its own processes.
+    // All clients share one thread. CPU time that the clients save is available to the servers.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut clusters = Vec::new();
     for program in &programs {
-        let data = folder.path().join(&program.name);
+        let data = directory.path().join(&program.name);
         let cluster = runtime.block_on(unless_interrupted(Cluster::start(program, &data)))?;
         eprintln!("{}: processes {:?}", program.name, cluster.ids());
         clusters.push(Rc::new(RefCell::new(cluster)));
     }
     if !args.options.smoke {
         for cluster in &clusters {
-            runtime.block_on(unless_interrupted(cluster.borrow().come_to_rest()))?;
+            runtime.block_on(unless_interrupted(cluster.borrow().wait_until_idle()))?;
         }
     }
     for (operation, load) in loads(args) {
@@ -111,7 +111,7 @@ fn run(args: &Args) -> Result<(), Failure> {
     report.finish()
 }
 
-/// One case: every program in turn, and where several puts travel together, etcd's single ones once more.
+/// Measures one case for every program. Batched and streamed cases also measure single puts to etcd.
 fn measure(
     report: &mut Report,
     args: &Args,
@@ -127,7 +127,7 @@ fn measure(
             (Side::Kv, _) | (Side::Etcd, Operation::Put | Operation::Get) => {
                 contenders.push((program.name.clone(), load, cluster));
             }
-            // Nothing like it there.
+            // etcd has no streaming put.
             (Side::Etcd, Operation::Stream) => {}
             (Side::Etcd, Operation::Batch(_)) => {
                 contenders.push((format!("{}, transactions", program.name), load, cluster));
@@ -153,7 +153,7 @@ fn measure(
     report.compare(case, &mut contenders)
 }
 
-/// The result of `work`, or an error when this process is asked to end: its children are then ended first.
+/// Returns the result of `work`, or an error on SIGINT or SIGTERM so that the children are killed before exit.
 async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -165,7 +165,7 @@ async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Failure>>) -
     }
 }
 
-/// Everything that is measured, by name: one of each kind where this is a smoke.
+/// The named workloads. A smoke run has one of each kind.
 fn loads(args: &Args) -> Vec<(&'static str, Load)> {
     let mut loads = Vec::new();
     let mut add = |name: &'static str, operation, all_clients: &[usize], sizes: &[usize]| {
@@ -201,7 +201,7 @@ fn kv_programs(named: &[String]) -> Result<Vec<Program>, Failure> {
     named.iter().map(program).collect()
 }
 
-/// What it says of itself; `None` where it cannot be run.
+/// Returns the version that etcd reports, or `None` if it cannot be run.
 fn etcd_version(program: &Path) -> Option<String> {
     let output = Command::new::<&OsStr>(program.as_ref()).arg("--version").output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,19 +1,19 @@
-//! Logs on a disk: what it takes to append entries and to sync them.
+//! Compares durable log stores by the cost of an append and its fsync.
 //!
 //! ```sh
 //! cd tests/bench/versus
-//! cargo run --profile fast --bin log_stores -- --folder /a/folder/on/a/disk
+//! cargo run --profile fast --bin log_stores -- --folder DIR
 //! cargo run --profile fast --bin log_stores -- --batch 1,256 --only wal,raw
 //! ```
 //!
-//! One caller appends a batch of entries of 256 bytes, waits until it is synced, and appends the next one: as a node of Raft
-//! does that has one append under way. The bytes are random and all different, so that nobody can compress them. When a
-//! log has 100,000 entries more than the 10,000 that a node keeps, the others are purged, as behind a snapshot.
+//! One caller appends a batch of 256-byte entries and waits for the fsync before the next batch, like a Raft node with
+//! one append in flight. Entries are random and distinct, so they are incompressible. Every 100,000 entries the log is
+//! purged down to the last 10,000, as after a snapshot.
 //!
-//! `raw` is what the disk allows: a file that was filled with zeros before, a frame with length and checksum for each
-//! batch, one write and one sync by the thread that calls. It is no log: it finds nothing again. All others can be read,
-//! truncated and recovered. `raft-engine` compresses nothing here, which is faster with such entries. For stores that are
-//! databases, the key of an entry is its index, and a batch is one transaction.
+//! `raw` shows the limit of the disk. It writes one checksummed frame per batch into a zero-filled file, and fsyncs on
+//! the calling thread. Unlike the other stores, it cannot read, truncate or recover. `raft-engine` runs without
+//! compression, which is faster for such entries. The databases key each entry by its index, and commit one transaction
+//! per batch.
 
 #![forbid(unsafe_code)]
 
@@ -34,15 +34,15 @@ use openconsensus_versus::version_of;
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// Only with so many entries in each append
+    /// Only these batch sizes
     #[arg(long, value_delimiter = ',')]
     batch: Vec<u64>,
-    /// Measure only these
+    /// Only these stores
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Kind>,
-    /// Where the logs are; by default where temporary files are
-    #[arg(long, value_name = "FOLDER")]
-    folder: Option<PathBuf>,
+    /// The directory for the logs; the temporary directory by default
+    #[arg(long = "folder", value_name = "DIRECTORY")]
+    directory: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -55,21 +55,20 @@ enum Kind {
     OursOnRedb,
 }
 
-/// How many bytes an entry has.
 const ENTRY_BYTES: usize = 256;
-/// How many entries are in one append.
+/// Entries per append.
 const BATCHES: &[u64] = &[1, 16, 256];
-/// How many entries a log has before all but the last are purged.
+/// The log length that triggers a purge.
 const PURGE_AT_ENTRIES: u64 = 110_000;
-/// How many of them are kept.
+/// The number of entries that a purge retains.
 const KEPT_ENTRIES: u64 = 10_000;
 
 /// A log on a disk. The first entry has the index 1.
 trait Log {
-    /// Appends entries behind the last one; the first of them gets this index. They are synced when it returns.
+    /// Appends entries starting at index `first`, and returns after they are fsynced.
     fn append(&mut self, first: u64, entries: &[Bytes]) -> Result<(), Failure>;
 
-    /// Entries up to this one are not needed any more.
+    /// Discards the entries up to and including `upto`.
     fn purge(&mut self, upto: u64) -> Result<(), Failure>;
 }
 
@@ -88,28 +87,28 @@ impl Kind {
         }
     }
 
-    fn open(self, folder: &Path) -> Result<Box<dyn Log>, Failure> {
+    fn open(self, directory: &Path) -> Result<Box<dyn Log>, Failure> {
         Ok(match self {
-            Self::Wal => Box::new(ours::wal(folder)?),
-            Self::Raw => Box::new(raw::Raw::create(folder)?),
-            Self::RaftEngine => Box::new(peers::OnRaftEngine::open(folder)?),
-            Self::Fjall => Box::new(peers::OnFjall::open(folder)?),
-            Self::Redb => Box::new(peers::OnRedb::open(folder)?),
-            Self::OursOnRedb => Box::new(ours::on_redb(folder)?),
+            Self::Wal => Box::new(ours::wal(directory)?),
+            Self::Raw => Box::new(raw::Raw::create(directory)?),
+            Self::RaftEngine => Box::new(peers::OnRaftEngine::open(directory)?),
+            Self::Fjall => Box::new(peers::OnFjall::open(directory)?),
+            Self::Redb => Box::new(peers::OnRedb::open(directory)?),
+            Self::OursOnRedb => Box::new(ours::on_redb(directory)?),
         })
     }
 }
 
 fn main() -> Result<(), Failure> {
     let args = Args::parse();
-    let folder = match &args.folder {
-        Some(folder) => {
-            std::fs::create_dir_all(folder)?;
-            tempfile::tempdir_in(folder)?
+    let directory = match &args.directory {
+        Some(directory) => {
+            std::fs::create_dir_all(directory)?;
+            tempfile::tempdir_in(directory)?
         }
         None => tempfile::tempdir()?,
     };
-    let mut report = Report::new("log_stores", &args.options).on_disk_of(folder.path())?;
+    let mut report = Report::new("log_stores", &args.options).on_disk_of(directory.path())?;
     for peer in ["raft-engine", "fjall", "redb"] {
         report = report.version(peer, &version_of(peer));
     }
@@ -119,15 +118,15 @@ fn main() -> Result<(), Failure> {
     for &batch in BATCHES.iter().filter(|batch| args.batch.is_empty() || args.batch.contains(batch)) {
         let mut contenders: Vec<Contender<'_>> = Vec::new();
         for &kind in &kinds {
-            let (folder, random, options) = (folder.path(), &random, &args.options);
-            contenders.push((kind.name(), Box::new(move |_| round(kind, folder, batch, random, options))));
+            let (directory, random, options) = (directory.path(), &random, &args.options);
+            contenders.push((kind.name(), Box::new(move |_| round(kind, directory, batch, random, options))));
         }
         report.compare(parameters! { batch: batch, entry_bytes: ENTRY_BYTES }, &mut contenders)?;
     }
     report.finish()
 }
 
-/// Bytes that entries are cut from.
+/// Random bytes that entries are sliced from.
 fn random_bytes() -> Bytes {
     let mut bytes = vec![0; 32 << 20];
     fastrand::Rng::with_seed(1).fill(&mut bytes);
@@ -137,24 +136,24 @@ fn random_bytes() -> Bytes {
 /// Opens a new log and appends to it for as long as the options say.
 fn round(
     kind: Kind,
-    folder: &Path,
+    directory: &Path,
     batch: u64,
     random: &Bytes,
     options: &Options,
 ) -> Result<Sample, Failure> {
-    let folder = tempfile::tempdir_in(folder)?;
-    let mut appending =
-        Appending { log: kind.open(folder.path())?, random, batch, next: 1, kept_from: 1, place: 0 };
+    let directory = tempfile::tempdir_in(directory)?;
+    let mut appender =
+        Appender { log: kind.open(directory.path())?, random, batch, next: 1, kept_from: 1, offset: 0 };
     let begun = Instant::now();
     while begun.elapsed() < options.duration() / 5 {
-        appending.append()?;
+        appender.append()?;
     }
     let mut latencies = Latencies::new();
     let watch = Stopwatch::start();
     let begun = Instant::now();
     while begun.elapsed() < options.duration() {
         let begun = Instant::now();
-        appending.append()?;
+        appender.append()?;
         latencies.record(begun.elapsed());
     }
     let elapsed = watch.stop();
@@ -167,27 +166,27 @@ fn round(
         .latencies(&latencies))
 }
 
-/// One caller of a log.
-struct Appending<'a> {
+/// The state of the appending caller.
+struct Appender<'a> {
     log: Box<dyn Log>,
     random: &'a Bytes,
     batch: u64,
     /// The index of the next entry.
     next: u64,
-    /// The index of the first one that was not purged.
+    /// The first index that has not been purged.
     kept_from: u64,
-    /// Where the next entry is cut from.
-    place: usize,
+    /// The offset of the next entry in `random`.
+    offset: usize,
 }
 
-impl Appending<'_> {
-    /// Appends the next batch, and purges where it is time.
+impl Appender<'_> {
+    /// Appends the next batch, and purges if due.
     fn append(&mut self) -> Result<(), Failure> {
         let entries: Vec<Bytes> = (0..self.batch)
             .map(|_| {
-                // A stride that is odd goes through all places before it comes back to the first.
-                self.place = (self.place + ENTRY_BYTES + 1) % (self.random.len() - ENTRY_BYTES);
-                self.random.slice(self.place..self.place + ENTRY_BYTES)
+                // An odd stride visits every offset before it repeats.
+                self.offset = (self.offset + ENTRY_BYTES + 1) % (self.random.len() - ENTRY_BYTES);
+                self.random.slice(self.offset..self.offset + ENTRY_BYTES)
             })
             .collect();
         self.log.append(self.next, &entries)?;
@@ -205,10 +204,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_log_takes_appends_and_purges() {
+    fn every_store_appends_and_purges() {
         for kind in Kind::ALL {
-            let folder = tempfile::tempdir().unwrap();
-            let mut log = kind.open(folder.path()).unwrap();
+            let directory = tempfile::tempdir().unwrap();
+            let mut log = kind.open(directory.path()).unwrap();
             let entries = vec![Bytes::from(vec![7; ENTRY_BYTES]); 16];
             for first in [1, 17, 33] {
                 log.append(first, &entries).unwrap_or_else(|error| panic!("{}: {error}", kind.name()));

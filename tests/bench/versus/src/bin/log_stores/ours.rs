@@ -28,20 +28,20 @@ impl TypeConfig for Types {
     }
 }
 
-/// A log storage and whoever waits for it.
+/// A blocking adapter for a log store.
 pub(crate) struct Ours<L> {
     log: L,
 }
 
 /// The write-ahead log, with its defaults.
-pub(crate) fn wal(folder: &Path) -> Result<impl Log + use<>, Failure> {
-    let log = WalLog::<Types, PostcardCodec>::open(folder, &identity(), &WalOptions::default())?;
+pub(crate) fn wal(directory: &Path) -> Result<impl Log + use<>, Failure> {
+    let log = WalLog::<Types, PostcardCodec>::open(directory, &identity(), &WalOptions::default())?;
     loaded(log)
 }
 
 /// The log on redb.
-pub(crate) fn on_redb(folder: &Path) -> Result<impl Log + use<>, Failure> {
-    loaded(RedbLog::<Types>::open(folder.join("log.redb"), &identity())?)
+pub(crate) fn on_redb(directory: &Path) -> Result<impl Log + use<>, Failure> {
+    loaded(RedbLog::<Types>::open(directory.join("log.redb"), &identity())?)
 }
 
 fn identity() -> Identity {

@@ -1,4 +1,4 @@
-//! Other stores, each used as a log of Raft uses it.
+//! Other storage engines, used as Raft logs.
 
 use std::path::Path;
 
@@ -11,12 +11,12 @@ use redb::TableDefinition;
 
 use crate::Log;
 
-/// The library of TiKV for logs of Raft.
+/// TiKV's Raft log engine.
 pub(crate) struct OnRaftEngine {
     engine: Engine,
 }
 
-/// Tells it where the index of an entry is.
+/// Tells raft-engine how to get an entry's index.
 #[derive(Clone)]
 struct Entries;
 
@@ -28,16 +28,16 @@ impl MessageExt for Entries {
     }
 }
 
-/// It holds logs of many groups.
+/// raft-engine stores many groups; the benchmark uses one.
 const GROUP: u64 = 1;
 
 impl OnRaftEngine {
-    pub(crate) fn open(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(directory: &Path) -> Result<Self, Failure> {
         let config = Config {
-            dir: folder.join("raft-engine").display().to_string(),
-            // Random bytes cannot be compressed: to try only costs time.
+            dir: directory.join("raft-engine").display().to_string(),
+            // Random bytes are incompressible, so compression would only cost time.
             batch_compression_threshold: ReadableSize(0),
-            // Files are used again when so much has been written, as ours are.
+            // Reclaim files after this much data, as the openconsensus WAL does.
             purge_threshold: ReadableSize::mb(256),
             ..Config::default()
         };
@@ -63,7 +63,7 @@ impl Log for OnRaftEngine {
     }
 }
 
-/// A store of sorted runs.
+/// An LSM-tree store.
 pub(crate) struct OnFjall {
     database: Database,
     entries: Keyspace,
@@ -72,8 +72,8 @@ pub(crate) struct OnFjall {
 }
 
 impl OnFjall {
-    pub(crate) fn open(folder: &Path) -> Result<Self, Failure> {
-        let database = Database::builder(folder.join("fjall")).open()?;
+    pub(crate) fn open(directory: &Path) -> Result<Self, Failure> {
+        let database = Database::builder(directory.join("fjall")).open()?;
         let entries = database.keyspace("entries", KeyspaceCreateOptions::default)?;
         Ok(Self { database, entries, first: 1 })
     }
@@ -98,7 +98,7 @@ impl Log for OnFjall {
     }
 }
 
-/// A store of trees in one file.
+/// A single-file B-tree store.
 pub(crate) struct OnRedb {
     database: redb::Database,
 }
@@ -106,8 +106,8 @@ pub(crate) struct OnRedb {
 const ENTRIES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("entries");
 
 impl OnRedb {
-    pub(crate) fn open(folder: &Path) -> Result<Self, Failure> {
-        Ok(Self { database: redb::Database::create(folder.join("log.redb"))? })
+    pub(crate) fn open(directory: &Path) -> Result<Self, Failure> {
+        Ok(Self { database: redb::Database::create(directory.join("log.redb"))? })
     }
 }
 

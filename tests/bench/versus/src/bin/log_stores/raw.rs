@@ -1,4 +1,4 @@
-//! A file that was filled with zeros, overwritten frame by frame: no log, but what a log can reach.
+//! Overwrites a zero-filled file frame by frame, as an upper bound on a log's throughput.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -10,32 +10,33 @@ use openconsensus_bench::Failure;
 
 use crate::Log;
 
-/// How long the file is. When it is full, the next frame is at its beginning.
+/// The file size. Writes wrap around at the end.
 const FILE_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Raw {
     file: File,
-    /// Where the next frame begins.
-    place: u64,
-    /// The frame that is put together.
+    /// The offset of the next frame.
+    offset: u64,
+    /// A reusable frame buffer.
     frame: Vec<u8>,
 }
 
 impl Raw {
-    pub(crate) fn create(folder: &Path) -> Result<Self, Failure> {
-        let mut file = OpenOptions::new().create_new(true).read(true).write(true).open(folder.join("raw"))?;
+    pub(crate) fn create(directory: &Path) -> Result<Self, Failure> {
+        let mut file =
+            OpenOptions::new().create_new(true).read(true).write(true).open(directory.join("raw"))?;
         let zeros = vec![0; 1 << 20];
         for _ in 0..FILE_BYTES / zeros.len() as u64 {
             file.write_all(&zeros)?;
         }
         file.sync_all()?;
-        Ok(Self { file, place: 0, frame: Vec::new() })
+        Ok(Self { file, offset: 0, frame: Vec::new() })
     }
 }
 
 impl Log for Raw {
     fn append(&mut self, first: u64, entries: &[Bytes]) -> Result<(), Failure> {
-        // Length, checksum, and the index of the first entry; then each entry behind its length.
+        // Frame layout: length, checksum, first index, then the length-prefixed entries.
         self.frame.clear();
         self.frame.extend([0; 8]);
         self.frame.extend(first.to_le_bytes());
@@ -47,12 +48,12 @@ impl Log for Raw {
         let checksum = crc32fast::hash(&self.frame[8..]);
         self.frame[..4].copy_from_slice(&length.to_le_bytes());
         self.frame[4..8].copy_from_slice(&checksum.to_le_bytes());
-        if FILE_BYTES < self.place + u64::from(length) {
-            self.place = 0;
+        if FILE_BYTES < self.offset + u64::from(length) {
+            self.offset = 0;
         }
-        self.file.write_all_at(&self.frame, self.place)?;
+        self.file.write_all_at(&self.frame, self.offset)?;
         self.file.sync_data()?;
-        self.place += u64::from(length);
+        self.offset += u64::from(length);
         Ok(())
     }
 

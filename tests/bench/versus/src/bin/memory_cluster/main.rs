@@ -1,4 +1,4 @@
-//! Three nodes in memory, beside openraft: what a write costs where there is neither a disk nor a network.
+//! Compares three in-memory nodes with openraft: the cost of a write without disk or network.
 //!
 //! ```sh
 //! cd tests/bench/versus
@@ -6,9 +6,9 @@
 //! cargo run --profile fast --bin memory_cluster -- --topology threads --clients 64,4096 --batch 1 --payload 16
 //! ```
 //!
-//! Both have a log in a queue behind a lock, a state machine that counts, and a network that calls the other node. Both take
-//! a snapshot after 100,000 entries and keep 10,000, so that the log does not grow for as long as it is measured. Rounds of
-//! the two take turns, each with nodes of its own.
+//! Both sides use a mutex-protected queue as the log, a counting state machine, and direct calls as the network. Both
+//! snapshot every 100,000 entries and retain 10,000, which bounds the log. Rounds are interleaved, and each starts new
+//! nodes.
 
 mod round;
 
@@ -21,36 +21,36 @@ use openconsensus_versus::{openraft_nodes, ours, version_of};
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Measure writes to three nodes in memory, beside openraft
+/// Compare writes to three in-memory nodes with openraft
 #[derive(Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// Only with these threads
+    /// Only these thread topologies
     #[arg(long, value_enum, value_delimiter = ',')]
     topology: Vec<Topology>,
-    /// Only with so many clients
+    /// Only these numbers of clients
     #[arg(long, value_delimiter = ',')]
     clients: Vec<u64>,
-    /// Only with so many commands in each call
+    /// Only these numbers of commands per call
     #[arg(long, value_delimiter = ',')]
     batch: Vec<u64>,
-    /// Only with commands of so many bytes
+    /// Only these command sizes, in bytes
     #[arg(long, value_delimiter = ',')]
     payload: Vec<u64>,
-    /// Measure only this one
+    /// Only this contender
     #[arg(long, value_enum)]
     only: Option<Contender>,
 }
 
-/// Which threads do the work.
+/// How tasks are assigned to threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Topology {
-    /// One for all clients, another for all nodes
+    /// One thread for the clients and one for the nodes
     Threads,
-    /// One for everything
+    /// One current-thread runtime for everything
     Worker,
-    /// One for everything, of the runtime that could have more: it lets a task that was just woken pass all others
+    /// One worker of the multi-thread runtime, whose LIFO slot runs a newly woken task first
     Stealing,
 }
 
@@ -74,7 +74,7 @@ impl Topology {
 
 const CLIENTS: &[u64] = &[1, 64, 256, 1024, 4096];
 const BATCHES: &[u64] = &[1, 4, 16];
-/// With how many clients commands are also written in batches.
+/// The client counts that also run with batches.
 const CLIENTS_OF_BATCHES: &[u64] = &[64, 1024];
 const PAYLOADS: &[u64] = &[16, 256];
 

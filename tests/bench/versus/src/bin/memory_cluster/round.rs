@@ -11,7 +11,7 @@ use crate::Topology;
 
 const HEARTBEAT_INTERVAL_MS: u64 = 50;
 
-/// Starts nodes, lets clients write, and says what it took.
+/// Starts a cluster and measures one round of writes.
 pub(crate) fn round<N: Cluster>(
     topology: Topology,
     work: Work,
@@ -28,7 +28,7 @@ pub(crate) fn round<N: Cluster>(
     Ok(sample)
 }
 
-/// A thread of its own that runs tasks.
+/// A runtime on a dedicated thread.
 struct Worker {
     handle: Handle,
     /// Dropped to stop it.
@@ -48,7 +48,7 @@ impl Worker {
         Ok(Self { handle, _running: running })
     }
 
-    /// Waits for something; the tasks that it spawns run on the worker.
+    /// Blocks on `future`. Tasks that it spawns run on the worker.
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.handle.block_on(future)
     }

@@ -13,7 +13,7 @@ use openconsensus_versus::load::{Client, payload};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::clock::Clock;
-use crate::{Hosts, InTurn, PAYLOAD_BYTES};
+use crate::{Hosts, PAYLOAD_BYTES, RoundRobin};
 
 /// Writes per group.
 const WARM_UP_WRITES: u64 = 4;
@@ -51,7 +51,7 @@ pub(crate) fn load<H: Hosts>(groups: u64, clients: u64) -> Result<(), Failure> {
     let hosts = runtime.block_on(H::start(groups, clock.clone()))?;
     let total = groups * (WARM_UP_WRITES + COUNTED_WRITES);
     let wanted = hosts.applied().map(|before| before + total);
-    let leaders = InTurn { leaders: hosts.leaders().into(), writes: Arc::default() };
+    let leaders = RoundRobin { leaders: hosts.leaders().into(), writes: Arc::default() };
     runtime.block_on(write_until(groups * WARM_UP_WRITES, &leaders, clients, &clock))?;
     counted_writes(&runtime, write_until(total, &leaders, clients, &clock))?;
     runtime.block_on(clock.sleep_until(clock.now() + Duration::from_secs(1)));
@@ -69,7 +69,7 @@ fn counted_writes<T>(runtime: &Runtime, writes: impl Future<Output = T>) -> T {
 
 async fn write_until<L: Client>(
     total: u64,
-    leaders: &InTurn<L>,
+    leaders: &RoundRobin<L>,
     clients: u64,
     clock: &Clock,
 ) -> Result<(), Failure> {

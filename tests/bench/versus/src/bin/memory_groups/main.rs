@@ -1,4 +1,5 @@
-//! A thousand groups on three hosts in memory, beside raft-rs and openraft: what many groups cost where there is neither a disk nor a network.
+//! Compares Multi-Raft on three in-memory hosts with raft-rs and openraft: the cost of many groups without disk or
+//! network.
 //!
 //! ```sh
 //! cd tests/bench/versus
@@ -6,12 +7,13 @@
 //! cargo run --profile fast --bin memory_groups -- --groups 1000,10000 --only openconsensus,raft-rs
 //! ```
 //!
-//! Each group has three replicas, and each host leads a third of the groups. All is in one process and shares all its processors. Nobody uses
-//! the groups at first: that shows what an idle replica costs. Then clients write, each one call after the other, to all groups in turn. A write
-//! is answered when a quorum has it and the leader has applied it. At the end every host must have applied all writes.
+//! Each group has three replicas, and each host leads a third of the groups. Everything runs in one process on all
+//! cores. An idle phase first measures the cost of an idle replica. Then closed-loop clients write to the groups
+//! round-robin. A write completes when it is committed and the leader has applied it. At the end every host must have
+//! applied every write.
 //!
-//! All have election timeouts of two seconds and heartbeats every 0.4 s, logs in memory that keep everything, and state machines that count.
-//! Messages share the bytes of commands, and nothing is encoded.
+//! All contenders use 2 s election timeouts, 0.4 s heartbeats, in-memory logs without compaction, and counting state
+//! machines. Messages share command bytes and are not encoded.
 
 #![forbid(unsafe_code)]
 
@@ -37,18 +39,18 @@ use openconsensus_versus::version_of;
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Measure a thousand groups in memory, beside raft-rs and openraft
+/// Compare many in-memory groups with raft-rs and openraft
 #[derive(Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// How many groups there are
+    /// Numbers of groups
     #[arg(long, value_delimiter = ',', default_values_t = [1_000])]
     groups: Vec<u64>,
-    /// How many clients write at the same time
+    /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_values_t = [384])]
     clients: Vec<u64>,
-    /// Measure only these
+    /// Only these contenders
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Contender>,
     /// Count instructions with valgrind instead of measuring time
@@ -106,7 +108,7 @@ trait Hosts: Sized {
     /// The leader of a group.
     type Leader: Client;
 
-    /// Starts them on the current runtime. Returns when each group has a leader, and those with nothing to do rest, if they can.
+    /// Starts the hosts on the current runtime. Returns once every group has a leader and, if supported, has quiesced.
     fn start(groups: u64, runtime: impl AsyncRuntime) -> impl Future<Output = Result<Self, Failure>>;
 
     fn leaders(&self) -> Vec<Self::Leader>;
@@ -174,7 +176,7 @@ fn measure_time(Args { options, groups, clients, only, .. }: Args) -> Result<(),
     report.finish()
 }
 
-/// Starts hosts, leaves them alone for a while, lets clients write, and says what it took.
+/// Starts the hosts, measures them idle, then measures one round of writes.
 fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let counting = Allocations::count();
@@ -185,7 +187,7 @@ fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample
     let idle = watch.stop();
 
     let before = hosts.applied();
-    let leaders = InTurn { leaders: hosts.leaders().into(), writes: Arc::default() };
+    let leaders = RoundRobin { leaders: hosts.leaders().into(), writes: Arc::default() };
     let sample = load(runtime.handle(), leaders.clone(), work, duration)?;
     let writes = leaders.writes.load(Ordering::Relaxed);
     wait_until_applied(&hosts, before.map(|before| before + writes))?;
@@ -195,32 +197,33 @@ fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample
         .with("idle_cpu_percent", 100.0 * idle.processor.as_secs_f64() / idle.wall.as_secs_f64()))
 }
 
-/// Nobody is fast because it does not work. Followers may apply the last writes a moment after they were answered.
+/// Checks that no contender gains speed by skipping work. Followers may apply the last writes shortly after the
+/// response.
 fn wait_until_applied(hosts: &impl Hosts, wanted: [u64; 3]) -> Result<(), Failure> {
-    let latest = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(10);
     while hosts.applied() != wanted {
-        if latest < Instant::now() {
-            return Err(format!("{wanted:?} writes are to be applied, and {:?} are", hosts.applied()).into());
+        if deadline < Instant::now() {
+            return Err(format!("expected {wanted:?} applied writes, got {:?}", hosts.applied()).into());
         }
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())
 }
 
-/// Writes to one group after the other.
+/// Writes to the groups round-robin.
 #[derive(Clone)]
-struct InTurn<L> {
+struct RoundRobin<L> {
     leaders: Arc<[L]>,
     writes: Arc<AtomicU64>,
 }
 
-impl<L: Client> Client for InTurn<L> {
+impl<L: Client> Client for RoundRobin<L> {
     async fn write(&self, payload: Payload) -> Result<(), Failure> {
         let turn = self.writes.fetch_add(1, Ordering::Relaxed) as usize;
         self.leaders[turn % self.leaders.len()].write(payload).await
     }
 
     async fn write_many(&self, _payloads: Vec<Payload>) -> Result<(), Failure> {
-        Err("writes to many groups are single ones".into())
+        Err("this benchmark does not batch writes".into())
     }
 }

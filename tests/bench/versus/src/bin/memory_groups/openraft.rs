@@ -1,4 +1,4 @@
-//! Groups of openraft: clusters that know nothing of each other. What it offers for many groups is to share connections, and there are none here.
+//! openraft groups, as independent clusters. Its Multi-Raft support shares connections, and this benchmark has none.
 
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -9,7 +9,7 @@ use openconsensus_versus::openraft_nodes::Nodes;
 
 use crate::{HEARTBEAT_INTERVAL_MS, Hosts};
 
-/// So many groups are started at a time.
+/// The number of groups that start concurrently.
 const STARTED_AT_ONCE: usize = 100;
 
 pub(crate) struct Groups(Vec<Nodes>);

@@ -18,10 +18,10 @@ use openconsensus_versus::ours::{Counter, Types};
 
 use crate::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, Hosts};
 
-/// So many groups are started at a time.
+/// The number of groups that start concurrently.
 const STARTED_AT_ONCE: usize = 100;
 
-/// Hands messages over in the call that sends them.
+/// Delivers messages synchronously in `send`.
 #[derive(Clone)]
 struct Direct {
     id: u64,
@@ -32,7 +32,7 @@ impl RaftNetwork<Types> for Direct {
     fn send(&self, peer: u64, _node: Option<&()>, messages: Vec<Message<Types>>) {
         let Some(hosts) = self.hosts.get() else { return };
         let received = hosts[peer as usize - 1].receive(self.id, messages).now_or_never();
-        assert!(received.is_some(), "a node takes in more than all others may have in flight to it");
+        assert!(received.is_some(), "the receive budget must cover all messages in flight");
     }
 
     fn send_snapshot(
@@ -42,7 +42,7 @@ impl RaftNetwork<Types> for Direct {
         _request: InstallSnapshot<Types>,
         _data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
-        ready(Err(NetworkError::Unreachable(AnyError::error("nobody falls behind here"))))
+        ready(Err(NetworkError::Unreachable(AnyError::error("this benchmark sends no snapshots"))))
     }
 }
 
@@ -86,7 +86,11 @@ impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
             snapshot_after_bytes: None,
             ..Config::default()
         };
-        assert_eq!(config.heartbeat_interval_ms(), HEARTBEAT_INTERVAL_MS, "all have the same");
+        assert_eq!(
+            config.heartbeat_interval_ms(),
+            HEARTBEAT_INTERVAL_MS,
+            "all contenders must use the same interval"
+        );
         let known = Arc::new(OnceLock::new());
         let counts: [Arc<AtomicU64>; 3] = Default::default();
         let mut hosts = Vec::new();
@@ -96,10 +100,10 @@ impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
             hosts.push(Host::start(id, config.clone(), runtime.clone(), network, stores).await?);
         }
         let _ = known.set(hosts.clone());
-        let leaders = stream::iter(0..groups).map(|group| begin(&hosts, group));
+        let leaders = stream::iter(0..groups).map(|group| bootstrap(&hosts, group));
         let leaders = leaders.buffered(STARTED_AT_ONCE).try_collect().await?;
         for (_, raft) in hosts.iter().flat_map(Host::nodes) {
-            raft.wait(Duration::from_secs(60)).until("rest", |metrics| metrics.is_resting).await?;
+            raft.wait(Duration::from_secs(60)).until("quiescence", |metrics| metrics.is_resting).await?;
         }
         Ok(Self { hosts, leaders, counts })
     }
@@ -117,8 +121,8 @@ impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
     }
 }
 
-/// Begins a group, and returns the node that leads it.
-async fn begin(hosts: &[Host<Types>], group: GroupId) -> Result<Raft<Types>, Failure> {
+/// Bootstraps a group and returns its leader.
+async fn bootstrap(hosts: &[Host<Types>], group: GroupId) -> Result<Raft<Types>, Failure> {
     let host = &hosts[group as usize % 3];
     let raft = host.open(group, host.id()).await?;
     raft.initialize((1..=3).map(|id| (id, ())).collect()).await?;

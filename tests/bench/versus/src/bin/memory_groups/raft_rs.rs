@@ -1,8 +1,8 @@
-//! Three hosts of raft-rs, driven as by those who have many groups: a loop owns many nodes, takes in all that has come for them, and sends
-//! what they have to say in one batch to each other host.
+//! Three raft-rs hosts, driven in the usual Multi-Raft way: an event loop owns many nodes, drains their inputs, and
+//! sends one batch of messages to each other host.
 //!
-//! Nodes with nothing to do are not ticked. An application would need something else that tells them when the host of their leader has
-//! died, as hosts of openconsensus have it. Nobody dies here, and so that is left out.
+//! Idle nodes are not ticked. A real application would then need host-level failure detection, which openconsensus
+//! includes. No host fails in this benchmark, so it is omitted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use openconsensus::AsyncRuntime;
 use openconsensus_bench::Failure;
 use openconsensus_versus::load::{Client, Payload, payload};
-use openconsensus_versus::raft_rs::{Log, carry_out};
+use openconsensus_versus::raft_rs::{Log, handle_ready};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -22,22 +22,22 @@ use crate::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, Hosts};
 
 const TICK_MS: u64 = HEARTBEAT_INTERVAL_MS / 2;
 const ELECTION_TICKS: u64 = ELECTION_TIMEOUT_MS / TICK_MS;
-/// What a loop takes in before it carries out what came of it.
+/// The most inputs that a loop steps before it handles `Ready`s.
 const INPUTS_MAX: usize = 1024;
 
-/// What a loop is told. Nodes have the same place on all hosts.
+/// An input to a loop. A group has the same slot on all hosts.
 enum Input {
-    Write { place: usize, payload: Payload, answer: oneshot::Sender<()> },
+    Write { slot: usize, payload: Payload, responder: oneshot::Sender<()> },
     Receive(Vec<(usize, Message)>),
 }
 
 struct Node {
     raw: RawNode<Log>,
-    /// Who waits for the entry at an index.
+    /// Pending writes, by log index.
     waiting: VecDeque<(u64, oneshot::Sender<()>)>,
-    /// It is among those that something has happened to.
+    /// Whether the node is in `Loop::due`.
     is_due: bool,
-    /// For how many ticks it had nothing to do.
+    /// The number of ticks since the node was last active.
     quiet_ticks: u64,
 }
 
@@ -52,7 +52,7 @@ impl Node {
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // Followers hear of a commit with the next entry or heartbeat: it saves a third of all messages.
+            // Followers learn of a commit from the next append or heartbeat, which saves a third of the messages.
             skip_bcast_commit: true,
             ..Config::default()
         };
@@ -64,35 +64,35 @@ impl Node {
         Ok(Self { raw, waiting: VecDeque::new(), is_due: leads, quiet_ticks: 0 })
     }
 
-    fn write(&mut self, payload: Payload, answer: oneshot::Sender<()>) {
-        // Whoever waits for an answer that is dropped has failed.
+    fn write(&mut self, payload: Payload, responder: oneshot::Sender<()>) {
+        // Dropping the responder fails the write.
         if self.raw.raft.state == StateRole::Leader
             && self.raw.propose(Vec::new(), payload.0.to_vec()).is_ok()
         {
-            self.waiting.push_back((self.raw.raft.raft_log.last_index(), answer));
+            self.waiting.push_back((self.raw.raft.raft_log.last_index(), responder));
         }
     }
 
-    /// Returns how many commands there were.
+    /// Responds to the applied writes, and returns the number of commands.
     fn apply(waiting: &mut VecDeque<(u64, oneshot::Sender<()>)>, entries: &[Entry]) -> u64 {
         let Some(last) = entries.last() else { return 0 };
-        let answered = waiting.partition_point(|(index, _)| *index <= last.index);
-        for (_, answer) in waiting.drain(..answered) {
-            // A client may have gone.
-            let _ = answer.send(());
+        let completed = waiting.partition_point(|(index, _)| *index <= last.index);
+        for (_, responder) in waiting.drain(..completed) {
+            // The client may have stopped waiting.
+            let _ = responder.send(());
         }
-        // What a new leader appends has no data.
+        // Skip the no-op entry of a new leader.
         entries.iter().filter(|entry| !entry.data.is_empty()).count() as u64
     }
 }
 
-/// Owns nodes of one host.
+/// The event loop for some of a host's nodes.
 struct Loop {
     nodes: Vec<Node>,
-    /// The places of nodes that something has happened to.
+    /// The slots of nodes that may have a `Ready`.
     due: Vec<usize>,
     inputs: UnboundedReceiver<Input>,
-    /// The loops of all hosts that own the peers of these nodes, and what is to be sent to them.
+    /// The corresponding loop on each host. `outgoing` holds the messages queued for it.
     peers: [UnboundedSender<Input>; 3],
     outgoing: [Vec<(usize, Message)>; 3],
     count: Arc<AtomicU64>,
@@ -112,13 +112,13 @@ impl Loop {
                     self.tick();
                 }
             }
-            inputs.drain(..).for_each(|input| self.take_in(input));
-            self.carry_out();
+            inputs.drain(..).for_each(|input| self.step(input));
+            self.handle_ready();
         }
     }
 
     fn tick(&mut self) {
-        for (place, node) in self.nodes.iter_mut().enumerate() {
+        for (slot, node) in self.nodes.iter_mut().enumerate() {
             if ELECTION_TICKS <= node.quiet_ticks {
                 continue;
             }
@@ -127,49 +127,49 @@ impl Loop {
                 node.raw.raft.maybe_free_inflight_buffers();
             }
             if node.raw.tick() && !std::mem::replace(&mut node.is_due, true) {
-                self.due.push(place);
+                self.due.push(slot);
             }
         }
     }
 
-    /// The node at a place, to which something happens.
-    fn touch(&mut self, place: usize) -> &mut Node {
-        let node = &mut self.nodes[place];
+    /// Marks the node in `slot` as due, and returns it.
+    fn touch(&mut self, slot: usize) -> &mut Node {
+        let node = &mut self.nodes[slot];
         if !std::mem::replace(&mut node.is_due, true) {
-            self.due.push(place);
+            self.due.push(slot);
         }
         node
     }
 
-    fn take_in(&mut self, input: Input) {
+    fn step(&mut self, input: Input) {
         match input {
-            Input::Write { place, payload, answer } => {
-                let node = self.touch(place);
+            Input::Write { slot, payload, responder } => {
+                let node = self.touch(slot);
                 node.quiet_ticks = 0;
-                node.write(payload, answer);
+                node.write(payload, responder);
             }
             Input::Receive(messages) => {
-                for (place, message) in messages {
-                    let node = self.touch(place);
+                for (slot, message) in messages {
+                    let node = self.touch(slot);
                     let kind = message.get_msg_type();
                     if !matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse) {
                         node.quiet_ticks = 0;
                     }
-                    node.raw.step(message).expect("it is a message of a member");
+                    node.raw.step(message).expect("the sender is a member");
                 }
             }
         }
     }
 
-    fn carry_out(&mut self) {
+    fn handle_ready(&mut self) {
         let mut applied = 0;
-        for place in self.due.drain(..) {
-            let Node { raw, waiting, is_due, .. } = &mut self.nodes[place];
+        for slot in self.due.drain(..) {
+            let Node { raw, waiting, is_due, .. } = &mut self.nodes[slot];
             *is_due = false;
             while raw.has_ready() {
-                let messages = carry_out(raw, |entries| applied += Node::apply(waiting, &entries));
+                let messages = handle_ready(raw, |entries| applied += Node::apply(waiting, &entries));
                 for message in messages.into_iter().flatten() {
-                    self.outgoing[message.to as usize - 1].push((place, message));
+                    self.outgoing[message.to as usize - 1].push((slot, message));
                 }
             }
         }
@@ -187,18 +187,18 @@ impl Loop {
 #[derive(Clone)]
 pub(crate) struct Leader {
     host: UnboundedSender<Input>,
-    place: usize,
+    slot: usize,
 }
 
 impl Client for Leader {
     async fn write(&self, payload: Payload) -> Result<(), Failure> {
-        let (answer, answered) = oneshot::channel();
-        self.host.send(Input::Write { place: self.place, payload, answer })?;
-        Ok(answered.await?)
+        let (responder, completed) = oneshot::channel();
+        self.host.send(Input::Write { slot: self.slot, payload, responder })?;
+        Ok(completed.await?)
     }
 
     async fn write_many(&self, _payloads: Vec<Payload>) -> Result<(), Failure> {
-        Err("writes to many groups are single ones".into())
+        Err("this benchmark does not batch writes".into())
     }
 }
 
@@ -211,30 +211,30 @@ impl Hosts for RaftRs {
     type Leader = Leader;
 
     async fn start(groups: u64, runtime: impl AsyncRuntime) -> Result<Self, Failure> {
-        // The loops of all hosts together are to occupy all processors.
+        // Start enough loops across the three hosts to use every core.
         let parts = tokio::runtime::Handle::current().metrics().num_workers().div_ceil(3);
         let counts: [Arc<AtomicU64>; 3] = Default::default();
         let mut leaders = Vec::new();
         for part in 0..parts {
-            let places = (part..groups as usize).step_by(parts).len();
+            let slots = (part..groups as usize).step_by(parts).len();
             let (peers, inputs): (Vec<_>, Vec<_>) = (0..3).map(|_| unbounded_channel()).unzip();
-            let peers: [_; 3] = peers.try_into().map_err(|_| "there are three hosts")?;
+            let peers: [_; 3] = peers.try_into().map_err(|_| "expected three hosts")?;
             for (host, inputs) in inputs.into_iter().enumerate() {
-                let node = |place| Node::new(host as u64 + 1, place % 3 == host);
-                let nodes = (0..places).map(node).collect::<Result<Vec<_>, _>>()?;
-                let due = (host..places).step_by(3).collect();
+                let node = |slot| Node::new(host as u64 + 1, slot % 3 == host);
+                let nodes = (0..slots).map(node).collect::<Result<Vec<_>, _>>()?;
+                let due = (host..slots).step_by(3).collect();
                 let (peers, outgoing, count) = (peers.clone(), Default::default(), counts[host].clone());
                 tokio::spawn(Loop { nodes, due, inputs, peers, outgoing, count }.run(runtime.clone()));
             }
-            leaders.extend((0..places).map(|place| Leader { host: peers[place % 3].clone(), place }));
+            leaders.extend((0..slots).map(|slot| Leader { host: peers[slot % 3].clone(), slot }));
         }
         for leader in &leaders {
-            // Until it leads.
+            // Retry until the node has been elected.
             while leader.write(payload(0, 16)).await.is_err() {
                 runtime.sleep_until(runtime.now() + Duration::from_millis(5)).await;
             }
         }
-        // Until all rest.
+        // Wait until all groups have quiesced.
         runtime.sleep_until(runtime.now() + Duration::from_millis((ELECTION_TICKS + 2) * TICK_MS)).await;
         Ok(Self { leaders, counts })
     }

@@ -49,9 +49,9 @@ struct Args {
     /// Use rows of 16 bytes instead of 1000, so that indexes and filters matter
     #[arg(long)]
     small_rows: bool,
-    /// Where the stores are; by default where temporary files are
-    #[arg(long, value_name = "DIRECTORY")]
-    folder: Option<PathBuf>,
+    /// The directory for the stores; the temporary directory by default
+    #[arg(long = "folder", value_name = "DIRECTORY")]
+    directory: Option<PathBuf>,
     /// Run one round of this store, and print its values
     #[arg(long, value_enum, hide = true)]
     round_of: Option<Kind>,
@@ -65,16 +65,16 @@ enum Kind {
 
 fn main() -> Result<(), Failure> {
     let args = Args::parse();
-    let parent = args.folder.clone().unwrap_or_else(std::env::temp_dir);
+    let parent = args.directory.clone().unwrap_or_else(std::env::temp_dir);
     std::fs::create_dir_all(&parent)?;
     let duration = args.options.duration();
     let (name, row_bytes) =
         if args.small_rows { ("small_rows", SMALL_ROW_BYTES) } else { ("state_stores", ROW_BYTES) };
     if let Some(kind) = args.round_of {
-        let (folder, rows) = (tempfile::tempdir_in(parent)?, args.megabytes[0] * 1_000_000 / row_bytes);
+        let (directory, rows) = (tempfile::tempdir_in(parent)?, args.megabytes[0] * 1_000_000 / row_bytes);
         let sample = match kind {
-            Kind::Fjall => round::<OnFjall>(folder.path(), rows, row_bytes, duration)?,
-            Kind::Redb => round::<OnRedb>(folder.path(), rows, row_bytes, duration)?,
+            Kind::Fjall => round::<OnFjall>(directory.path(), rows, row_bytes, duration)?,
+            Kind::Redb => round::<OnRedb>(directory.path(), rows, row_bytes, duration)?,
         };
         println!("{}", serde_json::to_string(&sample.values().collect::<Vec<_>>())?);
         return Ok(());
@@ -110,15 +110,15 @@ fn round_in_child(store: &str, parent: &Path, megabytes: u64, args: &Args) -> Re
     Ok(values.iter().fold(Sample::new(), |sample, (name, value)| sample.with(name, *value)))
 }
 
-fn round<S: Store>(folder: &Path, rows: u64, bytes: u64, duration: Duration) -> Result<Sample, Failure> {
+fn round<S: Store>(directory: &Path, rows: u64, bytes: u64, duration: Duration) -> Result<Sample, Failure> {
     let row = |key| Row { key, bytes };
     let mut random = fastrand::Rng::with_seed(1);
-    let (load_rate, _) = write::<S>(folder, (0..rows).map(row), Duration::MAX)?;
+    let (load_rate, _) = write::<S>(directory, (0..rows).map(row), Duration::MAX)?;
     let (write_rate, batches) =
-        write::<S>(folder, std::iter::repeat_with(|| row(random.u64(..rows))), duration)?;
+        write::<S>(directory, std::iter::repeat_with(|| row(random.u64(..rows))), duration)?;
 
     let begun = Instant::now();
-    let (mut machine, store) = S::open(folder)?;
+    let (mut machine, store) = S::open(directory)?;
     store.check_row(row(0))?;
     let restart = begun.elapsed();
 
@@ -147,11 +147,11 @@ fn round<S: Store>(folder: &Path, rows: u64, bytes: u64, duration: Duration) -> 
 
 /// Puts `rows` until they or `duration` end, and closes the store. Returns the puts per second and the latencies of the batches.
 fn write<S: Store>(
-    folder: &Path,
+    directory: &Path,
     mut rows: impl Iterator<Item = Row>,
     duration: Duration,
 ) -> Result<(f64, Latencies), Failure> {
-    let (mut machine, store) = S::open(folder)?;
+    let (mut machine, store) = S::open(directory)?;
     let mut applied: AppliedState<Puts> = block_on(machine.applied_state())?;
     let (first, begun, mut latencies) = (applied.last_applied.index, Instant::now(), Latencies::new());
     while begun.elapsed() < duration {

@@ -16,7 +16,7 @@ const REDB_ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows"
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Row {
     pub(crate) key: u64,
-    /// Of key and value together.
+    /// The combined size of key and value.
     pub(crate) bytes: u64,
 }
 
@@ -57,7 +57,7 @@ fn check(row: Row, found: Option<&[u8]>) -> Result<(), Failure> {
 pub(crate) trait Store: Sized {
     type Machine: RaftStateMachine<Puts>;
 
-    fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure>;
+    fn open(directory: &Path) -> Result<(Self::Machine, Self), Failure>;
 
     /// Reads a row through a new view, and checks its value.
     fn check_row(&self, row: Row) -> Result<(), Failure>;
@@ -85,11 +85,11 @@ impl on_fjall::Application<Self> for Puts {
 impl Store for OnFjall {
     type Machine = FjallStateMachine<Puts, Puts>;
 
-    fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure> {
+    fn open(directory: &Path) -> Result<(Self::Machine, Self), Failure> {
         let (identity, options) = (Identity::new("bench", 1), on_fjall::Options::default());
         let machine = FjallStateMachine::open(
-            folder.join("state"),
-            folder.join("snapshots"),
+            directory.join("state"),
+            directory.join("snapshots"),
             &identity,
             Puts,
             PostcardCodec,
@@ -127,10 +127,10 @@ impl on_redb::Application<Self> for Puts {
 impl Store for OnRedb {
     type Machine = RedbStateMachine<Puts, Puts>;
 
-    fn open(folder: &Path) -> Result<(Self::Machine, Self), Failure> {
+    fn open(directory: &Path) -> Result<(Self::Machine, Self), Failure> {
         let machine = RedbStateMachine::open(
-            folder.join("state"),
-            folder.join("snapshots"),
+            directory.join("state"),
+            directory.join("snapshots"),
             &Identity::new("bench", 1),
             Puts,
         )?;
