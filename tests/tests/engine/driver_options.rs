@@ -1,4 +1,4 @@
-//! What a driver may opt into: lent buffers, delayed commits, and the size of a recovered log.
+//! Optional features for drivers: lent buffers, delayed commit notifications and restored log sizes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ fn engine(cluster: &mut Cluster, id: u64) -> &mut Engine<Test> {
     cluster.node_mut(id).engine.as_mut().unwrap()
 }
 
-fn delaying() -> Cluster {
+fn with_delayed_commits() -> Cluster {
     let config = Config { lease_clock_drift_ppm_max: Some(1000), ..Config::default() };
     let mut cluster = Cluster::with_config(3, config);
     engine(&mut cluster, 1).delay_commits(Duration::from_millis(5));
@@ -20,13 +20,13 @@ fn delaying() -> Cluster {
 }
 
 #[test]
-fn an_engine_returns_the_buffers_that_it_has_borrowed() {
-    let mut cluster = delaying();
+fn engine_returns_lent_buffers() {
+    let mut cluster = with_delayed_commits();
     let (now, request) = (cluster.now, cluster.request());
     let leader = engine(&mut cluster, 1);
     let mut effects =
         Effects { messages: Vec::with_capacity(99), replies: Vec::with_capacity(99), ..Effects::default() };
-    // The second round finds the lists undrained.
+    // The buffers are not drained between the rounds.
     for round in 1..=2 {
         leader.lend_buffers(&mut effects);
         leader.step(now, Input::Write { request, commands: vec![7].into() });
@@ -38,8 +38,8 @@ fn an_engine_returns_the_buffers_that_it_has_borrowed() {
 }
 
 #[test]
-fn commits_ride_on_the_next_append_until_their_deadline() {
-    let mut cluster = delaying();
+fn commit_piggybacks_on_next_append_until_deadline() {
+    let mut cluster = with_delayed_commits();
     let commits = |cluster: &Cluster| cluster.metrics(1).counters.sent.commits;
     let before = commits(&cluster);
     for command in 0..4 {
@@ -52,8 +52,8 @@ fn commits_ride_on_the_next_append_until_their_deadline() {
 }
 
 #[test]
-fn a_commit_is_not_delayed_for_a_follower_whose_client_waits() {
-    let mut cluster = delaying();
+fn commit_is_not_delayed_for_follower_with_waiting_client() {
+    let mut cluster = with_delayed_commits();
     cluster.write(2, 7);
     cluster.settle();
     assert_eq!((cluster.commands(2), cluster.commands(3)), (vec![7], vec![]));

@@ -1,4 +1,4 @@
-//! Changes of the membership that are asked of a node which does not lead, and those whose leader is lost.
+//! Membership changes that a follower forwards, or whose leader is deposed.
 
 use std::collections::BTreeSet;
 
@@ -21,28 +21,28 @@ fn remove(id: u64) -> MembershipChange<Test> {
 fn changed(cluster: &Cluster, request: RequestId) -> LogId {
     match cluster.reply(request) {
         Some(Reply::MembershipChanged { log_id }) => *log_id,
-        other => panic!("it is not done: {other:?}"),
+        other => panic!("the change did not complete: {other:?}"),
     }
 }
 
 fn refusal(cluster: &Cluster, request: RequestId) -> &ChangeMembershipError<Test> {
     match cluster.reply(request) {
         Some(Reply::ChangeMembershipFailed(error)) => error,
-        other => panic!("it was not refused: {other:?}"),
+        other => panic!("the change was not rejected: {other:?}"),
     }
 }
 
 /// Three voters, led by node 1.
-fn led(config: Config) -> Cluster {
+fn led_by_node_1(config: Config) -> Cluster {
     let mut cluster = Cluster::with_config(3, config);
     cluster.elect(1);
     cluster
 }
 
-/// The client is answered when the node that it has asked knows the new membership to be committed: also one that the change removes, and
-/// after a joint membership.
+/// The receiving node replies once it knows that the final membership is committed, even if the change removes that
+/// node or goes through joint consensus.
 #[test]
-fn any_member_takes_a_change_and_answers_when_it_is_done() {
+fn any_member_accepts_change_and_replies_on_completion() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     for (asked, change, voters) in [
@@ -60,10 +60,10 @@ fn any_member_takes_a_change_and_answers_when_it_is_done() {
     }
 }
 
-/// The leader asks the new node who it is, and tells the one that was asked how that went.
+/// The leader verifies the identity of the new node and reports the result to the forwarding node.
 #[test]
-fn new_members_are_asked_who_they_are_by_the_leader() {
-    let mut cluster = led(Config::default());
+fn leader_verifies_identity_of_new_members() {
+    let mut cluster = led_by_node_1(Config::default());
     cluster.add_fresh(4);
     let [added, refused] = [4, 9].map(|id| {
         let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([id])));
@@ -77,8 +77,8 @@ fn new_members_are_asked_who_they_are_by_the_leader() {
 }
 
 #[test]
-fn the_refusals_of_the_leader_are_those_of_the_node_that_was_asked() {
-    let mut cluster = led(Config::default());
+fn follower_relays_leader_rejections() {
+    let mut cluster = led_by_node_1(Config::default());
     let asked = [
         (remove(9), ChangeMembershipError::UnknownNode { id: 9, members: BTreeSet::from([1, 2, 3]) }),
         (MembershipChange::Promote([2].into()), ChangeMembershipError::WrongRole { id: 2, is_voter: true }),
@@ -99,8 +99,8 @@ fn the_refusals_of_the_leader_are_those_of_the_node_that_was_asked() {
 }
 
 #[test]
-fn a_node_that_passes_nothing_on_names_the_leader() {
-    let mut cluster = led(Config { forward_writes: false, ..Config::default() });
+fn follower_returns_leader_hint_if_forwarding_is_off() {
+    let mut cluster = led_by_node_1(Config { forward_writes: false, ..Config::default() });
     let request = cluster.change(2, remove(3));
     let refused = refusal(&cluster, request);
     assert!(
@@ -109,19 +109,19 @@ fn a_node_that_passes_nothing_on_names_the_leader() {
     );
 }
 
-/// An operator has changed his mind when a copy of the request comes, or the request itself.
+/// A duplicate or delayed request must not undo a later change.
 #[test]
-fn a_change_that_arrives_twice_or_after_its_term_is_not_made_again() {
-    let mut cluster = led(Config::default());
+fn duplicate_or_stale_change_is_ignored() {
+    let mut cluster = led_by_node_1(Config::default());
     let demote = || MembershipChange::Demote([3].into());
     let request = cluster.change(2, demote());
     let letter = cluster.intercept(is_request).pop().unwrap();
     cluster.deliver(letter.clone());
     cluster.settle();
     changed(&cluster, request);
-    let back = cluster.change(1, MembershipChange::Promote([3].into()));
+    let promotion = cluster.change(1, MembershipChange::Promote([3].into()));
     cluster.settle();
-    changed(&cluster, back);
+    changed(&cluster, promotion);
     cluster.deliver(letter);
     cluster.settle();
     assert!(cluster.membership(1).is_voter(3));
@@ -136,8 +136,8 @@ fn a_change_that_arrives_twice_or_after_its_term_is_not_made_again() {
 }
 
 #[test]
-fn an_answer_that_no_leader_can_give_is_refused() {
-    let mut cluster = led(Config::default());
+fn impossible_response_is_rejected() {
+    let mut cluster = led_by_node_1(Config::default());
     let request = cluster.change(2, remove(3));
     let letter = cluster.intercept(is_request).pop().unwrap();
     let Some(&Body::ChangeRequest { number, .. }) = letter.body() else { panic!("{letter:?}") };
@@ -151,9 +151,9 @@ fn an_answer_that_no_leader_can_give_is_refused() {
     changed(&cluster, request);
 }
 
-/// The client was told that the outcome is unknown as soon as the leader was deposed.
+/// Being deposed is no reason to report an unknown outcome: the next leader commits or drops the entry.
 #[test]
-fn a_leader_that_is_deposed_waits_for_what_the_next_one_makes_of_the_change() {
+fn deposed_leader_waits_for_outcome_of_change() {
     for has_arrived in [true, false] {
         let mut cluster = Cluster::of(5);
         cluster.elect(1);
@@ -161,7 +161,7 @@ fn a_leader_that_is_deposed_waits_for_what_the_next_one_makes_of_the_change() {
             cluster.isolate(&[1]);
         }
         let request = cluster.change(1, MembershipChange::SetVoters([1, 2, 3].into()));
-        // The others have the entry, and the leader does not hear that.
+        // The followers receive the entry, but their acknowledgements are lost.
         cluster.settle_but(|letter| letter.to == 1);
         cluster.isolate(&[1]);
         cluster.elect(2);
@@ -179,29 +179,29 @@ fn a_leader_that_is_deposed_waits_for_what_the_next_one_makes_of_the_change() {
 }
 
 #[test]
-fn the_end_of_a_change_is_waited_for_no_longer_than_configured() {
+fn change_times_out() {
     let timeout = Config::default().tuning.read_timeout_ms;
-    let mut cluster = led(Config::default());
-    // The answer is lost.
-    let unanswered = cluster.change(2, remove(3));
+    let mut cluster = led_by_node_1(Config::default());
+    // The response is lost.
+    let response_lost = cluster.change(2, remove(3));
     cluster.settle_but(is_answer);
     cluster.run(timeout - 100);
-    assert!(cluster.reply(unanswered).is_none());
+    assert!(cluster.reply(response_lost).is_none());
     cluster.run(200);
-    assert_eq!(refusal(&cluster, unanswered), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
-    // It has begun, and its leader does not reach the others.
-    let mut cluster = led(Config::default());
+    assert_eq!(refusal(&cluster, response_lost), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
+    // The change is appended, but the leader is partitioned.
+    let mut cluster = led_by_node_1(Config::default());
     cluster.isolate(&[1]);
-    let begun = cluster.change(1, remove(2));
+    let appended = cluster.change(1, remove(2));
     let log_id = cluster.metrics(1).membership.log_id;
     cluster.run(timeout);
-    assert!(cluster.reply(begun).is_none());
+    assert!(cluster.reply(appended).is_none());
     cluster.run(3 * ELECTION_TIMEOUT_MS);
-    assert_eq!(refusal(&cluster, begun), &ChangeMembershipError::Unknown { log_id });
+    assert_eq!(refusal(&cluster, appended), &ChangeMembershipError::Unknown { log_id });
 }
 
 #[test]
-fn a_truncated_change_is_dropped_when_its_node_leads_again_with_a_shorter_log() {
+fn truncated_change_is_dropped_after_reelection_with_shorter_log() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[1]);

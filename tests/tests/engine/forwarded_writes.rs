@@ -1,4 +1,4 @@
-//! Writes that a node which does not lead passes on to its leader.
+//! Writes that a follower forwards to the leader.
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Commands, Condition, Config, Entry, LogId, Message, Payload};
@@ -12,9 +12,9 @@ fn is_answer(letter: &Letter) -> bool {
     matches!(letter.body(), Some(Body::WriteResponse { .. }))
 }
 
-/// The client of a follower sees its entries applied there, as that of a leader does.
+/// A follower's client sees its entries applied locally, as a leader's client does.
 #[test]
-fn a_follower_passes_writes_on_and_applies_them_itself() {
+fn follower_forwards_and_applies_writes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let requests =
@@ -25,14 +25,14 @@ fn a_follower_passes_writes_on_and_applies_them_itself() {
     assert_eq!(cluster.commands(1).len(), 6);
 }
 
-/// A network may repeat messages, and bring them in another order. Appended twice, a command would be carried out twice.
+/// The network may duplicate and reorder messages. A command that is appended twice would be applied twice.
 #[test]
-fn a_write_that_arrives_twice_or_late_is_not_appended_again() {
+fn duplicate_or_reordered_write_is_not_appended() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let writes = [7, 8].map(|command| cluster.write(2, command));
     let [first, second] = cluster.intercept(is_request).try_into().unwrap();
-    // While a copy is under way, the original counts as lost.
+    // The original counts as lost while a clone of it exists.
     let copy = second.clone();
     cluster.deliver(second);
     assert_eq!(cluster.metrics(1).last, cluster.metrics(2).last);
@@ -42,27 +42,27 @@ fn a_write_that_arrives_twice_or_late_is_not_appended_again() {
     assert_eq!(
         cluster.commands(1),
         [8],
-        "an earlier one would break the order in which a client has written"
+        "appending the earlier write now would reorder the client's writes"
     );
     assert_eq!(writes.map(|write| cluster.outcome(write)), [Outcome::Open, Outcome::Applied]);
-    // The same request, word for word, after it was carried out.
+    // Replay the request after it was applied.
     cluster.write(2, 9);
     let Some(Body::WriteRequest { process, number, .. }) =
         cluster.letters().find(|letter| is_request(letter)).and_then(Letter::body)
     else {
-        panic!("nothing was passed on")
+        panic!("the write was not forwarded")
     };
     let (process, number) = (*process, *number);
     cluster.settle();
     let commands = vec![Entry::new(LogId::new(0, 1), Payload::Command(9))];
-    let again = Body::WriteRequest { process, number, condition: None, commands: commands.into() };
-    cluster.receive(1, 2, Message::new(cluster.term(1), again));
+    let duplicate = Body::WriteRequest { process, number, condition: None, commands: commands.into() };
+    cluster.receive(1, 2, Message::new(cluster.term(1), duplicate));
     cluster.settle();
     assert_eq!(cluster.commands(1), [8, 9]);
 }
 
 #[test]
-fn the_outcome_of_a_write_whose_leader_is_gone_is_unknown_at_once() {
+fn leader_change_fails_forwarded_write_immediately() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let write = cluster.write(2, 7);
@@ -74,7 +74,7 @@ fn the_outcome_of_a_write_whose_leader_is_gone_is_unknown_at_once() {
 }
 
 #[test]
-fn a_lost_answer_is_waited_for_no_longer_than_configured() {
+fn forwarded_write_times_out_if_response_is_lost() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let write = cluster.write(2, 7);
@@ -87,11 +87,11 @@ fn a_lost_answer_is_waited_for_no_longer_than_configured() {
 }
 
 #[test]
-fn a_leader_that_hands_over_takes_nothing_from_others() {
+fn leader_rejects_forwarded_writes_during_transfer() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let write = cluster.write(2, 7);
-    // The target does not hear of it.
+    // The target never receives `TimeoutNow`.
     cluster.isolate(&[3]);
     cluster.transfer(1, Some(3));
     cluster.settle();
@@ -99,9 +99,9 @@ fn a_leader_that_hands_over_takes_nothing_from_others() {
     assert!(cluster.commands(1).is_empty());
 }
 
-/// The conditions of a write are those of the leader, wherever the client is.
+/// The leader evaluates the condition, whichever node the client uses.
 #[test]
-fn a_condition_is_looked_at_where_the_command_is_appended() {
+fn leader_evaluates_condition_of_forwarded_write() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let (term, last) = (cluster.term(1), cluster.metrics(1).last.index);
@@ -120,7 +120,7 @@ fn a_condition_is_looked_at_where_the_command_is_appended() {
 }
 
 #[test]
-fn a_forwarded_write_waits_for_the_voters_of_a_new_cluster() {
+fn forwarded_write_waits_for_bootstrap() {
     let mut cluster = Cluster::empty(Config::default());
     (1..=5).for_each(|id| cluster.add_fresh(id));
     let (request, nodes) = (cluster.request(), nodes(1..=5));

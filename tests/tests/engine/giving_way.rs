@@ -1,10 +1,10 @@
-//! A leader whose heartbeats are answered and that cannot commit gives way to a node that can, and does not do so again and
-//! again where nobody can.
+//! A leader that gets heartbeat responses but cannot commit steps down. If no other node can commit either, leaders
+//! back off instead of stepping down repeatedly.
 
 use openconsensus::{Config, MembershipChange, ProgressName, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
-/// Shorter than the default, so that a test need not play whole minutes.
+/// Shorter than the default, to keep the tests fast.
 const STALL_MS: u64 = 1_000;
 
 fn led_by_node_1(voters: u64) -> Cluster {
@@ -17,32 +17,32 @@ fn led_by_node_1(voters: u64) -> Cluster {
     cluster
 }
 
-/// Until when somebody else must lead: the leader has waited, and an election has taken its time.
-const HELP_MS: u64 = STALL_MS + 4 * ELECTION_TIMEOUT_MS;
+/// The deadline for a new leader: the stall timeout plus an election.
+const FAILOVER_MS: u64 = STALL_MS + 4 * ELECTION_TIMEOUT_MS;
 
-/// The connection for bulk hung while that for small messages worked. The leader was heard and could commit nothing, for
-/// two minutes and for ever, though the two others were whole.
+/// The bulk connection hangs while the control connection works. Heartbeats alone would keep the leader in place
+/// forever, although the two followers could commit.
 #[test]
-fn a_leader_whose_appends_are_lost_gives_way_to_one_whose_appends_arrive() {
+fn leader_steps_down_if_appends_are_lost() {
     let mut cluster = led_by_node_1(3);
     let is_lost = |letter: &Letter| letter.from == 1 && letter.is_append();
     let stuck = cluster.write(1, 7);
-    cluster.run_but(HELP_MS, is_lost);
+    cluster.run_but(FAILOVER_MS, is_lost);
     assert_eq!(cluster.outcome(stuck), Outcome::Dropped);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("no leader");
     assert_ne!(leader, 1, "{}", cluster.describe());
     let write = cluster.write(leader, 8);
     cluster.run_but(100, is_lost);
     assert_eq!(cluster.outcome(write), Outcome::Applied);
-    // Once: nobody takes it back.
+    // Leadership moves only once.
     let term = cluster.term(leader);
     cluster.run_but(20 * STALL_MS, is_lost);
     assert_eq!((cluster.is_leader(leader), cluster.term(leader)), (true, term));
 }
 
-/// One entry was more than any follower would take. Everything behind it waited for it, until somebody killed the leader.
+/// An entry that is too large for every follower blocks all later entries until the leader steps down.
 #[test]
-fn an_entry_that_no_follower_can_take_blocks_others_only_for_a_while() {
+fn undeliverable_entry_blocks_writes_only_temporarily() {
     let mut cluster = led_by_node_1(3);
     let is_lost = |letter: &Letter| match letter.body() {
         Some(openconsensus::Body::Append { entries, .. }) => {
@@ -51,34 +51,34 @@ fn an_entry_that_no_follower_can_take_blocks_others_only_for_a_while() {
         _ => false,
     };
     let poison = cluster.write(1, 666);
-    let behind = cluster.write(1, 7);
-    cluster.run_but(HELP_MS, is_lost);
-    let leader = cluster.leader().expect("somebody leads");
+    let blocked = cluster.write(1, 7);
+    cluster.run_but(FAILOVER_MS, is_lost);
+    let leader = cluster.leader().expect("no leader");
     let write = cluster.write(leader, 8);
     cluster.run_but(100, is_lost);
     assert_eq!(cluster.outcome(write), Outcome::Applied, "{}", cluster.describe());
-    assert_eq!([poison, behind].map(|write| cluster.outcome(write)), [Outcome::Dropped; 2]);
+    assert_eq!([poison, blocked].map(|write| cluster.outcome(write)), [Outcome::Dropped; 2]);
 }
 
-/// The leader heard two of four, and the disk of one of them hung. Three others could have gone on.
+/// The leader reaches two of four followers, and the disk of one hangs. The other three followers form a quorum.
 #[test]
-fn a_leader_whose_quorum_has_a_disk_that_hangs_gives_way_to_one_with_another_quorum() {
+fn leader_steps_down_if_disk_in_its_quorum_hangs() {
     let mut cluster = led_by_node_1(5);
     cluster.cut(1, 4);
     cluster.cut(1, 5);
     cluster.slow_disk(3);
     cluster.write(1, 7);
-    cluster.run(HELP_MS + 4 * ELECTION_TIMEOUT_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    cluster.run(FAILOVER_MS + 4 * ELECTION_TIMEOUT_MS);
+    let leader = cluster.leader().expect("no leader");
     let write = cluster.write(leader, 8);
     cluster.run(100);
     assert_eq!(cluster.outcome(write), Outcome::Applied, "{}", cluster.describe());
 }
 
-/// A node that had long been cut off, and had campaigned all the time, brought a term that was far beyond the commit index. From
-/// then on nothing that was committed counted, and a leader that had given way once waited longer and longer.
+/// A partitioned node that keeps campaigning raises the term far above the commit index. Commits must still reset the
+/// backoff, or the leader would wait longer after each stall.
 #[test]
-fn a_leader_that_has_committed_since_gives_way_as_soon_as_the_first_time() {
+fn commit_resets_stall_backoff() {
     let mut cluster = led_by_node_1(3);
     cluster.isolate(&[3]);
     (0..500).for_each(|_| cluster.step(3, openconsensus::engine::Input::ForceCampaign));
@@ -92,16 +92,16 @@ fn a_leader_that_has_committed_since_gives_way_as_soon_as_the_first_time() {
         }
         assert!(cluster.is_leader(1) && cluster.metrics(1).committed < cluster.term(1));
         cluster.write(1, 7);
-        cluster.run_but(HELP_MS, |letter| letter.from == 1 && letter.is_append());
+        cluster.run_but(FAILOVER_MS, |letter| letter.from == 1 && letter.is_append());
         assert!(!cluster.is_leader(1), "{}", cluster.describe());
         cluster.run(ELECTION_TIMEOUT_MS);
     }
 }
 
-/// No appends arrive anywhere: whoever leads is as good as any other. Ten minutes of that are a few elections, further and
-/// further apart, and it is over soon after the network is whole.
+/// All appends are lost, so no leader can commit. Ten minutes of that cause only a few elections, at growing intervals,
+/// and the cluster recovers soon after the network does.
 #[test]
-fn where_nobody_could_do_better_leaders_change_less_and_less() {
+fn step_downs_back_off_if_no_leader_can_commit() {
     let mut cluster = led_by_node_1(3);
     let is_lost = |letter: &Letter| letter.is_append();
     cluster.write(1, 7);
@@ -119,15 +119,14 @@ fn where_nobody_could_do_better_leaders_change_less_and_less() {
     assert_eq!(cluster.outcome(write), Outcome::Applied, "{}", cluster.describe());
 }
 
-/// The disks of both followers hang. Neither could do better, so nobody campaigns against the other, and when the disks go on
-/// the cluster does too.
+/// The disks of both followers hang, so neither campaigns. The cluster recovers when the disks do.
 #[test]
-fn while_the_disks_of_a_quorum_hang_no_terms_are_spent() {
+fn stalled_quorum_does_not_inflate_term() {
     let mut cluster = led_by_node_1(3);
     cluster.slow_disk(2);
     cluster.slow_disk(3);
     cluster.write(1, 7);
-    cluster.run(2 * HELP_MS);
+    cluster.run(2 * FAILOVER_MS);
     let term = cluster.term(1);
     cluster.run(60_000);
     assert!(cluster.term(1) <= term + 1, "{}", cluster.describe());
@@ -139,13 +138,13 @@ fn while_the_disks_of_a_quorum_hang_no_terms_are_spent() {
     assert_eq!(cluster.outcome(write), Outcome::Applied, "{}", cluster.describe());
 }
 
-/// One entry of 4 MiB over a link that takes 1 MiB in a second: longer than a leader waits for small ones, and still moving.
+/// A 4 MiB entry on a 1 MiB/s link takes longer than the stall timeout for small entries, but is making progress.
 #[test]
-fn a_large_entry_that_takes_its_time_is_waited_for() {
+fn slow_large_entry_is_not_a_stall() {
     let mut cluster = led_by_node_1(3);
     let large = cluster.write(1, openconsensus_tests::engines::sized_command(7, 4 << 20));
     let under_way = cluster.intercept(Letter::is_append);
-    // What follows on that link waits behind it.
+    // Later appends queue up after it.
     cluster.run_but(4_000, |letter| letter.from == 1 && letter.is_append());
     assert!(cluster.is_leader(1));
     under_way.into_iter().for_each(|letter| cluster.deliver(letter));
@@ -153,7 +152,7 @@ fn a_large_entry_that_takes_its_time_is_waited_for() {
     assert_eq!(cluster.outcome(large), Outcome::Applied, "{}", cluster.describe());
 }
 
-/// A leader of three whose log begins behind a snapshot, and a learner that can therefore be helped only by that.
+/// Three voters with a purged log on the leader, and a new learner that therefore needs a snapshot.
 fn with_a_learner_that_needs_a_snapshot() -> Cluster {
     let mut cluster = led_by_node_1(3);
     cluster.write(1, 1);
@@ -167,8 +166,8 @@ fn with_a_learner_that_needs_a_snapshot() -> Cluster {
     cluster
 }
 
-/// Goes on until node 1 sends a snapshot, and takes that out of the network.
-fn take_snapshot(cluster: &mut Cluster) -> Letter {
+/// Runs until node 1 sends a snapshot, and intercepts it.
+fn intercept_snapshot(cluster: &mut Cluster) -> Letter {
     for _ in 0..1_000 {
         if let Some(snapshot) = cluster.intercept(Letter::is_snapshot).pop() {
             return snapshot;
@@ -181,18 +180,18 @@ fn take_snapshot(cluster: &mut Cluster) -> Letter {
     panic!("no snapshot is sent:\n{}", cluster.describe());
 }
 
-/// A learner was being sent a snapshot, and the leader waited for that though no quorum needs a learner. As long as the snapshot
-/// hung, or was refused again and again, nothing else made the leader give way.
+/// No quorum needs a learner, so a snapshot to one must not suppress stall detection, whether it hangs or fails
+/// repeatedly.
 #[test]
-fn a_snapshot_for_a_learner_does_not_keep_a_leader_that_can_commit_nothing() {
+fn snapshot_to_learner_does_not_mask_stall() {
     for is_refused in [false, true] {
         let mut cluster = with_a_learner_that_needs_a_snapshot();
-        let snapshot = take_snapshot(&mut cluster);
+        let snapshot = intercept_snapshot(&mut cluster);
         if is_refused {
             cluster.lose(snapshot);
         }
         cluster.write(1, 7);
-        cluster.run_but(HELP_MS, |letter| letter.is_snapshot() || letter.from == 1 && letter.is_append());
+        cluster.run_but(FAILOVER_MS, |letter| letter.is_snapshot() || letter.from == 1 && letter.is_append());
         assert!(
             cluster.leader().is_some_and(|leader| leader != 1),
             "refused: {is_refused}\n{}",
@@ -201,10 +200,10 @@ fn a_snapshot_for_a_learner_does_not_keep_a_leader_that_can_commit_nothing() {
     }
 }
 
-/// Of three voters one is down, and the other needs a snapshot that takes a minute. Nothing can be committed before it has arrived,
-/// and nobody else could do better.
+/// One of three voters is down, and the other follower needs a snapshot that takes a minute. No leader could commit
+/// before it arrives.
 #[test]
-fn a_snapshot_that_completes_the_quorum_is_waited_for() {
+fn snapshot_needed_for_quorum_is_not_a_stall() {
     let mut cluster = led_by_node_1(3);
     cluster.isolate(&[3]);
     cluster.write(1, 1);
@@ -216,7 +215,7 @@ fn a_snapshot_that_completes_the_quorum_is_waited_for() {
     cluster.crash(2);
     cluster.heal();
     cluster.write(1, 7);
-    let snapshot = take_snapshot(&mut cluster);
+    let snapshot = intercept_snapshot(&mut cluster);
     cluster.run(60_000);
     assert!(cluster.is_leader(1), "{}", cluster.describe());
     assert_eq!(cluster.metrics(1).peers[&3].progress, ProgressName::Snapshot);

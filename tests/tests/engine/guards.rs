@@ -26,7 +26,7 @@ fn leader_that_reaches_only_a_slow_voter() -> (Cluster, Letter) {
 }
 
 #[test]
-fn a_lease_read_is_not_stale_after_a_voter_restarts_in_an_older_term() {
+fn lease_read_is_not_stale_after_voter_restarts_in_older_term() {
     let (mut cluster, delayed) = leader_that_reaches_only_a_slow_voter();
     cluster.isolate(&[2]);
     cluster.crash(3);
@@ -50,7 +50,7 @@ fn a_lease_read_is_not_stale_after_a_voter_restarts_in_an_older_term() {
 }
 
 #[test]
-fn a_voter_grants_a_lease_only_once_its_term_is_durable() {
+fn voter_grants_lease_only_once_term_is_durable() {
     let (mut cluster, _) = leader_that_reaches_only_a_slow_voter();
     assert_eq!(cluster.metrics(2).lease_ms, None);
     cluster.speed_up(3);
@@ -58,7 +58,7 @@ fn a_voter_grants_a_lease_only_once_its_term_is_durable() {
 }
 
 #[test]
-fn a_joining_node_reports_its_store_id_only_once_it_is_durable() {
+fn joining_node_reports_store_id_only_once_durable() {
     let mut cluster = Cluster::empty(Config::default());
     cluster.add_fresh(2);
     cluster.slow_disk(2);
@@ -75,7 +75,7 @@ fn a_joining_node_reports_its_store_id_only_once_it_is_durable() {
 }
 
 #[test]
-fn a_change_that_adds_a_voter_is_rejected_if_its_voters_would_have_no_quorum() {
+fn adding_voter_is_rejected_without_quorum() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.add_fresh(4);
@@ -91,7 +91,7 @@ fn a_change_that_adds_a_voter_is_rejected_if_its_voters_would_have_no_quorum() {
 }
 
 #[test]
-fn a_deferred_promotion_waits_while_its_voters_would_have_no_quorum() {
+fn deferred_promotion_waits_for_quorum() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.change(1, MembershipChange::Set { voters: [3, 4].into(), nodes: nodes(1..=4) });
@@ -112,7 +112,7 @@ fn a_deferred_promotion_waits_while_its_voters_would_have_no_quorum() {
 }
 
 #[test]
-fn timeout_now_is_repeated_only_while_the_target_has_the_whole_log() {
+fn timeout_now_is_repeated_only_while_target_is_up_to_date() {
     let is_timeout_now = |letter: &Letter| matches!(letter.body(), Some(Body::TimeoutNow));
     let mut cluster = Cluster::of(5);
     cluster.elect(1);

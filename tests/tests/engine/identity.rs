@@ -1,4 +1,4 @@
-//! Who speaks to whom: nodes that belong elsewhere, that have lost their disk, or that take an id that was used before.
+//! Cluster and store identity: nodes of another cluster, nodes that lost their disk, and reused node ids.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, T
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// Nodes with empty stores, each with an id of its own.
+/// Nodes with empty stores and distinct store ids.
 fn with_empty_stores(ids: impl IntoIterator<Item = u64>) -> Cluster {
     let mut cluster = Cluster::empty(Config::default());
     ids.into_iter().for_each(|id| place_store(&mut cluster, id, id));
@@ -39,7 +39,7 @@ pub(super) fn initialize(
     request
 }
 
-/// Three voters that were initialized as users do it.
+/// Three voters, bootstrapped through `Input::Initialize`.
 fn founded() -> Cluster {
     let mut cluster = with_empty_stores(1..=3);
     let request = initialize(&mut cluster, 1, 70, 1..=3);
@@ -48,7 +48,7 @@ fn founded() -> Cluster {
     cluster
 }
 
-/// Asks as the driver does: nobody answers for the node that is added.
+/// Adds a learner as the driver does: the harness does not respond to the identity request on the new node's behalf.
 fn add(cluster: &mut Cluster, leader: u64, id: u64) -> RequestId {
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([id])));
     cluster.step(leader, Input::ChangeMembership { request, change, expected: None });
@@ -60,13 +60,13 @@ fn join_error(cluster: &Cluster, request: RequestId) -> JoinError<Test> {
     match cluster.reply(request) {
         Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Join(error))) => error.clone(),
         Some(Reply::InitializeFailed(InitializeError::Join(error))) => error.clone(),
-        other => panic!("it was not refused: {other:?}"),
+        other => panic!("the request was not rejected: {other:?}"),
     }
 }
 
-/// The founder begins alone, so that no empty store has to vote. The others follow by themselves.
+/// The bootstrap node starts as the only voter, so no empty store has to vote. The others are promoted automatically.
 #[test]
-fn a_cluster_begins_with_one_voter_and_all_vote_soon() {
+fn bootstrap_starts_with_one_voter_and_promotes_the_others() {
     let cluster = founded();
     assert_eq!(cluster.leader(), Some(1));
     assert!(cluster.membership(2).goal().is_empty());
@@ -74,9 +74,10 @@ fn a_cluster_begins_with_one_voter_and_all_vote_soon() {
     assert_eq!(cluster.membership(2).store(3), Some(StoreId::new(3)));
 }
 
-/// The founder dies when it alone has the first entry. The rest of the beginning is in the log, so nobody has to ask again.
+/// The bootstrap node crashes while only it has the first entry. That entry records the remaining steps, so the request
+/// need not be repeated.
 #[test]
-fn a_cluster_whose_founder_crashes_while_it_begins_is_completed_after_the_restart() {
+fn bootstrap_resumes_after_crash() {
     let mut cluster = with_empty_stores(1..=3);
     let request = cluster.request();
     cluster.step(1, Input::Initialize { request, cluster: ClusterId::new(70), nodes: nodes(1..=3) });
@@ -101,9 +102,9 @@ fn with_a_write_that_node_3_lacks() -> Cluster {
     cluster
 }
 
-/// Node 2 lost its disk and was started again, and 1 was still down: 2 and 3 elected a leader without the write.
+/// Node 2 restarts with an empty disk while node 1 is down. Nodes 2 and 3 must not elect a leader that lacks the write.
 #[test]
-fn a_node_that_has_lost_its_disk_elects_nobody() {
+fn node_with_lost_disk_does_not_vote() {
     let mut cluster = with_a_write_that_node_3_lacks();
     place_store(&mut cluster, 2, 20);
     cluster.heal();
@@ -115,10 +116,10 @@ fn a_node_that_has_lost_its_disk_elects_nobody() {
     assert_eq!(cluster.commands(3), [7]);
 }
 
-/// The same, but node 2 was started on a copy of the folder of 3. The membership in that copy names node 2 as a voter, so it
-/// campaigns, and 3 would vote for it: but the vote is for the store that node 2 had before.
+/// Node 2 restarts on a copy of the directory of node 3. It is a voter in that membership, so it campaigns, but the
+/// vote of node 3 is addressed to the original store of node 2.
 #[test]
-fn a_node_on_the_folder_of_another_one_is_not_elected_and_elects_nobody() {
+fn node_on_copied_directory_neither_wins_nor_votes() {
     let mut cluster = with_a_write_that_node_3_lacks();
     let copy = cluster.node(3).disk.clone();
     cluster.place(2, copy);
@@ -132,11 +133,11 @@ fn a_node_on_the_folder_of_another_one_is_not_elected_and_elects_nobody() {
     assert!(cluster.metrics(1).peers[&2].replaced);
 }
 
-/// Node 2 acknowledged an entry, and came back with an empty disk before the leader's own disk had the entry. The leader counted
-/// both copies, of which one was gone, and committed what only one disk had. It did so too when the last answer of the lost store
-/// came late: node 2 then seemed to be back.
+/// Node 2 acknowledges an entry and restarts with an empty disk before the entry is durable on the leader. Counting
+/// both copies would commit an entry that only one disk has. A late response from the lost store must not make node 2
+/// count again.
 #[test]
-fn what_a_lost_disk_had_acknowledged_commits_nothing() {
+fn acknowledgement_from_lost_disk_does_not_commit() {
     let mut cluster = founded();
     cluster.isolate(&[3]);
     cluster.slow_disk(1);
@@ -148,7 +149,7 @@ fn what_a_lost_disk_had_acknowledged_commits_nothing() {
         if let Some(late) = cluster.intercept(|letter| letter.from == 2 && is_answer(letter)).pop() {
             break late;
         }
-        let letter = cluster.take_oldest().expect("node 2 answers the heartbeat");
+        let letter = cluster.take_oldest().expect("no heartbeat response from node 2");
         cluster.deliver(letter);
     };
     cluster.crash(2);
@@ -161,13 +162,13 @@ fn what_a_lost_disk_had_acknowledged_commits_nothing() {
     assert!(cluster.commands(1).is_empty(), "{}", cluster.describe());
     cluster.heal();
     cluster.run(2 * Config::default().heartbeat_interval_ms());
-    assert_eq!(cluster.commands(1), [7], "node 3 has it now");
+    assert_eq!(cluster.commands(1), [7], "node 3 completes the quorum");
 }
 
-/// The founder was started on an old copy of the folder of node 3, from the time when the founder alone voted. By that membership it
-/// needed no vote but its own, and led beside the leader of the others. Seed 6118 of the simulator.
+/// The bootstrap node restarts on an early copy of the directory of node 3, in whose membership it is the only voter.
+/// Electing itself would create a second leader. Found by simulator seed 6118.
 #[test]
-fn a_founder_on_an_early_copy_of_the_folder_of_another_node_does_not_elect_itself() {
+fn bootstrap_node_on_copied_directory_does_not_elect_itself() {
     let mut cluster = founded();
     let early = cluster.node(3).disk.entries()[..2].to_vec();
     let hard_state = HardState { term: 2, store: StoreId::new(3), ..HardState::default() };
@@ -180,11 +181,12 @@ fn a_founder_on_an_early_copy_of_the_folder_of_another_node_does_not_elect_itsel
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
-/// Its store has the right name, so nobody can tell at once that it has forgotten votes and entries. Promised is this: the leader
-/// that has counted the entries tells it with the next heartbeat, and from then on the node counts for nothing and elects nobody, also
-/// when it is started again. If the leader dies before, what only the two of them had is lost: no name can prevent that.
+/// The store id matches, so the loss of votes and entries is not immediately visible. The leader that counted those
+/// entries detects it with the next heartbeat. From then on the node is in no quorum and does not vote, even after a
+/// restart. If the leader fails first, entries that only these two nodes had are lost; no identity check can prevent
+/// that.
 #[test]
-fn a_node_on_an_older_copy_of_its_own_folder_is_found_out_by_the_leader_that_has_counted_it() {
+fn leader_detects_store_restored_from_backup() {
     for (before, after) in (0..4).flat_map(|before| (1..6).map(move |after| (before, after))) {
         let mut cluster = founded();
         let write = |cluster: &mut Cluster, command| {
@@ -201,25 +203,25 @@ fn a_node_on_an_older_copy_of_its_own_folder_is_found_out_by_the_leader_that_has
         cluster.restart(2);
         write(&mut cluster, 20);
         cluster.run(2 * Config::default().heartbeat_interval_ms());
-        let text = format!("{before} entries in the copy, {after} behind it:\n{}", cluster.describe());
+        let text = format!("{before} entries in the copy, {after} after it:\n{}", cluster.describe());
         assert!(cluster.is_leader(1) && cluster.metrics(1).peers[&2].replaced, "{text}");
-        assert_eq!(cluster.committed(1), committed, "node 2 counts for nothing: {text}");
+        assert_eq!(cluster.committed(1), committed, "node 2 must not count towards a quorum: {text}");
         cluster.crash(1);
         cluster.crash(2);
         cluster.restart(2);
         cluster.heal();
         cluster.run(20 * ELECTION_TIMEOUT_MS);
-        assert_eq!(cluster.leader(), None, "node 2 elects nobody: {text}");
+        assert_eq!(cluster.leader(), None, "node 2 must not vote: {text}");
         cluster.restart(1);
         cluster.run(10 * ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.commands(3).len(), before as usize + after as usize + 1, "{text}");
     }
 }
 
-/// The leader spoke to it as if nothing had happened, so after a while it voted again. Now it is shown as replaced and gets
-/// nothing, and an operator adds a node under a new id.
+/// Replicating to the new store would let it vote again. The leader reports the data loss and sends it no entries, so
+/// that an operator adds the node under a new id.
 #[test]
-fn a_member_that_comes_back_with_another_store_is_named_and_counts_for_nothing() {
+fn member_with_new_store_is_reported_and_excluded_from_quorum() {
     let mut cluster = founded();
     cluster.crash(2);
     place_store(&mut cluster, 2, 20);
@@ -227,7 +229,7 @@ fn a_member_that_comes_back_with_another_store_is_named_and_counts_for_nothing()
     assert!(cluster.metrics(1).peers[&2].replaced);
     assert!(!cluster.metrics(1).peers[&3].replaced);
     assert_eq!(cluster.metrics(2).last, LogId::ZERO);
-    let stranger = cluster.metrics(2).stranger.expect("the leader speaks to the store that was there before");
+    let stranger = cluster.metrics(2).stranger.expect("the leader still addresses the old store");
     assert_eq!((stranger.id, stranger.recipient.store), (1, StoreId::new(2)));
     cluster.crash(3);
     cluster.write(1, 7);
@@ -235,39 +237,38 @@ fn a_member_that_comes_back_with_another_store_is_named_and_counts_for_nothing()
     assert_eq!(cluster.commands(1), [0; 0], "a quorum has lost its data or is down");
 }
 
-/// The address of a member led to another cluster. The leader told operators to replace the member, which was well, and went on
-/// after the address had been corrected.
+/// A wrong address must not be reported as data loss, and the report must clear once the address is corrected.
 #[test]
-fn a_member_whose_address_leads_to_another_cluster_has_not_lost_its_data() {
+fn address_of_another_cluster_is_not_data_loss() {
     let mut cluster = founded();
     let who = Introduction { store: StoreId::new(99), cluster: ClusterId::new(80), is_founding: false };
     cluster.receive(1, 2, Message::new(7, Body::IdentityResponse { question: 0, who }));
-    let seen = |cluster: &Cluster| {
+    let peer_status = |cluster: &Cluster| {
         let peer = &cluster.metrics(1).peers[&2];
         (peer.replaced, peer.other_cluster)
     };
-    assert_eq!(seen(&cluster), (false, Some(ClusterId::new(80))));
+    assert_eq!(peer_status(&cluster), (false, Some(ClusterId::new(80))));
     cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!(seen(&cluster), (false, None));
+    assert_eq!(peer_status(&cluster), (false, None));
 }
 
-/// `member add` with the address of a healthy cluster's node replaced all of its data.
+/// Adding a node of another cluster would overwrite its data.
 #[test]
-fn a_node_of_another_cluster_is_not_added() {
+fn node_of_another_cluster_is_not_added() {
     let mut cluster = founded();
     let mut other = with_empty_stores([4]);
     initialize(&mut other, 4, 80, [4]);
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([4])));
     cluster.step(1, Input::ChangeMembership { request, change, expected: None });
-    carry(&mut cluster, &mut other, 4);
-    carry(&mut other, &mut cluster, 1);
+    misroute(&mut cluster, &mut other, 4);
+    misroute(&mut other, &mut cluster, 1);
     let (theirs, ours) = (ClusterId::new(80), ClusterId::new(70));
     assert_eq!(join_error(&cluster, request), JoinError::NotEmpty { id: 4, cluster: theirs, ours });
     assert_eq!(other.role(4), RoleName::Leader);
 }
 
 #[test]
-fn a_node_whose_addition_was_truncated_is_told_to_take_a_new_id() {
+fn node_needs_new_id_after_its_addition_is_truncated() {
     let mut cluster = founded();
     place_store(&mut cluster, 4, 4);
     cluster.isolate(&[1, 4]);
@@ -288,16 +289,16 @@ fn a_node_whose_addition_was_truncated_is_told_to_take_a_new_id() {
 }
 
 #[test]
-fn a_node_that_is_not_there_is_not_added() {
+fn unreachable_node_is_not_added() {
     let mut cluster = founded();
     let request = add(&mut cluster, 1, 4);
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
 }
 
-/// While a node that was to be added did not answer, another change was made that asked nobody. It stopped the timer of the
-/// first one, which was then never answered, and every later node was refused because of it. Seed 85 of the simulator.
+/// A removal needs no identity check. It must not cancel the timer of a pending check, which would then never complete
+/// and would block all later additions. Found by simulator seed 85.
 #[test]
-fn a_change_that_asks_nobody_does_not_hold_up_one_that_asks() {
+fn removal_does_not_cancel_pending_identity_check() {
     let mut cluster = founded();
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([4])));
     cluster.step(1, Input::ChangeMembership { request, change, expected: None });
@@ -308,9 +309,9 @@ fn a_change_that_asks_nobody_does_not_hold_up_one_that_asks() {
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
 }
 
-/// Others may still speak to the node that had it, and take its answers for those of the new one.
+/// Peers may still address the old node, and mistake its responses for those of the new one.
 #[test]
-fn an_id_is_never_used_again() {
+fn node_id_is_never_reused() {
     let mut cluster = founded();
     let removal = cluster.change(1, MembershipChange::Remove(BTreeSet::from([3])));
     cluster.settle();
@@ -321,8 +322,8 @@ fn an_id_is_never_used_again() {
     assert_eq!(join_error(&cluster, request), JoinError::IdUsed { id: 3 });
 }
 
-/// What is under way to node `to` of one cluster arrives at the node of that id in the other one.
-fn carry(from: &mut Cluster, to: &mut Cluster, id: u64) {
+/// Delivers the in-flight messages for node `id` of cluster `from` to the node with that id in cluster `to`.
+fn misroute(from: &mut Cluster, to: &mut Cluster, id: u64) {
     for letter in from.intercept(|letter| letter.to == id) {
         if let What::Message(message) = letter.what {
             to.receive(id, letter.from, message);
@@ -330,10 +331,9 @@ fn carry(from: &mut Cluster, to: &mut Cluster, id: u64) {
     }
 }
 
-/// The folder of the node with the lowest id was lost, and its command line with `--init` began a second cluster beside the
-/// one that ran.
+/// The bootstrap node loses its directory and restarts with `--init`. That must not create a second cluster.
 #[test]
-fn a_founder_that_has_lost_its_disk_begins_nothing() {
+fn bootstrap_node_with_lost_disk_does_not_bootstrap_again() {
     let mut cluster = founded();
     cluster.crash(1);
     place_store(&mut cluster, 1, 10);
@@ -346,7 +346,7 @@ fn a_founder_that_has_lost_its_disk_begins_nothing() {
 }
 
 #[test]
-fn two_nodes_that_begin_a_cluster_at_the_same_time_refuse_each_other() {
+fn concurrent_bootstraps_reject_each_other() {
     let mut cluster = with_empty_stores(1..=2);
     let requests = [1, 2].map(|id| {
         let request = cluster.request();
@@ -355,30 +355,30 @@ fn two_nodes_that_begin_a_cluster_at_the_same_time_refuse_each_other() {
         request
     });
     cluster.settle();
-    let founders = requests.map(|request| join_error(&cluster, request));
-    assert_eq!(founders, [JoinError::Founding { id: 2 }, JoinError::Founding { id: 1 }]);
+    let errors = requests.map(|request| join_error(&cluster, request));
+    assert_eq!(errors, [JoinError::Founding { id: 2 }, JoinError::Founding { id: 1 }]);
 }
 
-/// Two clusters reach each other, and their nodes have the same ids: the messages of one mean nothing to the other.
+/// Two clusters with the same node ids can reach each other.
 #[test]
-fn what_another_cluster_says_changes_nothing_and_is_shown() {
+fn message_from_another_cluster_is_rejected_and_reported() {
     let mut cluster = founded();
     let mut other = with_empty_stores(1..=3);
     initialize(&mut other, 1, 80, 1..=3);
     let before = cluster.metrics(2);
     other.step(3, Input::ForceCampaign);
-    carry(&mut other, &mut cluster, 2);
+    misroute(&mut other, &mut cluster, 2);
     let after = cluster.metrics(2);
     assert_eq!((before.term, before.last, before.leader), (after.term, after.last, after.leader));
     assert!(0 < after.counters.messages_refused);
-    assert_eq!(after.stranger.expect("it is shown").recipient.cluster, ClusterId::new(80));
+    assert_eq!(after.stranger.expect("the sender is reported").recipient.cluster, ClusterId::new(80));
     cluster.run(60_000);
-    assert_eq!(cluster.metrics(2).stranger, None, "somebody has put that right");
+    assert_eq!(cluster.metrics(2).stranger, None, "the report expires once the messages stop");
 }
 
-/// A heartbeat from anybody, with a term that nobody could ever exceed, ended a cluster for good.
+/// Otherwise any sender could disrupt the cluster permanently with one heartbeat in a huge term.
 #[test]
-fn a_message_that_names_no_store_deposes_nobody() {
+fn message_without_store_id_does_not_depose_leader() {
     let mut cluster = founded();
     let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
     let term = cluster.term(1);
@@ -386,7 +386,7 @@ fn a_message_that_names_no_store_deposes_nobody() {
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, term));
 }
 
-/// The names of the events of this thread.
+/// Records the names of this thread's tracing events.
 #[derive(Clone, Default)]
 struct Events(Arc<Mutex<Vec<&'static str>>>);
 
@@ -409,40 +409,39 @@ impl Subscriber for Events {
     fn exit(&self, _span: &Id) {}
 }
 
-/// Each message of a stranger that called itself otherwise than the one before was an event. Two strangers that spoke in turn filled the
-/// disk of a node with its log.
+/// Logging each change of sender would let two alternating senders fill the disk.
 #[test]
-fn strangers_are_named_once_in_ten_seconds_however_they_call_themselves() {
+fn rejected_senders_are_logged_at_most_every_ten_seconds() {
     let events = Events::default();
-    // A second one, because with one alone another thread that comes to an event first turns it off for all threads.
+    // With only one dispatcher, another thread that reaches the callsite first disables it for all threads.
     let _second = tracing::Dispatch::new(Events::default());
     let _guard = tracing::subscriber::set_default(events.clone());
-    let named = || events.0.lock().unwrap().iter().filter(|name| **name == "raft.stranger").count();
+    let logged = || events.0.lock().unwrap().iter().filter(|name| **name == "raft.stranger").count();
     let mut cluster = founded();
-    let speak = |cluster: &mut Cluster, from: u64| {
+    let send_heartbeat = |cluster: &mut Cluster, from: u64| {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(from.into()), group: 0 };
         let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
         cluster.receive(2, from, Message { recipient, ..Message::new(2, body) });
     };
-    (100..200).for_each(|from| speak(&mut cluster, from));
-    assert_eq!((named(), cluster.metrics(2).counters.messages_refused), (1, 100));
-    assert_eq!(cluster.metrics(2).stranger.expect("the last one is shown").id, 199);
+    (100..200).for_each(|from| send_heartbeat(&mut cluster, from));
+    assert_eq!((logged(), cluster.metrics(2).counters.messages_refused), (1, 100));
+    assert_eq!(cluster.metrics(2).stranger.expect("the last sender is reported").id, 199);
     cluster.run(9_000);
-    speak(&mut cluster, 199);
-    assert_eq!(named(), 1);
+    send_heartbeat(&mut cluster, 199);
+    assert_eq!(logged(), 1);
     cluster.run(1_000);
-    speak(&mut cluster, 199);
-    assert_eq!(named(), 2);
-    // Nothing has changed: whoever reads the log knows it.
+    send_heartbeat(&mut cluster, 199);
+    assert_eq!(logged(), 2);
+    // The same sender is not logged again.
     cluster.run(20_000);
-    speak(&mut cluster, 199);
-    assert_eq!(named(), 2);
-    // Nor have two members of one cluster that speak to the same wrong node in turn, as the leader and the others do.
+    send_heartbeat(&mut cluster, 199);
+    assert_eq!(logged(), 2);
+    // Two members of one cluster that alternate in addressing the same wrong store are logged once.
     for from in [3, 1, 3, 1] {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(2), group: 0 };
         let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
         cluster.receive(2, from, Message { recipient, ..Message::new(2, body) });
         cluster.run(11_000);
     }
-    assert_eq!(named(), 3);
+    assert_eq!(logged(), 3);
 }

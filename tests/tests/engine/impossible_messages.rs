@@ -1,5 +1,5 @@
-//! Messages that no honest peer sends. Numbers that no cluster can have come to are refused or ignored; a leader that
-//! contradicts what is committed stops the node.
+//! Messages that no correct peer sends. Implausible terms and indexes are rejected or ignored. A leader that
+//! contradicts committed entries stops the node.
 
 use openconsensus::engine::Input;
 use openconsensus::{
@@ -9,10 +9,10 @@ use openconsensus::{
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Test};
 use openconsensus_tests::panics;
 
-/// A follower took over the last term that a number can hold from such a message, and failed when it campaigned in the
-/// next one: one broken peer stopped every node that it could reach.
+/// A node that adopted `u64::MAX` would overflow in its next campaign, so one faulty peer could stop every node it
+/// reaches.
 #[test]
-fn a_term_that_no_cluster_comes_to_is_not_taken_over() {
+fn maximum_term_is_not_adopted() {
     let mut cluster = Cluster::of(3);
     let bodies: [Body<Test>; 3] = [
         Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO },
@@ -43,9 +43,9 @@ fn a_term_that_no_cluster_comes_to_is_not_taken_over() {
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, 2));
 }
 
-/// The leader added one to the index of a conflict that had none behind it.
+/// The leader adds one to a conflict index, which must not overflow.
 #[test]
-fn an_index_that_no_log_comes_to_is_not_counted_on_from() {
+fn maximum_index_does_not_overflow() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(1, Input::Unreachable { peer: 2 });
@@ -66,22 +66,21 @@ fn an_index_that_no_log_comes_to_is_not_counted_on_from() {
     assert_eq!(cluster.commands(3), [7]);
 }
 
-/// A follower took whatever lies at or before its commit index for equal to the leader's. It had committed 3(t2); a leader of
-/// term 3 that had another entry there said that 3(t1) is committed, and appended behind it. The follower acknowledged that
-/// and applied it: two histories, and nobody was told.
+/// A follower must not assume that everything up to its commit index matches the leader. If it has committed 3(t2) and
+/// accepts entries that follow 3(t1), the histories diverge silently.
 #[test]
-fn a_leader_that_contradicts_what_is_committed_stops_the_node() {
+fn leader_contradicting_committed_entry_stops_node() {
     let id = LogId::new;
     let append = |prev: LogId, terms: &[Term]| {
         let entry = |(index, term): (Index, &Term)| Entry::new(id(*term, index), Payload::Blank);
         let entries: Vec<Entry<Test>> = (prev.index + 1..).zip(terms).map(entry).collect();
         Body::Append { prev, entries: entries.into(), commit: 3 }
     };
-    // Committed are 1(t1), 2(t2) and 3(t2).
+    // The committed entries are 1(t1), 2(t2) and 3(t2).
     let contradictions: [(Body<Test>, LogId); 9] = [
         (Body::Heartbeat { round: 1, commit: id(1, 3), matched: LogId::ZERO }, id(1, 3)),
         (Body::Commit { commit: id(1, 2) }, id(1, 2)),
-        // An older term behind a later one.
+        // An older term follows a newer one.
         (Body::Heartbeat { round: 1, commit: id(1, 7), matched: LogId::ZERO }, id(1, 7)),
         (append(id(1, 3), &[3]), id(1, 3)),
         (append(id(1, 2), &[]), id(1, 2)),
@@ -90,7 +89,7 @@ fn a_leader_that_contradicts_what_is_committed_stops_the_node() {
         (append(id(1, 1), &[1, 2, 2]), id(1, 2)),
         (append(id(0, 0), &[1, 1, 1, 3]), id(1, 2)),
     ];
-    for (body, named) in contradictions {
+    for (body, contradicting) in contradictions {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
         cluster.write(1, 7);
@@ -99,14 +98,14 @@ fn a_leader_that_contradicts_what_is_committed_stops_the_node() {
         let text = format!("{body:?}");
         let caught = panics::catch(|| cluster.receive(3, 2, Message::new(3, body)));
         let message = caught.expect_err(&text).message;
-        let expected = format!("node 2 leads in term 3 and says that its log has {named}, which contradicts");
+        let expected = format!("node 2 leads in term 3 and says that its log has {contradicting}, which contradicts");
         assert!(message.contains(&expected), "{text}: {message}");
     }
 }
 
-/// What is purged is not known any more, so it contradicts nothing: a late append of an honest leader begins there.
+/// Purged entries cannot be compared, and a correct leader's delayed append may start among them.
 #[test]
-fn an_append_that_begins_before_what_is_purged_stops_nobody() {
+fn append_starting_in_purged_prefix_is_accepted() {
     let mut cluster = Cluster::with_config(3, Config { log_keep_entries: 0, ..Config::default() });
     cluster.elect(1);
     cluster.write_many(1, &[7, 8, 9]);
@@ -128,10 +127,9 @@ fn an_append_that_begins_before_what_is_purged_stops_nobody() {
     assert_eq!((cluster.committed(3), cluster.commands(3)), (6, vec![7, 8, 9, 10]));
 }
 
-/// A term that is merely large was taken over, and went round the cluster with the next answers: a broken peer could bring all
-/// nodes close to the last term that there is.
+/// An adopted term spreads through responses, so a faulty peer could push every node close to the maximum term.
 #[test]
-fn a_term_far_above_that_of_the_node_is_refused_and_its_sender_shown() {
+fn huge_term_jump_is_rejected_and_reported() {
     let leap_max = 1 << 32;
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
@@ -162,15 +160,15 @@ fn a_term_far_above_that_of_the_node_is_refused_and_its_sender_shown() {
     assert_eq!((metrics.counters.messages_refused, metrics.counters.snapshots_refused), (1, 1));
     assert!(metrics.stranger.is_some_and(|stranger| stranger.id == 2 && stranger.is_impossible));
 
-    // A node that has been away for years follows its cluster all the same.
+    // The limit still lets a node rejoin after years of downtime.
     let heartbeat = Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO };
     cluster.receive(3, 2, Message::new(far - 1, heartbeat));
     assert_eq!(cluster.term(3), far - 1);
 }
 
-/// One heartbeat of a stranger, in the current term, stopped the node that got it: it took the stranger for a second leader.
+/// A non-member's heartbeat in the current term must not trigger the check for two leaders.
 #[test]
-fn a_stranger_that_claims_to_lead_beside_the_leader_stops_nobody() {
+fn non_member_claiming_leadership_is_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);

@@ -1,4 +1,4 @@
-//! What a leader does about links that lose, reorder, and come back; and what its followers hear of it meanwhile.
+//! Replication over links that lose and reorder messages, and recovery once they heal.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn led_by_node_1(voters: u64, config: Config) -> Cluster {
     cluster
 }
 
-/// For how many ms the write stays open.
+/// Runs until the write is applied, and returns the elapsed milliseconds.
 fn committed_after(cluster: &mut Cluster, write: openconsensus::engine::RequestId) -> u64 {
     for ms in 0..2_000 {
         if cluster.outcome(write) == Outcome::Applied {
@@ -32,10 +32,9 @@ fn committed_after(cluster: &mut Cluster, write: openconsensus::engine::RequestI
     panic!("not committed within 2 s:\n{}", cluster.describe());
 }
 
-/// A link lost all appends for a second, and was whole again. The leader had made the distance between two attempts longer
-/// and longer, so the write that needed this link stood still for almost another second.
+/// Retries must not back off so far that a write stalls long after its link has recovered.
 #[test]
-fn a_write_commits_within_three_heartbeats_after_its_link_is_whole_again() {
+fn write_commits_within_three_heartbeats_after_link_recovers() {
     for lost_ms in [40, 200, 950, 3_000] {
         let mut cluster = led_by_node_1(3, Config::default());
         cluster.crash(3);
@@ -49,11 +48,11 @@ fn a_write_commits_within_three_heartbeats_after_its_link_is_whole_again() {
     }
 }
 
-/// A fifth of all messages was lost, and one of three nodes was dead, so that each commit needed one link. The leader made the distance
-/// between two attempts longer with each loss: writes stood still for more than a second.
+/// One of three nodes is down, so every commit needs the one remaining link, which loses 20% of its messages. Backing
+/// off after each loss would stall writes for more than a second.
 #[test]
 #[ignore = "needs a long run"]
-fn writes_pause_for_no_longer_than_a_few_heartbeats_on_a_link_that_loses_a_fifth() {
+fn lossy_link_pauses_writes_only_briefly() {
     let longest_pause = |seed| {
         let mut cluster = led_by_node_1(3, Config::default());
         cluster.crash(3);
@@ -77,10 +76,10 @@ fn writes_pause_for_no_longer_than_a_few_heartbeats_on_a_link_that_loses_a_fifth
     assert!(pauses[94] <= 400, "{pauses:?} ms");
 }
 
-/// The order to take over was lost. It should have been repeated with the next heartbeats, but each round of reads put them
-/// off, so that a leader with many readers never said it again, and the transfer failed.
+/// `TimeoutNow` is repeated with the periodic heartbeats. Read rounds must not postpone those, or the transfer would
+/// time out.
 #[test]
-fn an_order_to_take_over_that_is_lost_is_repeated_while_clients_read() {
+fn lost_timeout_now_is_repeated_under_read_load() {
     let mut cluster = led_by_node_1(3, Config::default());
     let transfer = cluster.transfer(1, Some(2));
     let lost = cluster.intercept(|letter| matches!(letter.body(), Some(Body::TimeoutNow)));
@@ -93,32 +92,32 @@ fn an_order_to_take_over_that_is_lost_is_repeated_while_clients_read() {
     assert!(matches!(cluster.reply(transfer), Some(Reply::Transferred { leader: 2 })));
 }
 
-/// New, longer timeouts were being rolled out. The leader had them already and left out heartbeats that it deemed
-/// unnecessary by its own timeout; followers that still had the shorter one missed it and asked for votes.
+/// During a rollout of longer timeouts, a leader that skips heartbeats according to its own timeout would make
+/// followers with the old timeout campaign.
 #[test]
-fn followers_with_shorter_timeouts_do_not_miss_a_busy_leader() {
+fn followers_with_shorter_timeouts_keep_busy_leader() {
     let long = Config { election_timeout_ms: 1_500, ..Config::default() };
     let mut cluster = Cluster::of(3);
     cluster.crash(1);
     cluster.restart_with(1, &long.validate().unwrap());
     cluster.elect(1);
     for command in 0..100 {
-        // Once early and once late between two heartbeats.
+        // Write once early and once late in the heartbeat interval.
         cluster.run(1);
         cluster.write(1, command);
         cluster.run(198);
         cluster.write(1, command);
         cluster.run(1);
     }
-    let asked = [2, 3].map(|id| cluster.metrics(id).counters.sent.vote_requests);
-    assert_eq!(asked, [0, 0], "{}", cluster.describe());
+    let vote_requests = [2, 3].map(|id| cluster.metrics(id).counters.sent.vote_requests);
+    assert_eq!(vote_requests, [0, 0], "{}", cluster.describe());
 }
 
-/// A network that hands over each message in a task of its own lets them overtake each other. Each append that came too
-/// early was refused, and each refusal, however late it was, made the leader begin again: 128 MiB of backlog cost 4 GiB, and
-/// with small appends it never came to an end.
+/// A network that delivers each message in its own task reorders appends, and the follower rejects those that arrive
+/// early. If every stale rejection restarted replication, a 128 MiB backlog would cost 4 GiB, and with small appends it
+/// would never finish.
 #[test]
-fn appends_that_overtake_each_other_cost_a_small_multiple_of_the_backlog() {
+fn reordered_appends_have_bounded_retransmission() {
     const COMMANDS: u64 = 4_000;
     const BYTES: u64 = 1_024;
     for seed in 0..4 {
@@ -137,21 +136,21 @@ fn appends_that_overtake_each_other_cost_a_small_multiple_of_the_backlog() {
         cluster.heal();
         let before = cluster.metrics(1).counters.sent.bytes;
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut most = 0;
+        let mut inflight_max = 0;
         for _ in 0..2_000 {
             let so_far = cluster.metrics(1).counters.sent.bytes - before;
             assert!(so_far <= 5 * COMMANDS * BYTES, "seed {seed}: {so_far} bytes");
-            // Whatever is among the next few may come first.
+            // Deliver a random one of the 16 oldest messages.
             while let Some(first) = cluster.take_oldest() {
                 cluster.put_back(first);
                 let under_way: Vec<Letter> = cluster.intercept(|_| true);
-                most = most.max(under_way.iter().filter(|letter| letter.is_append()).count());
-                let place = rng.usize(0..under_way.len().min(16));
+                inflight_max = inflight_max.max(under_way.iter().filter(|letter| letter.is_append()).count());
+                let position = rng.usize(0..under_way.len().min(16));
                 let mut chosen = None;
                 for (at, letter) in under_way.into_iter().enumerate() {
-                    if at == place { chosen = Some(letter) } else { cluster.put_back(letter) }
+                    if at == position { chosen = Some(letter) } else { cluster.put_back(letter) }
                 }
-                cluster.deliver(chosen.expect("there is one"));
+                cluster.deliver(chosen.expect("the position is in range"));
             }
             if cluster.commands(2).len() as u64 == COMMANDS {
                 break;
@@ -164,15 +163,14 @@ fn appends_that_overtake_each_other_cost_a_small_multiple_of_the_backlog() {
         let sent = cluster.metrics(1).counters.sent.bytes - before;
         let backlog = COMMANDS * BYTES;
         assert!(sent <= 5 * backlog, "seed {seed}: {sent} bytes for {backlog}");
-        // With each heartbeat the leader may also ask whether a lost one has arrived, by an append without entries.
-        assert!(most <= limit + limit / 8, "seed {seed}: {most} appends under way where {limit} are allowed");
+        // With each heartbeat, the leader may also send an empty append to probe for a lost one.
+        assert!(inflight_max <= limit + limit / 8, "seed {seed}: {inflight_max} appends in flight, limit {limit}");
     }
 }
 
-/// The target of a transfer died. Writes were held back for it until the time for transfers was over, half a second, though
-/// the leader could have known much sooner.
+/// The leader detects a dead target well before the transfer timeout, and resumes writes.
 #[test]
-fn writes_wait_no_longer_than_an_election_timeout_for_a_target_that_has_died() {
+fn dead_transfer_target_blocks_writes_for_one_election_timeout() {
     let mut cluster = led_by_node_1(3, Config::default());
     cluster.crash(2);
     let transfer = cluster.transfer(1, Some(2));
@@ -184,9 +182,9 @@ fn writes_wait_no_longer_than_an_election_timeout_for_a_target_that_has_died() {
     assert_eq!(cluster.outcome(write), Outcome::Applied);
 }
 
-/// Somebody asked a node to campaign, and it deposed a leader that was well, though it was configured to ask first.
+/// `Input::Campaign` respects pre-vote; only `Input::ForceCampaign` skips it.
 #[test]
-fn a_campaign_that_is_asked_for_deposes_no_leader_unless_it_is_forced() {
+fn only_forced_campaign_deposes_leader() {
     let mut cluster = led_by_node_1(3, Config::default());
     let term = cluster.term(1);
     cluster.step(2, Input::Campaign);
@@ -201,27 +199,27 @@ fn a_campaign_that_is_asked_for_deposes_no_leader_unless_it_is_forced() {
     let next = if leader == 2 { 3 } else { 2 };
     cluster.step(next, Input::Campaign);
     cluster.settle();
-    assert!(cluster.is_leader(next), "nobody leads, and it could win");
+    assert!(cluster.is_leader(next), "the campaign succeeds without a live leader");
 }
 
-/// Old entries were read for a peer while the log was cut and written anew. What came was half of one log and half of the
-/// other, and only its last entry was looked at: the peer then had entries that no leader had ever had in this order.
+/// A catch-up read that races with a truncation may return entries of both the old and the new log. Checking only the
+/// last entry would send the peer a sequence that no leader ever had.
 #[test]
-fn entries_that_are_read_from_two_logs_are_not_sent() {
+fn entries_read_across_truncation_are_not_sent() {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };
     let mut cluster = led_by_node_1(3, Config { tuning, ..Config::default() });
     cluster.cut(1, 3);
     cluster.write_many(1, &[1; 4]);
     cluster.run(ELECTION_TIMEOUT_MS);
     cluster.heal();
-    // The read is answered by the test.
-    let (now, engine) = (cluster.now, cluster.node_mut(1).engine.as_mut().expect("it lives"));
+    // Step the engine directly, so that the test supplies the result of the read.
+    let (now, engine) = (cluster.now, cluster.node_mut(1).engine.as_mut().expect("node 1 is running"));
     let conflict = AppendResult::Conflict { rejected: 6, hint: LogId::new(2, 2) };
     for result in [conflict, AppendResult::Matched { matched: 2 }] {
         let message = Message::new(2, Body::AppendResponse { result });
         engine.step(now, Input::Receive { from: 3, message });
     }
-    let read = engine.take_effects(now).reads.pop().expect("old entries are read for node 3");
+    let read = engine.take_effects(now).reads.pop().expect("no catch-up read for node 3");
     let entry = |term, index| Entry::new(LogId::new(term, index), Payload::Command(9));
     let mixed: Vec<_> =
         read.range.clone().map(|index| entry(if index == read.range.start { 1 } else { 2 }, index)).collect();
@@ -231,36 +229,35 @@ fn entries_that_are_read_from_two_logs_are_not_sent() {
     assert!(!sent.iter().any(|(to, message)| *to == 3 && has_entries(message)), "{sent:?}");
 }
 
-/// A sector of the leader's log was bad, and no snapshot could take its place while another peer was still being sent one. The
-/// entries were asked for again as soon as they had not been found, and each time a snapshot was built.
+/// The log has a bad sector, and no new snapshot can replace the entries while another peer is receiving one. Retrying
+/// immediately would spin, building a snapshot each time.
 #[test]
-fn entries_that_cannot_be_read_are_not_asked_for_again_at_once() {
+fn failed_log_read_is_retried_with_backoff() {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };
     let mut cluster = led_by_node_1(3, Config { tuning, ..Config::default() });
     cluster.cut(1, 3);
     cluster.write_many(1, &[1; 4]);
     cluster.run(ELECTION_TIMEOUT_MS);
-    let (mut now, engine) = (cluster.now, cluster.node_mut(1).engine.as_mut().expect("it lives"));
+    let (mut now, engine) = (cluster.now, cluster.node_mut(1).engine.as_mut().expect("node 1 is running"));
     let conflict = AppendResult::Conflict { rejected: 6, hint: LogId::new(2, 2) };
     for result in [conflict, AppendResult::Matched { matched: 2 }] {
         let message = Message::new(2, Body::AppendResponse { result });
         engine.step(now, Input::Receive { from: 3, message });
     }
-    let mut read = engine.take_effects(now).reads.pop().expect("old entries are read for node 3");
+    let mut read = engine.take_effects(now).reads.pop().expect("no catch-up read for node 3");
     for wait_ms in [1, 2].map(|times| times * Config::default().election_timeout_ms) {
         engine.step(now, Input::LogRead { read: read.id, entries: Entries::empty() });
         assert_eq!(engine.take_effects(now).reads, []);
         now += Duration::from_millis(wait_ms - 1);
         assert_eq!(engine.take_effects(now).reads, []);
         now += Duration::from_millis(1);
-        read = engine.take_effects(now).reads.pop().expect("it is tried again");
+        read = engine.take_effects(now).reads.pop().expect("the read is retried");
     }
 }
 
-/// Many clients read from a follower whose requests to the leader were lost. It repeated all of them twenty times in a second,
-/// and when the link was whole again the leader had so many to look through that it was missed.
+/// Retrying each forwarded read separately would flood the leader when the link recovers, and delay its heartbeats.
 #[test]
-fn reads_that_are_not_answered_are_repeated_as_one() {
+fn forwarded_read_retries_are_coalesced() {
     let mut cluster = led_by_node_1(3, Config::default());
     let is_lost = |letter: &Letter| matches!(letter.body(), Some(Body::ReadRequest { .. }));
     let mut reads = Vec::new();
@@ -277,10 +274,10 @@ fn reads_that_are_not_answered_are_repeated_as_one() {
     }
 }
 
-/// The storage failed while an operator waited for a snapshot, a purge or the first membership. Whoever drives an engine
-/// without the driver of this crate was never told what became of it.
+/// Pending snapshot, purge and bootstrap requests must get a reply from the engine itself, because a custom driver has
+/// no other way to complete them.
 #[test]
-fn whoever_waits_for_the_storage_is_answered_when_it_fails() {
+fn storage_failure_fails_pending_requests() {
     let mut cluster = led_by_node_1(3, Config::default());
     cluster.write(1, 7);
     cluster.run(100);

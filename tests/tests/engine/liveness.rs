@@ -1,5 +1,4 @@
-//! A leader without a quorum, or without a disk, neither serves nor stands in the way; and what is sent to whom while nothing
-//! is wrong.
+//! A leader that loses its quorum or its disk neither serves nor blocks an election. Also covers steady-state traffic.
 
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ fn led_by_node_1(voters: u64, config: Config) -> Cluster {
     cluster
 }
 
-/// Runs until this is so, and returns after how many ms. Checked each ms.
-fn run_until(cluster: &mut Cluster, limit_ms: u64, is_so: impl Fn(&Cluster) -> bool) -> u64 {
+/// Checks the condition every millisecond until it holds, and returns the elapsed milliseconds.
+fn run_until(cluster: &mut Cluster, limit_ms: u64, condition: impl Fn(&Cluster) -> bool) -> u64 {
     for ms in 0..=limit_ms {
-        if is_so(cluster) {
+        if condition(cluster) {
             return ms;
         }
         cluster.run(1);
@@ -28,16 +27,16 @@ fn run_until(cluster: &mut Cluster, limit_ms: u64, is_so: impl Fn(&Cluster) -> b
     panic!("not within {limit_ms} ms:\n{}", cluster.describe());
 }
 
-fn other_leader(cluster: &Cluster) -> bool {
+fn has_other_leader(cluster: &Cluster) -> bool {
     cluster.alive().any(|id| id != 1 && cluster.is_leader(id))
 }
 
 // ---- quorum ----
 
-/// Thesis 6.2. Whichever way the links of a leader break, it leads no longer than an election timeout, and the others have
-/// a leader soon after they hear it no more.
+/// Thesis 6.2: in whichever direction its links fail, the leader steps down within an election timeout, and the others
+/// elect a new one soon after.
 #[test]
-fn a_leader_that_loses_its_quorum_gives_up_within_one_election_timeout_whichever_way_it_is_lost() {
+fn leader_without_quorum_steps_down_within_election_timeout() {
     for voters in [3, 5] {
         for (from, to) in [(true, true), (true, false), (false, true)] {
             for later_ms in [0, 1, INTERVAL_MS - 1] {
@@ -54,17 +53,17 @@ fn a_leader_that_loses_its_quorum_gives_up_within_one_election_timeout_whichever
                 let begun = cluster.now;
                 let led = run_until(&mut cluster, 2 * ELECTION_TIMEOUT_MS, |cluster| !cluster.is_leader(1));
                 assert!(led <= ELECTION_TIMEOUT_MS, "{voters} voters, cut {from} {to}: it led {led} ms");
-                run_until(&mut cluster, 3 * ELECTION_TIMEOUT_MS, other_leader);
+                run_until(&mut cluster, 3 * ELECTION_TIMEOUT_MS, has_other_leader);
                 assert!(cluster.now - begun <= Duration::from_millis(4 * ELECTION_TIMEOUT_MS));
             }
         }
     }
 }
 
-/// A bridge: node 2 hears the leader, which no quorum hears, and is the only one that the others hear. It must be free to
-/// be elected.
+/// Node 2 is the only node that reaches the others. Heartbeats from a leader without a quorum must not keep it from
+/// being elected.
 #[test]
-fn a_follower_of_a_leader_without_a_quorum_becomes_free_to_be_elected() {
+fn bridge_node_is_elected() {
     for pre_vote in [true, false] {
         let mut cluster = led_by_node_1(
             5,
@@ -84,10 +83,10 @@ fn a_follower_of_a_leader_without_a_quorum_becomes_free_to_be_elected() {
     }
 }
 
-/// A and B, and B and C hear each other, A and C do not. Whoever leads stays leader: the node that cannot hear it asks in
-/// vain, and raises no term while it asks first.
+/// Node 2 reaches nodes 1 and 3, which cannot reach each other. The leader is stable: a node that cannot reach it loses
+/// its campaigns, and with pre-vote does not raise its term.
 #[test]
-fn a_partial_partition_neither_changes_leaders_for_ever_nor_stands_still() {
+fn partial_partition_keeps_leader_and_commits() {
     for leader in [1, 2] {
         for pre_vote in [true, false] {
             let mut cluster = Cluster::with_config(
@@ -106,13 +105,13 @@ fn a_partial_partition_neither_changes_leaders_for_ever_nor_stands_still() {
             assert!(cluster.is_leader(leader), "{}", cluster.describe());
             assert_eq!(cluster.term(leader), term);
             if pre_vote {
-                assert_eq!(cluster.term(3), term, "it asks and raises no term");
+                assert_eq!(cluster.term(3), term, "pre-vote does not raise the term");
             }
         }
     }
 }
 
-fn asks_for_a_vote(cluster: &mut Cluster, kind: VoteKind) -> bool {
+fn leader_grants_vote(cluster: &mut Cluster, kind: VoteKind) -> bool {
     let (term, last) = (cluster.term(1), cluster.metrics(1).last);
     let term = if kind == VoteKind::Pre { term } else { term + 1 };
     cluster.receive(1, 3, Message::new(term, Body::VoteRequest { kind, campaign: 4_711, last }));
@@ -120,11 +119,11 @@ fn asks_for_a_vote(cluster: &mut Cluster, kind: VoteKind) -> bool {
     matches!(answers[0].body(), Some(Body::VoteResponse { granted: true, .. }))
 }
 
-/// Thesis 4.2.3: a leader that hears a quorum refuses to help to depose itself, whatever is configured: a node that was
-/// removed and has not heard of it would otherwise depose one leader after the other. One that hears none must not stand in
-/// the way, also where it is not to step down by itself.
+/// Thesis 4.2.3: a leader with an active quorum rejects votes in every configuration, or a removed node that is unaware
+/// of its removal would depose one leader after another. A leader without a quorum must grant them, even with
+/// check-quorum off.
 #[test]
-fn a_leader_refuses_votes_while_it_hears_a_quorum_and_no_longer() {
+fn leader_rejects_votes_only_while_quorum_is_active() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {
         for kind in [VoteKind::Pre, VoteKind::Normal] {
             let config = Config {
@@ -133,20 +132,20 @@ fn a_leader_refuses_votes_while_it_hears_a_quorum_and_no_longer() {
             };
             let mut cluster = led_by_node_1(3, config);
             let term = cluster.term(1);
-            assert!(!asks_for_a_vote(&mut cluster, kind), "{kind:?}, check_quorum {check_quorum}");
+            assert!(!leader_grants_vote(&mut cluster, kind), "{kind:?}, check_quorum {check_quorum}");
             assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
-            // It has not noticed yet that time has passed.
+            // Advance the clock without firing the leader's timer.
             cluster.isolate(&[1]);
             cluster.skip(ELECTION_TIMEOUT_MS);
             assert!(cluster.is_leader(1));
-            assert!(asks_for_a_vote(&mut cluster, kind), "{kind:?}, check_quorum {check_quorum}");
+            assert!(leader_grants_vote(&mut cluster, kind), "{kind:?}, check_quorum {check_quorum}");
         }
     }
 }
 
-/// Answers that a broken network repeats, or holds back, keep no leader in office.
+/// Duplicate or delayed responses do not satisfy check-quorum.
 #[test]
-fn answers_that_are_repeated_or_late_keep_no_leader_in_office() {
+fn stale_responses_do_not_satisfy_check_quorum() {
     let mut cluster = led_by_node_1(3, Config::default());
     cluster.time_out(1);
     let heartbeats = cluster.intercept(Letter::is_heartbeat);
@@ -166,18 +165,17 @@ fn answers_that_are_repeated_or_late_keep_no_leader_in_office() {
     }
 }
 
-/// A split vote is not waited out: both candidates know at once that they have lost, because the third node has not even
-/// answered their pre-votes.
+/// Both candidates know immediately that the vote is split, because the third node did not respond to their pre-votes.
 #[test]
-fn candidates_that_have_split_the_vote_try_again_before_their_timeouts() {
-    let (mut most, mut sum, mut rounds) = (0, 0, 0);
+fn split_vote_is_retried_before_election_timeout() {
+    let (mut longest, mut sum, mut rounds) = (0, 0, 0);
     for start in 0..40 {
         let mut cluster = Cluster::of(3);
         cluster.elect(3);
         cluster.run(start);
         cluster.crash(3);
         cluster.skip(ELECTION_TIMEOUT_MS);
-        // Both ask at the same time, and are told yes by each other; then both ask for votes.
+        // Both nodes start a pre-vote at the same time, grant each other's, and become candidates.
         cluster.step(1, Input::Timeout);
         cluster.step(2, Input::Timeout);
         let asked = cluster.intercept(Letter::is_vote_request);
@@ -186,22 +184,21 @@ fn candidates_that_have_split_the_vote_try_again_before_their_timeouts() {
         granted.into_iter().for_each(|letter| cluster.deliver(letter));
         assert_eq!([1, 2].map(|id| cluster.role(id)), [RoleName::Candidate; 2]);
         let ms = run_until(&mut cluster, 2 * ELECTION_TIMEOUT_MS, |cluster| cluster.leader().is_some());
-        most = most.max(ms);
+        longest = longest.max(ms);
         sum += ms;
         rounds += 1;
     }
     let min = Config::default().election_timeout_ms;
-    assert!(sum / rounds < min, "{} ms in the mean", sum / rounds);
-    assert!(most <= 2 * min, "{most} ms at most");
+    assert!(sum / rounds < min, "mean {} ms", sum / rounds);
+    assert!(longest <= 2 * min, "maximum {longest} ms");
 }
 
-// ---- the disk ----
+// ---- disk failures ----
 
-/// Nobody waits for an election timeout when a disk hangs: the leader names its successor at its next tick, also while its
-/// heartbeats are paused. While the disk hangs the node does not campaign, and declines to take over; then all of that ends by
-/// itself.
+/// A leader whose disk stalls transfers leadership at its next tick, even with heartbeats paused. Until the disk
+/// recovers, the node neither campaigns nor accepts a transfer.
 #[test]
-fn a_leader_whose_disk_hangs_hands_over_at_once_and_recovers_by_itself() {
+fn leader_with_stalled_disk_transfers_and_recovers() {
     for paused in [false, true] {
         let config = Config {
             tuning: Tuning { write_stall_timeout_ms: 200, ..Tuning::default() },
@@ -214,11 +211,11 @@ fn a_leader_whose_disk_hangs_hands_over_at_once_and_recovers_by_itself() {
         cluster.run(199);
         assert!(cluster.is_leader(1) && !cluster.metrics(1).disk_stalled);
         cluster.run(1 + INTERVAL_MS);
-        assert!(other_leader(&cluster), "nobody waits:\n{}", cluster.describe());
+        assert!(has_other_leader(&cluster), "no immediate transfer:\n{}", cluster.describe());
         assert!(cluster.metrics(1).disk_stalled);
-        // Asked to campaign, and told to take over, it does not.
+        // The stalled node obeys neither `ForceCampaign` nor `TimeoutNow`.
         cluster.step(1, Input::ForceCampaign);
-        let (leader, term) = (cluster.leader().expect("another one"), cluster.term(1));
+        let (leader, term) = (cluster.leader().expect("no new leader"), cluster.term(1));
         cluster.receive(1, leader, Message::new(term, Body::TimeoutNow));
         cluster.run(4 * ELECTION_TIMEOUT_MS);
         assert_eq!((cluster.role(1), cluster.term(leader)), (RoleName::Follower, term));
@@ -231,13 +228,13 @@ fn a_leader_whose_disk_hangs_hands_over_at_once_and_recovers_by_itself() {
     }
 }
 
-/// Whoever lacks what is committed, is silent or has no vote is not asked to take over.
+/// Lagging voters, unresponsive voters and learners are not transfer targets.
 #[test]
-fn leadership_is_handed_over_to_the_voter_that_is_furthest_and_answers() {
+fn transfer_picks_most_up_to_date_active_voter() {
     let mut cluster = led_by_node_1(5, Config::default());
     cluster.change(1, MembershipChange::Demote([4].into()));
     cluster.run(100);
-    // Node 2 is behind. Nodes 3, 4 and 5 have everything, but node 4 is a learner, and node 5 is gone.
+    // Node 2 lags. Nodes 3, 4 and 5 are up to date, but node 4 is a learner and node 5 is down.
     cluster.slow_disk(2);
     cluster.write(1, 7);
     cluster.run(100);
@@ -246,11 +243,11 @@ fn leadership_is_handed_over_to_the_voter_that_is_furthest_and_answers() {
     assert!(cluster.is_leader(1));
     cluster.step(1, Input::StorageFailed);
     let asked = |cluster: &Cluster| -> Vec<u64> {
-        let is_asked = |letter: &&Letter| matches!(letter.body(), Some(Body::TimeoutNow));
-        cluster.letters().filter(is_asked).map(|letter| letter.to).collect()
+        let is_timeout_now = |letter: &&Letter| matches!(letter.body(), Some(Body::TimeoutNow));
+        cluster.letters().filter(is_timeout_now).map(|letter| letter.to).collect()
     };
     assert_eq!(asked(&cluster), [3]);
-    // Where everybody is silent there is nobody to ask.
+    // There is no target if no voter responds.
     let mut cluster = led_by_node_1(
         3,
         Config { tuning: Tuning { check_quorum: false, ..Tuning::default() }, ..Config::default() },
@@ -264,9 +261,9 @@ fn leadership_is_handed_over_to_the_voter_that_is_furthest_and_answers() {
 
 // ---- heartbeats ----
 
-/// Whatever else is said: a follower need not know how long a leader deems it able to wait.
+/// Appends do not replace heartbeats, because the leader cannot assume how long a follower will wait.
 #[test]
-fn under_load_heartbeats_go_out_as_ever() {
+fn heartbeats_continue_under_load() {
     let mut cluster = led_by_node_1(3, Config::default());
     let before = cluster.metrics(1).counters.sent.heartbeats;
     for command in 0..400 {
@@ -277,9 +274,9 @@ fn under_load_heartbeats_go_out_as_ever() {
     assert!((130..=136).contains(&sent), "{sent} in 2 s, 2 each 30 ms");
 }
 
-/// What was sent last may be lost, and then nothing follows that would tell.
+/// No later append reveals the loss of the last one.
 #[test]
-fn a_last_append_that_is_lost_is_found_under_load_too() {
+fn lost_last_append_is_detected_under_load() {
     let mut cluster = led_by_node_1(3, Config::default());
     for command in 0..20 {
         cluster.write(1, command);
@@ -292,12 +289,12 @@ fn a_last_append_that_is_lost_is_found_under_load_too() {
     assert!(ms <= 5 * INTERVAL_MS, "{ms} ms");
 }
 
-// ---- peers that are away
+// ---- unreachable peers ----
 
-/// A peer that is reported as unreachable hears from its leader as before: when it is back it is served before it would
-/// campaign, and it was never missed as a voter.
+/// An unreachable peer still gets heartbeats, so on its return it hears from the leader before it campaigns, and counts
+/// towards the quorum.
 #[test]
-fn a_peer_that_was_unreachable_is_served_again_before_it_would_campaign() {
+fn unreachable_peer_rejoins_without_election() {
     for pre_vote in [true, false] {
         let mut cluster = led_by_node_1(
             3,
@@ -313,17 +310,17 @@ fn a_peer_that_was_unreachable_is_served_again_before_it_would_campaign() {
         assert!(peer.unreachable && !peer.active, "{peer:?}");
         cluster.restart(3);
         run_until(&mut cluster, INTERVAL_MS, |cluster| !cluster.metrics(1).peers[&3].unreachable);
-        // Now it is the one that makes a quorum.
+        // The quorum now depends on node 3.
         cluster.crash(2);
         cluster.run(2 * ELECTION_TIMEOUT_MS);
         assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
     }
 }
 
-/// A peer that answers heartbeats and no appends, as across a link that lets only small messages through: it is asked with
-/// each heartbeat, and gets entries again when it answers.
+/// The link passes only small messages. The leader probes with an empty append on each heartbeat, and resumes sending
+/// entries once the peer responds.
 #[test]
-fn entries_are_not_sent_again_to_a_peer_that_answers_no_append() {
+fn peer_that_ignores_appends_gets_only_empty_probes() {
     let mut cluster = led_by_node_1(3, Config::default());
     let is_lost = |letter: &Letter| letter.is_append() && letter.to == 3;
     cluster.write(1, 1);
@@ -334,7 +331,7 @@ fn entries_are_not_sent_again_to_a_peer_that_answers_no_append() {
     cluster.run_but(3_000, is_lost);
     let after = cluster.metrics(1).counters.sent;
     assert_eq!(after.entries, before.entries);
-    assert!((99..=101).contains(&(after.appends - before.appends)), "once for each heartbeat");
+    assert!((99..=101).contains(&(after.appends - before.appends)), "one probe per heartbeat");
     assert!(cluster.metrics(1).peers[&3].active && cluster.is_leader(1));
     run_until(&mut cluster, INTERVAL_MS, |cluster| cluster.commands(3) == [1]);
 }

@@ -1,4 +1,4 @@
-//! The time of the log: what leaders write on their entries when their clocks differ, jump or stand still.
+//! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
 use openconsensus::engine::Input;
 use openconsensus::{Config, LogTime, Tuning};
@@ -6,10 +6,10 @@ use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
 
 const NOON: LogTime = LogTime::from_millis(43_200_000);
 
-/// An election may take so long.
+/// An upper bound on the duration of an election.
 const ELECTION_MS: i64 = 10 * ELECTION_TIMEOUT_MS as i64;
 
-/// Nothing is kept behind a snapshot, so that only the snapshot tells the time.
+/// Purges the whole log up to the snapshot, which is then the only source of the log time.
 fn purging() -> Config {
     Config {
         log_keep_entries: 0,
@@ -18,8 +18,8 @@ fn purging() -> Config {
     }
 }
 
-/// Three voters whose clocks begin so many milliseconds behind noon. Node 1 leads.
-fn behind_noon(config: Config, ms: [u64; 3]) -> Cluster {
+/// Three voters whose clocks start `ms` milliseconds before noon. Node 1 leads.
+fn with_clock_lag(config: Config, ms: [u64; 3]) -> Cluster {
     let mut cluster = Cluster::with_config(3, config);
     for (id, ms) in (1..).zip(ms) {
         set_clock(&mut cluster, id, LogTime::from_millis(NOON.as_millis() - ms));
@@ -42,8 +42,8 @@ fn write(cluster: &mut Cluster, id: u64) -> i64 {
 }
 
 #[test]
-fn a_leader_writes_the_time_of_its_clock_on_its_entries() {
-    let mut cluster = behind_noon(Config::default(), [0; 3]);
+fn leader_stamps_entries_with_its_clock() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
     let first = write(&mut cluster, 1);
     assert!((0..ELECTION_MS).contains(&first), "{first}");
     cluster.run(5_000);
@@ -51,10 +51,11 @@ fn a_leader_writes_the_time_of_its_clock_on_its_entries() {
     assert_eq!(cluster.node(2).disk.entries(), cluster.node(1).disk.entries());
 }
 
-/// If its clock only waited for the other one, no lease would run out meanwhile: for a year where that had been a year ahead.
+/// If log time paused until the new leader's clock caught up, no lease would expire meanwhile: for a year, if the old
+/// clock was a year ahead.
 #[test]
-fn a_leader_whose_clock_is_behind_goes_on_from_the_last_entry() {
-    let mut cluster = behind_noon(Config::default(), [0, 60_000, 60_000]);
+fn leader_with_lagging_clock_continues_from_last_entry() {
+    let mut cluster = with_clock_lag(Config::default(), [0, 60_000, 60_000]);
     let before = write(&mut cluster, 1);
     cluster.elect_until(2);
     let first = write(&mut cluster, 2);
@@ -64,8 +65,8 @@ fn a_leader_whose_clock_is_behind_goes_on_from_the_last_entry() {
 }
 
 #[test]
-fn a_leader_takes_no_notice_when_its_clock_is_set() {
-    let mut cluster = behind_noon(Config::default(), [0; 3]);
+fn leader_ignores_clock_steps() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
     let before = write(&mut cluster, 1);
     for time in [LogTime::ZERO, LogTime::from_millis(u64::MAX)] {
         set_clock(&mut cluster, 1, time);
@@ -73,11 +74,11 @@ fn a_leader_takes_no_notice_when_its_clock_is_set() {
     }
 }
 
-/// All have forgotten the time, and only the log or the snapshot in its place tells it.
+/// After the restart, the log or the snapshot is the only source of the time.
 #[test]
-fn the_time_goes_on_when_all_have_been_started_again_without_a_clock() {
+fn log_time_survives_full_restart_without_clock() {
     for has_log in [true, false] {
-        let mut cluster = behind_noon(purging(), [0; 3]);
+        let mut cluster = with_clock_lag(purging(), [0; 3]);
         let before = write(&mut cluster, 1);
         if !has_log {
             for id in 1..=3 {
@@ -94,10 +95,10 @@ fn the_time_goes_on_when_all_have_been_started_again_without_a_clock() {
     }
 }
 
-/// A node that was away gets a snapshot and no entry, and leads before it has seen one.
+/// A partitioned node catches up from a snapshot alone, and is elected before it receives an entry.
 #[test]
-fn the_time_goes_on_where_a_leader_has_it_from_a_snapshot_only() {
-    let mut cluster = behind_noon(purging(), [0, 60_000, 60_000]);
+fn log_time_continues_from_snapshot() {
+    let mut cluster = with_clock_lag(purging(), [0, 60_000, 60_000]);
     cluster.isolate(&[3]);
     cluster.run(20_000);
     let before = write(&mut cluster, 1);
@@ -112,8 +113,8 @@ fn the_time_goes_on_where_a_leader_has_it_from_a_snapshot_only() {
 }
 
 #[test]
-fn idle_time_counts_across_a_leader_change_while_the_log_is_ahead_of_the_clocks() {
-    let mut cluster = behind_noon(Config::default(), [0, 3_600_000, 3_600_000]);
+fn idle_time_counts_across_leader_change_while_log_is_ahead_of_clocks() {
+    let mut cluster = with_clock_lag(Config::default(), [0, 3_600_000, 3_600_000]);
     let before = write(&mut cluster, 1);
     cluster.run(10_000);
     cluster.transfer(1, Some(2));

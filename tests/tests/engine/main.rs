@@ -1,4 +1,4 @@
-//! Tests of the pure engine: one for each sentence of the Raft paper and thesis that rules, and random faults.
+//! Tests of the sans-I/O engine: the rules of the Raft paper and thesis, this library's extensions, and random faults.
 
 mod driver_options;
 mod forwarded_changes;

@@ -10,7 +10,7 @@ fn read_index(cluster: &Cluster, request: RequestId) -> Option<u64> {
     match cluster.reply(request) {
         Some(Reply::ReadReady { index }) => Some(*index),
         Some(Reply::ReadFailed { .. }) | None => None,
-        Some(other) => panic!("a read was answered by {other:?}"),
+        Some(other) => panic!("unexpected reply to a read: {other:?}"),
     }
 }
 
@@ -20,9 +20,9 @@ fn is_read_failed(cluster: &Cluster, request: RequestId) -> bool {
 
 // ---- writes ----
 
-/// Section 8, thesis 6.2: a server that does not lead refuses, and says who does as far as it knows.
+/// Section 8, thesis 6.2: a follower rejects a write and returns the leader, if it knows one.
 #[test]
-fn section_8_a_follower_names_the_leader() {
+fn section_8_follower_returns_leader_hint() {
     let mut cluster = Cluster::with_config(3, Config { forward_writes: false, ..Config::default() });
     let request = cluster.write(2, 1);
     assert!(matches!(cluster.reply(request), Some(Reply::NotLeader { leader: None })));
@@ -33,7 +33,7 @@ fn section_8_a_follower_names_the_leader() {
     assert_eq!(cluster.metrics(2).last, cluster.metrics(1).last, "nothing was appended");
 }
 
-/// Section 8: commands of one request stand one behind the other, in order.
+/// Section 8: the commands of one request are appended consecutively, in order.
 #[test]
 fn commands_of_one_request_are_consecutive() {
     let mut cluster = Cluster::of(3);
@@ -45,10 +45,9 @@ fn commands_of_one_request_are_consecutive() {
     assert_eq!(cluster.commands(2), [3, 1, 2]);
 }
 
-/// Requests that arrive together make one append for each peer and one write of the disk: that is where batches come
-/// from.
+/// Requests that arrive together are batched into one append per peer and one disk write.
 #[test]
-fn requests_that_arrive_together_become_one_append_and_one_write() {
+fn concurrent_requests_are_batched() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(1);
@@ -65,16 +64,16 @@ fn requests_that_arrive_together_become_one_append_and_one_write() {
     assert!(requests.into_iter().all(|request| cluster.outcome(request) == Outcome::Applied));
 }
 
-/// Section 8: what became of a write is told by the entry that is committed at its index, index *and* term. With the
-/// index alone, the write of another leader would be taken for one's own.
+/// Section 8: the outcome of a write depends on the index *and* term of the committed entry. The index alone would
+/// mistake another leader's entry for this write.
 #[test]
-fn a_write_whose_place_was_taken_is_known_to_have_failed() {
+fn overwritten_write_is_reported_as_dropped() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[1]);
     let lost = cluster.write(1, 7);
     cluster.settle();
-    assert_eq!(cluster.outcome(lost), Outcome::Open, "not lost yet: it may still be committed");
+    assert_eq!(cluster.outcome(lost), Outcome::Open, "the entry may still be committed");
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(2, Input::ForceCampaign);
     cluster.settle();
@@ -86,10 +85,10 @@ fn a_write_whose_place_was_taken_is_known_to_have_failed() {
     assert_eq!(cluster.commands(1), [8]);
 }
 
-/// Figure 8 seen from a client: an entry that was truncated on one node may still be committed by a later leader that has
-/// it, so its truncation alone does not say that it failed.
+/// Figure 8, as a client sees it: a later leader may commit an entry that one node has truncated, so truncation does
+/// not imply failure.
 #[test]
-fn a_write_that_was_truncated_here_may_be_committed_all_the_same() {
+fn locally_truncated_write_may_still_commit() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     // The entry is on 1 and 2; node 3 leads next, without it, and overwrites it on node 1 only.
@@ -105,11 +104,11 @@ fn a_write_that_was_truncated_here_may_be_committed_all_the_same() {
     cluster.settle_but(|letter| letter.is_append());
     cluster.cut(3, 4);
     cluster.cut(3, 5);
-    cluster.run_until(2 * ELECTION_TIMEOUT_MS, "its truncation on node 1", |cluster| {
+    cluster.run_until(2 * ELECTION_TIMEOUT_MS, "truncation on node 1", |cluster| {
         cluster.metrics(1).counters.truncations == 1
     });
     assert_eq!(cluster.outcome(request), Outcome::Open);
-    // Both crash; node 2 has the entry, and nobody that is left has anything later.
+    // Nodes 1 and 3 crash. Node 2 has the entry and the most up-to-date log of the survivors.
     cluster.crash(3);
     cluster.crash(1);
     cluster.heal();
@@ -119,26 +118,26 @@ fn a_write_that_was_truncated_here_may_be_committed_all_the_same() {
     assert_eq!(cluster.commands(1), [7]);
 }
 
-// ---- the beginning of a term ----
+// ---- start of a term ----
 
-/// Section 8, thesis 6.4: a leader begins its term with an entry that carries nothing, so that it learns what is
-/// committed without waiting for a client.
+/// Section 8, thesis 6.4: a new leader appends a no-op entry, so that it learns the commit index without waiting for a
+/// client.
 #[test]
-fn section_8_a_new_leader_appends_an_empty_entry() {
+fn section_8_new_leader_appends_noop() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1]), (2, &[1, 1, 1]), (3, &[1, 1, 1])]);
     cluster.elect(1);
     let last = cluster.metrics(1).last;
     assert_eq!((last.term, last.index), (cluster.term(1), 4));
     let entry = cluster.node(1).view.at(4).expect("the last entry");
     assert!(matches!(entry.payload, Payload::Blank));
-    assert_eq!([1, 2, 3].map(|id| cluster.committed(id)), [4; 3], "and with it all that it has inherited");
+    assert_eq!([1, 2, 3].map(|id| cluster.committed(id)), [4; 3], "the no-op commits the inherited entries");
 }
 
 // ---- reads ----
 
 /// Section 8, thesis 6.4: a read returns what was committed when it arrived, without an entry in the log.
 #[test]
-fn section_8_a_read_sees_all_that_was_committed_before_it() {
+fn section_8_read_sees_all_earlier_commits() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
@@ -150,10 +149,9 @@ fn section_8_a_read_sees_all_that_was_committed_before_it() {
     assert_eq!(cluster.metrics(1).last, last, "nothing was appended");
 }
 
-/// Section 8: a leader answers a read only after a majority has confirmed that it still leads. One that was deposed
-/// without knowing never gets that.
+/// Section 8: a leader serves a read only after a quorum confirms its leadership, which a deposed leader cannot obtain.
 #[test]
-fn section_8_a_deposed_leader_serves_no_read() {
+fn section_8_deposed_leader_serves_no_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[1]);
@@ -162,18 +160,18 @@ fn section_8_a_deposed_leader_serves_no_read() {
     cluster.settle();
     cluster.write(2, 7);
     cluster.settle();
-    assert!(cluster.is_leader(1), "it does not know");
+    assert!(cluster.is_leader(1), "node 1 has not noticed the election");
     let read = cluster.read(1);
     cluster.settle();
     assert_eq!(read_index(&cluster, read), None);
     cluster.run(2 * Config::default().tuning.read_timeout_ms);
-    assert!(is_read_failed(&cluster, read), "and the reader is told in the end");
+    assert!(is_read_failed(&cluster, read), "the read times out");
 }
 
-/// Thesis 6.4: the round that confirms a read begins after the read has arrived. An answer to an earlier heartbeat
-/// proves nothing, because leadership may have been lost since.
+/// Thesis 6.4: only a heartbeat round that starts after the read confirms it. Leadership may have been lost since an
+/// earlier round.
 #[test]
-fn thesis_6_4_an_answer_to_an_earlier_heartbeat_confirms_nothing() {
+fn thesis_6_4_earlier_heartbeat_round_does_not_confirm_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.time_out(1);
@@ -200,9 +198,9 @@ fn thesis_6_4_an_answer_to_an_earlier_heartbeat_confirms_nothing() {
     assert!(read_index(&cluster, read).is_some());
 }
 
-/// Thesis 6.4: answers of an earlier term confirm nothing either; rounds begin anew with every term.
+/// Thesis 6.4: round numbers restart in each term, so responses from an earlier term confirm nothing.
 #[test]
-fn answers_of_an_earlier_term_confirm_no_read() {
+fn stale_term_response_does_not_confirm_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let old = cluster.term(1);
@@ -228,15 +226,15 @@ fn answers_of_an_earlier_term_confirm_no_read() {
             ),
         );
     }
-    assert_eq!(read_index(&cluster, read), None, "nor do answers to rounds that never were");
+    assert_eq!(read_index(&cluster, read), None, "responses to unsent rounds confirm nothing either");
     cluster.run(ELECTION_TIMEOUT_MS);
     assert!(read_index(&cluster, read).is_some());
 }
 
-/// Thesis 6.4: a new leader may not know what is committed. A read waits until an entry of its own term is, or it could
-/// miss what the leader before it has acknowledged.
+/// Thesis 6.4: a new leader may not know the commit index. A read waits until an entry of the current term is
+/// committed, or it could miss writes that the previous leader acknowledged.
 #[test]
-fn thesis_6_4_a_new_leader_reads_behind_the_first_entry_of_its_term() {
+fn thesis_6_4_read_waits_for_first_commit_of_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.write(1, 7);
@@ -253,11 +251,11 @@ fn thesis_6_4_a_new_leader_reads_behind_the_first_entry_of_its_term() {
     cluster.run_but(Config::default().heartbeat_interval_ms() * 2, |letter| letter.is_append());
     if let Some(index) = read_index(&cluster, read) {
         assert!(acknowledged < index, "a read at {index} would miss {acknowledged}");
-        assert!(cluster.committed(2) < index, "and it cannot be served before that is applied");
+        assert!(cluster.committed(2) < index, "the read must wait for an entry of the new term");
     }
 }
 
-/// Thesis 6.4: one round of heartbeats confirms all reads that have gathered.
+/// Thesis 6.4: one heartbeat round confirms all pending reads.
 #[test]
 fn thesis_6_4_one_round_confirms_many_reads() {
     let mut cluster = Cluster::of(3);
@@ -271,18 +269,18 @@ fn thesis_6_4_one_round_confirms_many_reads() {
     assert!(requests.iter().all(|request| read_index(&cluster, *request).is_some()));
 }
 
-/// Thesis 6.4: a cluster of one confirms itself.
+/// Thesis 6.4: a single voter is its own quorum.
 #[test]
-fn a_single_voter_confirms_its_own_reads() {
+fn single_voter_confirms_its_own_reads() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     let read = cluster.read(1);
     assert!(read_index(&cluster, read).is_some());
 }
 
-/// Thesis 6.4.1: a follower asks the leader for the index and serves the read itself; a learner can do that too.
+/// Thesis 6.4.1: a follower or learner gets the read index from the leader and serves the read locally.
 #[test]
-fn thesis_6_4_a_follower_serves_a_read_after_asking_the_leader() {
+fn thesis_6_4_follower_serves_read_at_leader_index() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     cluster.elect(1);
@@ -296,14 +294,14 @@ fn thesis_6_4_a_follower_serves_a_read_after_asking_the_leader() {
         assert_eq!(read_index(&cluster, read), Some(cluster.committed(1)), "node {id}");
         assert!(
             matches!(cluster.node(id).replies.get(&read), Some(Reply::ReadReady { .. })),
-            "answered where it was asked"
+            "the receiving node replies"
         );
     }
 }
 
-/// 6.4: a read on a follower that lags is answered with the index that it has to wait for, not with what it has.
+/// 6.4: a lagging follower returns the leader's read index, not its own.
 #[test]
-fn a_read_on_a_lagging_follower_waits_for_the_leaders_index() {
+fn lagging_follower_waits_for_leader_index() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
@@ -312,14 +310,14 @@ fn a_read_on_a_lagging_follower_waits_for_the_leaders_index() {
     cluster.settle_but(|letter| {
         letter.to == 3 && (letter.is_append() || matches!(letter.body(), Some(Body::Commit { .. })))
     });
-    let index = read_index(&cluster, read).expect("the leader has answered");
+    let index = read_index(&cluster, read).expect("no read index from the leader");
     assert_eq!(index, cluster.committed(1));
     assert!(cluster.metrics(3).applied.index < index);
 }
 
-/// 6.4: reads that cannot be confirmed are refused after a while; none waits for ever, whoever was asked.
+/// 6.4: an unconfirmed read times out on every node.
 #[test]
-fn a_read_that_nobody_confirms_is_refused_in_time() {
+fn unconfirmed_read_times_out() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[1]);
@@ -329,9 +327,9 @@ fn a_read_that_nobody_confirms_is_refused_in_time() {
     assert_eq!(reads.map(|read| is_read_failed(&cluster, read)), [true; 3]);
 }
 
-/// 6.4: each read has a time of its own. The first that is refused takes no later one with it.
+/// 6.4: each read has its own deadline.
 #[test]
-fn a_later_read_of_a_leader_waits_for_its_own_time() {
+fn each_read_has_its_own_deadline() {
     let config = Config { tuning: Tuning { check_quorum: false, ..Tuning::default() }, ..Config::default() };
     let timeout = config.tuning.read_timeout_ms;
     let mut cluster = Cluster::with_config(3, config);
@@ -342,15 +340,15 @@ fn a_later_read_of_a_leader_waits_for_its_own_time() {
     let late = cluster.read(1);
     cluster.run(timeout / 2 + 10);
     assert!(is_read_failed(&cluster, early));
-    assert!(!is_read_failed(&cluster, late), "it was asked half of the time later");
+    assert!(!is_read_failed(&cluster, late), "the second read has half of its timeout left");
     cluster.run(timeout / 2);
     assert!(is_read_failed(&cluster, late));
 }
 
-/// 6.4: a read that comes while a round is under way waits for the next one, and begins none of its own: rounds would
-/// follow each other as fast as readers come. A round that is lost is repeated.
+/// 6.4: a read that arrives while a round is in flight waits for the next round. Otherwise every read would start one.
+/// A lost round is retried.
 #[test]
-fn reads_begin_one_round_at_a_time() {
+fn one_read_round_is_in_flight_at_a_time() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let rounds = |cluster: &mut Cluster| {
@@ -360,14 +358,14 @@ fn reads_begin_one_round_at_a_time() {
     assert_eq!(rounds(&mut cluster), 1);
     let second = cluster.read(1);
     cluster.read(1);
-    assert_eq!(rounds(&mut cluster), 0, "the first is under way");
+    assert_eq!(rounds(&mut cluster), 0, "the first round is still in flight");
     cluster.run(2 * Config::default().heartbeat_interval_ms());
     assert!(read_index(&cluster, second).is_some());
 }
 
-/// 6.4: also while a leader is heard all the time, and only its answers are lost.
+/// 6.4: a forwarded read times out even while the leader's heartbeats arrive.
 #[test]
-fn a_forwarded_read_whose_answer_never_arrives_is_refused_in_time() {
+fn forwarded_read_times_out_if_response_is_lost() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let read = cluster.read(3);
@@ -378,9 +376,9 @@ fn a_forwarded_read_whose_answer_never_arrives_is_refused_in_time() {
     assert!(is_read_failed(&cluster, read));
 }
 
-/// 6.4: a read survives a change of leader: it is confirmed by the next one.
+/// 6.4: a pending read survives a leader change.
 #[test]
-fn a_read_is_confirmed_by_the_next_leader() {
+fn next_leader_confirms_pending_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let on_leader = {
@@ -397,28 +395,28 @@ fn a_read_is_confirmed_by_the_next_leader() {
     assert_eq!([on_leader, on_follower].map(|read| read_index(&cluster, read).is_some()), [true; 2]);
 }
 
-/// 6.4: a lost question or answer is repeated, and an answer that comes twice answers once.
+/// 6.4: a lost request or response is retried, and a duplicate response completes the read only once.
 #[test]
-fn a_forwarded_read_survives_loss_and_repetition() {
+fn forwarded_read_survives_loss_and_duplication() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let read = cluster.read(2);
-    let question = cluster.intercept(|letter| matches!(letter.body(), Some(Body::ReadRequest { .. })));
-    assert_eq!(question.len(), 1);
+    let read_requests = cluster.intercept(|letter| matches!(letter.body(), Some(Body::ReadRequest { .. })));
+    assert_eq!(read_requests.len(), 1);
     let stray = Message::new(cluster.term(2), Body::ReadResponse { read: 4_711, index: 1 });
     cluster.receive(2, 1, stray);
-    assert_eq!(read_index(&cluster, read), None, "the answer to another question");
+    assert_eq!(read_index(&cluster, read), None, "the response belongs to another request");
     cluster.run(4 * Config::default().heartbeat_interval_ms());
-    assert!(read_index(&cluster, read).is_some(), "it was asked again");
-    let late = question.into_iter().next().expect("it was intercepted");
+    assert!(read_index(&cluster, read).is_some(), "the request was retried");
+    let late = read_requests.into_iter().next().expect("the request was intercepted");
     cluster.deliver(late.clone());
     cluster.deliver(late);
     cluster.run(4 * Config::default().heartbeat_interval_ms());
 }
 
-/// 6.4: a restarted node has nothing to serve reads from until a leader has told it an index, whatever it knew.
+/// 6.4: a restarted node needs a read index from a leader, whatever it knew before.
 #[test]
-fn a_restarted_node_serves_no_read_by_itself() {
+fn restarted_node_needs_leader_to_serve_reads() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
@@ -435,9 +433,9 @@ fn a_restarted_node_serves_no_read_by_itself() {
     assert!(read_index(&cluster, read).is_some());
 }
 
-/// 6.4: after the disk has failed, everybody who asks is told at once.
+/// 6.4: after a storage failure, every request fails immediately.
 #[test]
-fn a_node_with_a_failed_disk_answers_every_request() {
+fn storage_failure_fails_every_request() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let pending = cluster.read(1);
@@ -452,8 +450,8 @@ fn a_node_with_a_failed_disk_answers_every_request() {
     assert_eq!(cluster.metrics(1).applied, LogId::new(2, 2));
 
     let initialize = cluster.request();
-    let founding = Input::Initialize { cluster: ClusterId::new(7), request: initialize, nodes: nodes([1]) };
-    cluster.step(1, founding);
+    let bootstrap = Input::Initialize { cluster: ClusterId::new(7), request: initialize, nodes: nodes([1]) };
+    cluster.step(1, bootstrap);
     assert!(matches!(cluster.reply(initialize), Some(Reply::InitializeFailed(_))));
     let (build, purge) = (cluster.build_snapshot(1), cluster.purge_log(1, 2));
     assert!(matches!(cluster.reply(build), Some(Reply::SnapshotFailed(_))));

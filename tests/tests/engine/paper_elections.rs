@@ -22,9 +22,9 @@ fn granted(letter: &Letter) -> Option<bool> {
     }
 }
 
-/// 5.1: terms are exchanged whenever servers talk, and the one with the smaller term takes over the larger.
+/// 5.1: every message carries a term, and a server adopts a higher one.
 #[test]
-fn section_5_1_a_server_takes_over_a_larger_term() {
+fn section_5_1_server_adopts_higher_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -36,7 +36,7 @@ fn section_5_1_a_server_takes_over_a_larger_term() {
 
 /// 5.1: a candidate or leader that finds its term to be out of date becomes a follower at once.
 #[test]
-fn section_5_1_a_leader_or_candidate_with_a_stale_term_becomes_a_follower() {
+fn section_5_1_stale_leader_or_candidate_steps_down() {
     for role in [RoleName::Leader, RoleName::Candidate] {
         let mut cluster = Cluster::of(3);
         match role {
@@ -51,9 +51,9 @@ fn section_5_1_a_leader_or_candidate_with_a_stale_term_becomes_a_follower() {
     }
 }
 
-/// 5.1: a request with a term that is over is refused, and the refusal carries the term that is current.
+/// 5.1: a request from a stale term is rejected, and the response carries the current term.
 #[test]
-fn section_5_1_a_request_of_a_stale_term_is_refused_with_the_current_term() {
+fn section_5_1_stale_request_is_rejected_with_current_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.elect(2);
@@ -64,20 +64,20 @@ fn section_5_1_a_request_of_a_stale_term_is_refused_with_the_current_term() {
     cluster.receive(3, 1, vote_request(&cluster, 1, old, VoteKind::Normal));
     let answers = cluster.intercept(|letter| letter.from == 3);
     assert_eq!(answers.len(), 2);
-    for answer in answers {
-        match answer.body() {
+    for response in answers {
+        match response.body() {
             Some(Body::AppendResponse { result: AppendResult::StaleTerm }) => {}
             Some(Body::VoteResponse { granted: false, .. }) => {}
-            other => panic!("not a refusal: {other:?}"),
+            other => panic!("not a rejection: {other:?}"),
         }
-        assert_eq!(answer.term(), Some(old + 1));
+        assert_eq!(response.term(), Some(old + 1));
     }
-    assert_eq!(cluster.terms(3), log, "a refused append changes nothing");
+    assert_eq!(cluster.terms(3), log, "a rejected append must not change the log");
 }
 
-/// 5.2: servers start as followers, also one that led before it was restarted.
+/// 5.2: a server starts as a follower, even if it was the leader before the restart.
 #[test]
-fn section_5_2_a_server_starts_as_a_follower() {
+fn section_5_2_server_starts_as_follower() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -89,7 +89,7 @@ fn section_5_2_a_server_starts_as_a_follower() {
 
 /// 5.2: a server stays a follower as long as it hears from a leader.
 #[test]
-fn section_5_2_a_follower_that_hears_heartbeats_stays_a_follower() {
+fn section_5_2_heartbeats_prevent_elections() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -100,9 +100,9 @@ fn section_5_2_a_follower_that_hears_heartbeats_stays_a_follower() {
     }
 }
 
-/// 5.2: a leader sends heartbeats when nothing else is to be sent, at least as often as it is configured to.
+/// 5.2: an idle leader sends heartbeats at least once per heartbeat interval.
 #[test]
-fn section_5_2_an_idle_leader_sends_periodic_heartbeats() {
+fn section_5_2_idle_leader_sends_periodic_heartbeats() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let interval = Duration::from_millis(Config::default().heartbeat_interval_ms());
@@ -117,10 +117,10 @@ fn section_5_2_an_idle_leader_sends_periodic_heartbeats() {
     }
 }
 
-/// 5.2: a follower that hears nothing over its election timeout begins an election: it raises its term, votes for
-/// itself and asks all others at the same time.
+/// 5.2: after an election timeout without a leader, a follower increments its term, votes for itself and requests votes
+/// from all peers in parallel.
 #[test]
-fn section_5_2_silence_over_the_election_timeout_begins_an_election() {
+fn section_5_2_election_timeout_starts_election() {
     let mut cluster = Cluster::with_config(
         5,
         Config { tuning: Tuning { pre_vote: false, ..Tuning::default() }, ..Config::default() },
@@ -136,7 +136,7 @@ fn section_5_2_silence_over_the_election_timeout_begins_an_election() {
 
 /// 5.2: a candidate wins with the votes of a majority of the whole cluster, its own among them, and not with fewer.
 #[test]
-fn section_5_2_a_majority_of_votes_wins_an_election() {
+fn section_5_2_majority_wins_election() {
     for voters in 1..=7_u64 {
         for granting in 0..voters {
             let mut cluster = Cluster::of(voters);
@@ -149,9 +149,9 @@ fn section_5_2_a_majority_of_votes_wins_an_election() {
     }
 }
 
-/// 5.2: each server votes for at most one candidate in a term, the first that asks; it may say so to that one again.
+/// 5.2: a server votes for at most one candidate per term, the first to ask. It may grant that vote again.
 #[test]
-fn section_5_2_a_server_votes_once_in_a_term_first_come_first_served() {
+fn section_5_2_server_votes_once_per_term() {
     let mut cluster = Cluster::of(3);
     let term = cluster.term(3) + 1;
     let ask = |cluster: &mut Cluster, from| {
@@ -166,9 +166,9 @@ fn section_5_2_a_server_votes_once_in_a_term_first_come_first_served() {
     assert_eq!(cluster.metrics(3).voted_for, Some(1));
 }
 
-/// 5.2: two requests that arrive before the effects of either are looked at get one vote between them.
+/// 5.2: of two requests that are stepped before the effects are collected, only one is granted.
 #[test]
-fn two_requests_in_one_batch_get_one_vote_between_them() {
+fn batched_requests_get_one_vote() {
     let mut cluster = Cluster::of(3);
     let term = cluster.term(3) + 1;
     let receive = |cluster: &Cluster, from| Input::Receive {
@@ -181,26 +181,26 @@ fn two_requests_in_one_batch_get_one_vote_between_them() {
     assert_eq!(granted.iter().filter(|granted| **granted).count(), 1);
 }
 
-/// 5.2: who wins tells all others at once, so that no further election begins.
+/// 5.2: the winner sends heartbeats immediately, to prevent further elections.
 #[test]
-fn section_5_2_a_new_leader_announces_itself_at_once() {
+fn section_5_2_new_leader_sends_heartbeats_immediately() {
     let mut cluster = Cluster::of(3);
     cluster.step(1, Input::ForceCampaign);
     let requests = cluster.intercept(Letter::is_vote_request);
     cluster.deliver(requests.into_iter().find(|letter| letter.to == 2).expect("a request for node 2"));
     let grants = cluster.intercept(Letter::is_vote_response);
-    cluster.deliver(grants.into_iter().next().expect("an answer"));
+    cluster.deliver(grants.into_iter().next().expect("a response"));
     assert!(cluster.is_leader(1));
-    let told: BTreeSet<u64> =
+    let notified: BTreeSet<u64> =
         cluster.letters().filter(|letter| letter.is_heartbeat()).map(|letter| letter.to).collect();
-    assert_eq!(told, BTreeSet::from([2, 3]));
+    assert_eq!(notified, BTreeSet::from([2, 3]));
     cluster.settle();
     assert_eq!(cluster.metrics(3).leader, Some(1));
 }
 
 /// 5.2: a candidate that hears from a leader of at least its own term follows it.
 #[test]
-fn section_5_2_a_candidate_follows_a_leader_of_its_term() {
+fn section_5_2_candidate_follows_leader_of_same_term() {
     let mut cluster = Cluster::of(5);
     cluster.cut(1, 2);
     cluster.step(1, Input::ForceCampaign);
@@ -210,7 +210,7 @@ fn section_5_2_a_candidate_follows_a_leader_of_its_term() {
     early.into_iter().chain(late).for_each(|letter| cluster.deliver(letter));
     cluster.settle();
     assert!(cluster.is_leader(1));
-    assert_eq!(cluster.role(2), RoleName::Follower, "refused by a majority");
+    assert_eq!(cluster.role(2), RoleName::Follower, "a majority rejected node 2");
     cluster.step(2, Input::ForceCampaign);
     cluster.lose_all();
     assert_eq!(cluster.role(2), RoleName::Candidate);
@@ -220,9 +220,9 @@ fn section_5_2_a_candidate_follows_a_leader_of_its_term() {
     assert_eq!((cluster.role(2), cluster.metrics(2).leader), (RoleName::Follower, Some(3)));
 }
 
-/// 5.2: a candidate refuses a leader of a smaller term and goes on as a candidate.
+/// 5.2: a candidate rejects a leader from a lower term and remains a candidate.
 #[test]
-fn section_5_2_a_candidate_refuses_a_leader_of_a_smaller_term() {
+fn section_5_2_candidate_rejects_leader_of_lower_term() {
     let mut cluster = Cluster::of(3);
     cluster.step(1, Input::ForceCampaign);
     cluster.lose_all();
@@ -236,7 +236,7 @@ fn section_5_2_a_candidate_refuses_a_leader_of_a_smaller_term() {
 
 /// 5.2: when votes are split, each candidate times out and begins another election in a higher term.
 #[test]
-fn section_5_2_a_split_vote_is_followed_by_an_election_in_a_higher_term() {
+fn section_5_2_split_vote_starts_new_term() {
     let mut cluster = Cluster::with_config(
         4,
         Config { tuning: Tuning { pre_vote: false, ..Tuning::default() }, ..Config::default() },
@@ -247,7 +247,7 @@ fn section_5_2_a_split_vote_is_followed_by_an_election_in_a_higher_term() {
     cluster.step(1, Input::ForceCampaign);
     cluster.step(3, Input::ForceCampaign);
     cluster.settle();
-    assert_eq!([1, 3].map(|id| cluster.role(id)), [RoleName::Candidate; 2], "two votes each of four");
+    assert_eq!([1, 3].map(|id| cluster.role(id)), [RoleName::Candidate; 2], "each has two of four votes");
     let term = cluster.term(1);
     cluster.time_out(1);
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Candidate, term + 1));
@@ -256,9 +256,9 @@ fn section_5_2_a_split_vote_is_followed_by_an_election_in_a_higher_term() {
     cluster.elect_any();
 }
 
-/// 5.2: election timeouts are drawn at random from an interval, afresh for each election, and differ between servers.
+/// 5.2: election timeouts are drawn at random from an interval, per server and per election.
 #[test]
-fn section_5_2_election_timeouts_are_random_in_their_interval() {
+fn section_5_2_election_timeouts_are_randomized() {
     let config = Config::default();
     let mut cluster = Cluster::of(5);
     let mut timeouts = BTreeSet::new();
@@ -274,7 +274,7 @@ fn section_5_2_election_timeouts_are_random_in_their_interval() {
         cluster.step(id, Input::Timeout);
         cluster.lose_all();
     }
-    // The first of each node may have been running for a while when the clock had moved on for another.
+    // A node's first timeout may appear short, because the clock advanced for another node while it was running.
     let longest = *timeouts.last().expect("timeouts were drawn");
     assert!(longest <= Duration::from_millis(config.election_timeout_ms_max()));
     assert!(timeouts.len() > 80, "{} different timeouts in 100 draws", timeouts.len());
@@ -288,7 +288,7 @@ fn section_5_2_election_timeouts_are_random_in_their_interval() {
 fn section_5_2_random_timeouts_resolve_split_votes() {
     for round in 0..50 {
         let mut cluster = Cluster::of(5);
-        // Other seeds: each start draws others.
+        // Each restart reseeds the node.
         for _ in 0..round {
             cluster.crash(round % 5 + 1);
             cluster.restart(round % 5 + 1);
@@ -299,9 +299,9 @@ fn section_5_2_random_timeouts_resolve_split_votes() {
     }
 }
 
-/// Thesis 3.10 and 5.2: a node that is told to campaign does so; a leader that is told to does nothing.
+/// Thesis 3.10 and 5.2: a leader ignores a request to campaign.
 #[test]
-fn a_leader_that_is_told_to_campaign_goes_on_leading() {
+fn leader_ignores_campaign_request() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -310,34 +310,34 @@ fn a_leader_that_is_told_to_campaign_goes_on_leading() {
     assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
 }
 
-// ---- whose vote counts ----
+// ---- counting votes ----
 
-/// 5.2: votes are a set. An answer that arrives three times is one vote, and one of an earlier campaign is none.
+/// 5.2: a duplicate vote counts once, and a vote from an earlier campaign does not count.
 #[test]
-fn a_vote_that_arrives_again_or_late_is_not_counted() {
+fn duplicate_or_stale_vote_is_not_counted() {
     let mut cluster = Cluster::of(5);
     cluster.step(1, Input::ForceCampaign);
     cluster.settle_but(|letter| letter.is_vote_request() && letter.to != 2 || letter.is_vote_response());
     assert_eq!(cluster.role(1), RoleName::Candidate);
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
-    let answer =
+    let response =
         |term, campaign, kind| Message::new(term, Body::VoteResponse { kind, campaign, granted: true });
     for _ in 0..3 {
-        cluster.receive(1, 2, answer(term, campaign, VoteKind::Normal));
+        cluster.receive(1, 2, response(term, campaign, VoteKind::Normal));
     }
     assert_eq!(cluster.role(1), RoleName::Candidate, "the same vote three times");
-    cluster.receive(1, 3, answer(term, campaign, VoteKind::Pre));
-    assert_eq!(cluster.role(1), RoleName::Candidate, "the answer to a pre-vote");
+    cluster.receive(1, 3, response(term, campaign, VoteKind::Pre));
+    assert_eq!(cluster.role(1), RoleName::Candidate, "a pre-vote is not a vote");
     cluster.time_out(1);
     let (term, late) = (cluster.term(1), campaign);
-    cluster.receive(1, 3, answer(term, late, VoteKind::Pre));
-    cluster.receive(1, 4, answer(term, late, VoteKind::Pre));
-    assert_eq!(cluster.role(1), RoleName::PreCandidate, "answers to an earlier campaign");
+    cluster.receive(1, 3, response(term, late, VoteKind::Pre));
+    cluster.receive(1, 4, response(term, late, VoteKind::Pre));
+    assert_eq!(cluster.role(1), RoleName::PreCandidate, "votes from an earlier campaign do not count");
 }
 
-/// Thesis 4.2.2: the votes that count are those of voters of the candidate's membership; a learner's is none.
+/// Thesis 4.2.2: only the votes of voters in the candidate's membership count.
 #[test]
-fn the_vote_of_a_learner_or_a_stranger_is_not_counted() {
+fn learner_or_non_member_vote_is_not_counted() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     cluster.elect(1);
@@ -355,9 +355,10 @@ fn the_vote_of_a_learner_or_a_stranger_is_not_counted() {
     assert_eq!(cluster.role(2), RoleName::Candidate);
 }
 
-/// 5.2: whoever steps down within a term keeps its vote of that term; else a delayed request would get a second one.
+/// 5.2: a candidate that steps down within a term keeps its vote. Otherwise it could grant a delayed request a second
+/// one.
 #[test]
-fn a_vote_is_not_forgotten_on_stepping_down_within_the_term() {
+fn vote_survives_step_down_within_term() {
     let mut cluster = Cluster::of(5);
     for id in [1, 2, 3] {
         cluster.step(id, Input::ForceCampaign);
@@ -374,9 +375,9 @@ fn a_vote_is_not_forgotten_on_stepping_down_within_the_term() {
     cluster.settle();
 }
 
-/// Thesis 9.6: entering a pre-vote does not touch the vote of the current term either.
+/// Thesis 9.6: starting a pre-vote does not clear the vote of the current term.
 #[test]
-fn a_pre_candidate_keeps_the_vote_that_it_has_given() {
+fn pre_candidate_keeps_its_vote() {
     let mut cluster = Cluster::of(3);
     let request = vote_request(&cluster, 1, cluster.term(2) + 1, VoteKind::Normal);
     cluster.receive(2, 1, request);
@@ -389,9 +390,9 @@ fn a_pre_candidate_keeps_the_vote_that_it_has_given() {
     assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(false)]);
 }
 
-/// 5.2: only votes make a leader. A refusal, whatever term it carries, raises the term at most.
+/// 5.2: a rejection may raise the term, but never counts as a vote.
 #[test]
-fn a_refusal_never_makes_a_leader() {
+fn rejection_is_not_counted_as_vote() {
     let mut cluster = Cluster::of(3);
     cluster.step(1, Input::ForceCampaign);
     cluster.lose_all();
@@ -405,9 +406,9 @@ fn a_refusal_never_makes_a_leader() {
 
 // ---- 4.2.3, 6.2: stickiness and check-quorum ----
 
-/// Thesis 4.2.3: a server that hears from a leader neither votes for another nor takes over its term.
+/// Thesis 4.2.3: a server that hears from a leader neither grants a vote nor adopts the candidate's term.
 #[test]
-fn thesis_4_2_3_a_server_that_hears_a_leader_does_not_help_to_depose_it() {
+fn thesis_4_2_3_server_with_live_leader_rejects_votes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -421,9 +422,9 @@ fn thesis_4_2_3_a_server_that_hears_a_leader_does_not_help_to_depose_it() {
     assert!(cluster.is_leader(1));
 }
 
-/// Thesis 4.2.3: the shield lasts for the shortest election timeout after the leader was last heard, no longer.
+/// Thesis 4.2.3: stickiness ends one minimum election timeout after the last message from the leader.
 #[test]
-fn thesis_4_2_3_a_server_that_has_not_heard_the_leader_votes() {
+fn thesis_4_2_3_stickiness_expires_after_election_timeout() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(1);
@@ -434,9 +435,9 @@ fn thesis_4_2_3_a_server_that_has_not_heard_the_leader_votes() {
     assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
 }
 
-/// 4.2.3: the leader that is being protected is not refused itself, when it has lost leadership without our knowing.
+/// 4.2.3: stickiness does not apply to the leader itself, which may have stepped down without the voter's knowledge.
 #[test]
-fn the_known_leader_itself_may_ask_for_votes() {
+fn stickiness_does_not_block_known_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
@@ -448,21 +449,21 @@ fn the_known_leader_itself_may_ask_for_votes() {
     assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
 }
 
-/// Thesis 6.2: a leader steps down when an election timeout passes without an answer from a majority.
+/// Thesis 6.2: a leader steps down after an election timeout without responses from a quorum.
 #[test]
-fn thesis_6_2_a_leader_without_a_quorum_steps_down() {
+fn thesis_6_2_leader_without_quorum_steps_down() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.isolate(&[1, 2]);
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert_ne!(cluster.role(1), RoleName::Leader);
-    assert_eq!(cluster.term(1), cluster.term(2), "and neither of the two raises its term");
+    assert_eq!(cluster.term(1), cluster.term(2), "neither node raises its term");
 }
 
-/// Thesis 6.2, with a link that works one way: the leader's heartbeats arrive, the answers do not. Without stepping down
-/// there would be neither a commit nor an election for ever.
+/// Thesis 6.2, with one-way links: heartbeats arrive but responses do not. Unless the leader steps down, the cluster
+/// can neither commit nor elect.
 #[test]
-fn a_leader_that_is_heard_but_hears_nobody_steps_down() {
+fn leader_that_cannot_receive_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut_one_way(2, 1);
@@ -470,15 +471,15 @@ fn a_leader_that_is_heard_but_hears_nobody_steps_down() {
     cluster.run_until(10 * ELECTION_TIMEOUT_MS, "another leader", |cluster| {
         cluster.leader().is_some_and(|leader| leader != 1)
     });
-    let leader = cluster.leader().expect("there is one");
+    let leader = cluster.leader().expect("no leader");
     let request = cluster.write(leader, 5);
     cluster.settle();
     assert_eq!(cluster.outcome(request), engines::Outcome::Applied);
 }
 
-/// 4.2.3: a node that can be heard but hears nobody does not disturb the others.
+/// 4.2.3: a node that can send but not receive does not disrupt the cluster.
 #[test]
-fn a_node_that_hears_nobody_does_not_depose_the_leader() {
+fn node_that_cannot_receive_does_not_depose_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -494,7 +495,7 @@ fn a_node_that_hears_nobody_does_not_depose_the_leader() {
 
 /// Thesis 9.6: a server raises its term only when a majority would vote for it.
 #[test]
-fn thesis_9_6_a_server_that_cannot_win_does_not_raise_its_term() {
+fn thesis_9_6_partitioned_server_does_not_raise_term() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -503,29 +504,30 @@ fn thesis_9_6_a_server_that_cannot_win_does_not_raise_its_term() {
     assert_eq!((cluster.role(5), cluster.term(5)), (RoleName::PreCandidate, term));
     cluster.heal();
     cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term), "its return disturbs nobody");
+    assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term), "the rejoining node does not disrupt the leader");
     assert_eq!(cluster.metrics(5).leader, Some(1));
 }
 
-/// Thesis 9.6: a pre-vote is given under the same rules as a vote, by who has not heard from a leader for a while.
+/// Thesis 9.6: a pre-vote requires an up-to-date log, as a vote does, and a voter that has not heard from a leader
+/// recently.
 #[test]
-fn thesis_9_6_a_pre_vote_follows_the_rules_of_votes() {
+fn thesis_9_6_pre_vote_follows_voting_rules() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 2]), (2, &[1, 1, 1]), (3, &[1, 1, 2])]);
     let ask = |cluster: &mut Cluster, from: u64, to: u64| {
         let request = vote_request(cluster, from, cluster.term(to), VoteKind::Pre);
         cluster.receive(to, from, request);
         granted(&cluster.intercept(Letter::is_vote_response)[0])
     };
-    assert_eq!(ask(&mut cluster, 2, 1), Some(false), "the log of who asks is behind");
+    assert_eq!(ask(&mut cluster, 2, 1), Some(false), "the candidate's log is behind");
     assert_eq!(ask(&mut cluster, 3, 1), Some(true));
     assert_eq!(ask(&mut cluster, 2, 1), Some(false));
     cluster.elect(1);
     assert_eq!(ask(&mut cluster, 3, 2), Some(false), "a leader is alive");
 }
 
-/// Thesis 9.6: giving a pre-vote changes neither term nor vote nor timer of the voter, so it may be given to many.
+/// Thesis 9.6: granting a pre-vote changes neither the voter's term, vote nor timer, so it may grant several.
 #[test]
-fn thesis_9_6_a_pre_vote_changes_nothing_at_the_voter() {
+fn thesis_9_6_pre_vote_does_not_change_voter_state() {
     let mut cluster = Cluster::of(3);
     let before = (cluster.term(3), cluster.metrics(3).voted_for, cluster.node(3).engine().next_deadline());
     for from in [1, 2] {
@@ -538,9 +540,9 @@ fn thesis_9_6_a_pre_vote_changes_nothing_at_the_voter() {
     assert!(!cluster.has_writes(3));
 }
 
-/// 9.6: a candidate that has raised its term once and does not win goes back to asking first.
+/// 9.6: a candidate that does not win returns to pre-vote before it raises its term again.
 #[test]
-fn thesis_9_6_every_election_begins_with_a_pre_vote() {
+fn thesis_9_6_every_election_starts_with_pre_vote() {
     let mut cluster = Cluster::of(3);
     cluster.time_out(1);
     cluster.settle_but(|letter| {
@@ -555,10 +557,10 @@ fn thesis_9_6_every_election_begins_with_a_pre_vote() {
     }
 }
 
-/// 9.6: terms that have drifted apart do not stop an election. The survivor with the low term and the good log learns
-/// the higher term from the answer to its pre-vote; else neither of two could ever win.
+/// 9.6: the survivor with the lower term and the better log learns the higher term from the response to its pre-vote.
+/// Otherwise neither survivor could win.
 #[test]
-fn a_pre_candidate_learns_a_higher_term_from_a_refusal() {
+fn pre_candidate_learns_higher_term_from_rejection() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1]), (2, &[1]), (3, &[1, 1])]);
     // Node 2 has seen later terms, but its log is behind that of node 1.
     cluster.crash(2);
@@ -569,9 +571,9 @@ fn a_pre_candidate_learns_a_higher_term_from_a_refusal() {
     assert!(5 < cluster.term(1));
 }
 
-/// 9.6: while two nodes are pre-candidates, each answers the other; the one with the better log wins.
+/// 9.6: pre-candidates respond to each other, and the one with the better log wins.
 #[test]
-fn a_pre_candidate_and_a_candidate_still_answer_others() {
+fn pre_candidate_grants_votes() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1]), (2, &[1]), (3, &[1, 1, 1])]);
     cluster.crash(3);
     cluster.time_out(2);
@@ -582,11 +584,11 @@ fn a_pre_candidate_and_a_candidate_still_answer_others() {
     assert!(cluster.is_leader(1));
 }
 
-// ---- who may campaign ----
+// ---- eligibility ----
 
-/// Thesis 4.2.1: a learner never campaigns, also after a restart: what it is follows from its log.
+/// Thesis 4.2.1: a learner never campaigns. After a restart it recovers its role from the log.
 #[test]
-fn a_learner_does_not_campaign_also_after_a_restart() {
+fn learner_does_not_campaign_after_restart() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     cluster.elect(1);
@@ -604,7 +606,7 @@ fn a_learner_does_not_campaign_also_after_a_restart() {
 
 /// 5.2: a node that knows no membership never campaigns, and a cluster of one elects itself.
 #[test]
-fn a_fresh_node_waits_and_a_cluster_of_one_elects_itself() {
+fn fresh_node_campaigns_only_after_bootstrap() {
     let mut cluster = Cluster::empty(Config::default());
     cluster.add_fresh(1);
     cluster.run(20 * ELECTION_TIMEOUT_MS);
@@ -618,9 +620,9 @@ fn a_fresh_node_waits_and_a_cluster_of_one_elects_itself() {
     assert_eq!(cluster.committed(1), 2);
 }
 
-/// 5.2: a cluster begins by one of its nodes alone; the others follow whoever is elected.
+/// 5.2: one node bootstraps the cluster, and the others learn the membership from the leader.
 #[test]
-fn a_cluster_that_one_node_has_initialized_elects_a_leader() {
+fn bootstrap_on_one_node_elects_leader() {
     let mut cluster = Cluster::empty(Config::default());
     for id in 1..=3 {
         cluster.add_fresh(id);
@@ -631,13 +633,13 @@ fn a_cluster_that_one_node_has_initialized_elects_a_leader() {
         Input::Initialize { cluster: openconsensus::ClusterId::NONE, request, nodes: nodes([1, 2, 3]) },
     );
     cluster.recover();
-    assert!(cluster.is_leader(2), "only node 2 knew that there is a cluster");
+    assert!(cluster.is_leader(2), "only node 2 knew the membership");
     assert_eq!(cluster.membership(3).voters(), &BTreeSet::from([1, 2, 3]));
 }
 
-/// Thesis 3.10: a candidate whose pre-vote or vote is lost tries again; loss alone never stops elections for good.
+/// Thesis 3.10: a candidate retries after a lost pre-vote or vote, so message loss never stops elections permanently.
 #[test]
-fn elections_go_on_while_messages_are_lost() {
+fn elections_continue_under_message_loss() {
     let mut cluster = Cluster::of(3);
     let lost = std::cell::Cell::new(0);
     cluster.run_but(6 * ELECTION_TIMEOUT_MS, |letter| {
@@ -649,10 +651,10 @@ fn elections_go_on_while_messages_are_lost() {
     cluster.elect_any();
 }
 
-/// 4.2.3 and 6.4.1: with leases a follower has promised its leader to vote for nobody else. An operator must not be told
-/// that it has forgotten that leader and may vote.
+/// 4.2.3 and 6.4.1: with leases, a follower has promised not to vote for another node. `ForgetLeader` must fail rather
+/// than suggest that the follower may vote.
 #[test]
-fn section_6_4_1_a_follower_does_not_forget_a_leader_that_may_have_a_lease() {
+fn section_6_4_1_forget_leader_is_rejected_with_leases() {
     let config = Config { lease_clock_drift_ppm_max: Some(1000), ..Config::default() };
     let mut cluster = Cluster::with_config(3, config);
     let leader = cluster.elect_any();
