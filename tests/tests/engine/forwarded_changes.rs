@@ -6,12 +6,12 @@ use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{Body, ChangeMembershipError, Config, JoinError, LogId, MembershipChange, Message};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Test, nodes};
 
-fn is_request(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::ChangeRequest { .. }))
+fn is_request(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::ChangeRequest { .. }))
 }
 
-fn is_answer(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::ChangeResponse { .. }))
+fn is_response(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::ChangeResponse { .. }))
 }
 
 fn remove(id: u64) -> MembershipChange<Test> {
@@ -25,7 +25,7 @@ fn changed(cluster: &Cluster, request: RequestId) -> LogId {
     }
 }
 
-fn refusal(cluster: &Cluster, request: RequestId) -> &ChangeMembershipError<Test> {
+fn rejection(cluster: &Cluster, request: RequestId) -> &ChangeMembershipError<Test> {
     match cluster.reply(request) {
         Some(Reply::ChangeMembershipFailed(error)) => error,
         other => panic!("the change was not rejected: {other:?}"),
@@ -65,7 +65,7 @@ fn any_member_accepts_change_and_replies_on_completion() {
 fn leader_verifies_identity_of_new_members() {
     let mut cluster = led_by_node_1(Config::default());
     cluster.add_fresh(4);
-    let [added, refused] = [4, 9].map(|id| {
+    let [added, rejected] = [4, 9].map(|id| {
         let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([id])));
         cluster.step(2, Input::ChangeMembership { request, change, expected: None });
         cluster.run(3 * ELECTION_TIMEOUT_MS);
@@ -73,7 +73,7 @@ fn leader_verifies_identity_of_new_members() {
     });
     changed(&cluster, added);
     let silent = JoinError::Silent { nodes: [9].into(), reason: None };
-    assert_eq!(refusal(&cluster, refused), &ChangeMembershipError::Join(silent));
+    assert_eq!(rejection(&cluster, rejected), &ChangeMembershipError::Join(silent));
 }
 
 #[test]
@@ -87,13 +87,13 @@ fn follower_relays_leader_rejections() {
     for (change, error) in asked {
         let request = cluster.change(3, change);
         cluster.settle();
-        assert_eq!(refusal(&cluster, request), &error);
+        assert_eq!(rejection(&cluster, request), &error);
     }
     let (expected, request) = (LogId::new(1, 7), cluster.request());
     cluster.step(3, Input::ChangeMembership { request, change: remove(2), expected: Some(expected) });
     cluster.settle();
     assert_eq!(
-        refusal(&cluster, request),
+        rejection(&cluster, request),
         &ChangeMembershipError::Mismatch { expected, actual: LogId::new(1, 1) }
     );
 }
@@ -102,10 +102,10 @@ fn follower_relays_leader_rejections() {
 fn follower_returns_leader_hint_if_forwarding_is_off() {
     let mut cluster = led_by_node_1(Config { forward_writes: false, ..Config::default() });
     let request = cluster.change(2, remove(3));
-    let refused = refusal(&cluster, request);
+    let rejected = rejection(&cluster, request);
     assert!(
-        matches!(refused, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1),
-        "{refused}"
+        matches!(rejected, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1),
+        "{rejected}"
     );
 }
 
@@ -115,38 +115,38 @@ fn duplicate_or_stale_change_is_ignored() {
     let mut cluster = led_by_node_1(Config::default());
     let demote = || MembershipChange::Demote([3].into());
     let request = cluster.change(2, demote());
-    let letter = cluster.intercept(is_request).pop().unwrap();
-    cluster.deliver(letter.clone());
+    let msg = cluster.intercept(is_request).pop().unwrap();
+    cluster.deliver(msg.clone());
     cluster.settle();
     changed(&cluster, request);
     let promotion = cluster.change(1, MembershipChange::Promote([3].into()));
     cluster.settle();
     changed(&cluster, promotion);
-    cluster.deliver(letter);
+    cluster.deliver(msg);
     cluster.settle();
     assert!(cluster.membership(1).is_voter(3));
     let request = cluster.change(2, demote());
-    let letter = cluster.intercept(is_request).pop().unwrap();
+    let msg = cluster.intercept(is_request).pop().unwrap();
     cluster.elect(3);
     cluster.elect(1);
-    cluster.deliver(letter);
+    cluster.deliver(msg);
     cluster.settle();
     assert!(cluster.membership(1).is_voter(3));
-    assert_eq!(refusal(&cluster, request), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
+    assert_eq!(rejection(&cluster, request), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
 }
 
 #[test]
 fn impossible_response_is_rejected() {
     let mut cluster = led_by_node_1(Config::default());
     let request = cluster.change(2, remove(3));
-    let letter = cluster.intercept(is_request).pop().unwrap();
-    let Some(&Body::ChangeRequest { number, .. }) = letter.body() else { panic!("{letter:?}") };
+    let msg = cluster.intercept(is_request).pop().unwrap();
+    let Some(&Body::ChangeRequest { number, .. }) = msg.body() else { panic!("{msg:?}") };
     let term = cluster.term(1);
     for first in [LogId::new(term - 1, 3), LogId::new(term, u64::MAX)] {
         cluster.receive(2, 1, Message::new(term, Body::ChangeResponse { number, answer: Ok(first) }));
     }
     assert_eq!(cluster.metrics(2).counters.messages_refused, 2);
-    cluster.deliver(letter);
+    cluster.deliver(msg);
     cluster.settle();
     changed(&cluster, request);
 }
@@ -162,7 +162,7 @@ fn deposed_leader_waits_for_outcome_of_change() {
         }
         let request = cluster.change(1, MembershipChange::SetVoters([1, 2, 3].into()));
         // The followers receive the entry, but their acknowledgements are lost.
-        cluster.settle_but(|letter| letter.to == 1);
+        cluster.settle_but(|msg| msg.to == 1);
         cluster.isolate(&[1]);
         cluster.elect(2);
         cluster.run(ELECTION_TIMEOUT_MS);
@@ -172,7 +172,7 @@ fn deposed_leader_waits_for_outcome_of_change() {
         if has_arrived {
             changed(&cluster, request);
         } else {
-            assert_eq!(refusal(&cluster, request), &ChangeMembershipError::Dropped);
+            assert_eq!(rejection(&cluster, request), &ChangeMembershipError::Dropped);
         }
         assert_eq!(cluster.membership(2).is_member(5), !has_arrived);
     }
@@ -184,11 +184,11 @@ fn change_times_out() {
     let mut cluster = led_by_node_1(Config::default());
     // The response is lost.
     let response_lost = cluster.change(2, remove(3));
-    cluster.settle_but(is_answer);
+    cluster.settle_but(is_response);
     cluster.run(timeout - 100);
     assert!(cluster.reply(response_lost).is_none());
     cluster.run(200);
-    assert_eq!(refusal(&cluster, response_lost), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
+    assert_eq!(rejection(&cluster, response_lost), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
     // The change is appended, but the leader is partitioned.
     let mut cluster = led_by_node_1(Config::default());
     cluster.isolate(&[1]);
@@ -197,7 +197,7 @@ fn change_times_out() {
     cluster.run(timeout);
     assert!(cluster.reply(appended).is_none());
     cluster.run(3 * ELECTION_TIMEOUT_MS);
-    assert_eq!(refusal(&cluster, appended), &ChangeMembershipError::Unknown { log_id });
+    assert_eq!(rejection(&cluster, appended), &ChangeMembershipError::Unknown { log_id });
 }
 
 #[test]

@@ -4,12 +4,12 @@ use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Commands, Condition, Config, Entry, LogId, Message, Payload};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
-fn is_request(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::WriteRequest { .. }))
+fn is_request(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::WriteRequest { .. }))
 }
 
-fn is_answer(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::WriteResponse { .. }))
+fn is_response(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::WriteResponse { .. }))
 }
 
 /// A follower's client sees its entries applied locally, as a leader's client does.
@@ -39,16 +39,12 @@ fn duplicate_or_reordered_write_is_not_appended() {
     cluster.deliver(copy);
     cluster.deliver(first);
     cluster.settle();
-    assert_eq!(
-        cluster.commands(1),
-        [8],
-        "appending the earlier write now would reorder the client's writes"
-    );
+    assert_eq!(cluster.commands(1), [8], "appending the earlier write now would reorder the client's writes");
     assert_eq!(writes.map(|write| cluster.outcome(write)), [Outcome::Open, Outcome::Applied]);
     // Replay the request after it was applied.
     cluster.write(2, 9);
     let Some(Body::WriteRequest { process, number, .. }) =
-        cluster.letters().find(|letter| is_request(letter)).and_then(Letter::body)
+        cluster.letters().find(|msg| is_request(msg)).and_then(Letter::body)
     else {
         panic!("the write was not forwarded")
     };
@@ -78,8 +74,8 @@ fn forwarded_write_times_out_if_response_is_lost() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let write = cluster.write(2, 7);
-    cluster.settle_but(is_answer);
-    drop(cluster.intercept(is_answer));
+    cluster.settle_but(is_response);
+    drop(cluster.intercept(is_response));
     cluster.run(Config::default().tuning.read_timeout_ms - 100);
     assert!(cluster.reply(write).is_none());
     cluster.run(200);
@@ -125,7 +121,7 @@ fn forwarded_write_waits_for_bootstrap() {
     (1..=5).for_each(|id| cluster.add_fresh(id));
     let (request, nodes) = (cluster.request(), nodes(1..=5));
     cluster.step(1, Input::Initialize { request, cluster: openconsensus::ClusterId::new(7), nodes });
-    let is_lost = |letter: &Letter| 2 < letter.to && letter.is_append();
+    let is_lost = |msg: &Letter| 2 < msg.to && msg.is_append();
     cluster.run_but(100, is_lost);
     assert_eq!(cluster.metrics(2).leader, Some(1));
     let write = cluster.write(2, 7);

@@ -25,7 +25,7 @@ const FAILOVER_MS: u64 = STALL_MS + 4 * ELECTION_TIMEOUT_MS;
 #[test]
 fn leader_steps_down_if_appends_are_lost() {
     let mut cluster = led_by_node_1(3);
-    let is_lost = |letter: &Letter| letter.from == 1 && letter.is_append();
+    let is_lost = |msg: &Letter| msg.from == 1 && msg.is_append();
     let stuck = cluster.write(1, 7);
     cluster.run_but(FAILOVER_MS, is_lost);
     assert_eq!(cluster.outcome(stuck), Outcome::Dropped);
@@ -44,7 +44,7 @@ fn leader_steps_down_if_appends_are_lost() {
 #[test]
 fn undeliverable_entry_blocks_writes_only_temporarily() {
     let mut cluster = led_by_node_1(3);
-    let is_lost = |letter: &Letter| match letter.body() {
+    let is_lost = |msg: &Letter| match msg.body() {
         Some(openconsensus::Body::Append { entries, .. }) => {
             entries.iter().any(|entry| entry.payload == openconsensus::Payload::Command(666))
         }
@@ -92,7 +92,7 @@ fn commit_resets_stall_backoff() {
         }
         assert!(cluster.is_leader(1) && cluster.metrics(1).committed < cluster.term(1));
         cluster.write(1, 7);
-        cluster.run_but(FAILOVER_MS, |letter| letter.from == 1 && letter.is_append());
+        cluster.run_but(FAILOVER_MS, |msg| msg.from == 1 && msg.is_append());
         assert!(!cluster.is_leader(1), "{}", cluster.describe());
         cluster.run(ELECTION_TIMEOUT_MS);
     }
@@ -103,7 +103,7 @@ fn commit_resets_stall_backoff() {
 #[test]
 fn step_downs_back_off_if_no_leader_can_commit() {
     let mut cluster = led_by_node_1(3);
-    let is_lost = |letter: &Letter| letter.is_append();
+    let is_lost = |msg: &Letter| msg.is_append();
     cluster.write(1, 7);
     let mut elections = Vec::new();
     for _ in 0..10 {
@@ -143,11 +143,11 @@ fn stalled_quorum_does_not_inflate_term() {
 fn slow_large_entry_is_not_a_stall() {
     let mut cluster = led_by_node_1(3);
     let large = cluster.write(1, openconsensus_tests::engines::sized_command(7, 4 << 20));
-    let under_way = cluster.intercept(Letter::is_append);
+    let in_flight = cluster.intercept(Letter::is_append);
     // Later appends queue up after it.
-    cluster.run_but(4_000, |letter| letter.from == 1 && letter.is_append());
+    cluster.run_but(4_000, |msg| msg.from == 1 && msg.is_append());
     assert!(cluster.is_leader(1));
-    under_way.into_iter().for_each(|letter| cluster.deliver(letter));
+    in_flight.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.run(100);
     assert_eq!(cluster.outcome(large), Outcome::Applied, "{}", cluster.describe());
 }
@@ -173,7 +173,7 @@ fn intercept_snapshot(cluster: &mut Cluster) -> Letter {
             return snapshot;
         }
         match cluster.take_oldest() {
-            Some(letter) => cluster.deliver(letter),
+            Some(msg) => cluster.deliver(msg),
             None => cluster.time_out(1),
         }
     }
@@ -184,17 +184,17 @@ fn intercept_snapshot(cluster: &mut Cluster) -> Letter {
 /// repeatedly.
 #[test]
 fn snapshot_to_learner_does_not_mask_stall() {
-    for is_refused in [false, true] {
+    for is_rejected in [false, true] {
         let mut cluster = with_a_learner_that_needs_a_snapshot();
         let snapshot = intercept_snapshot(&mut cluster);
-        if is_refused {
+        if is_rejected {
             cluster.lose(snapshot);
         }
         cluster.write(1, 7);
-        cluster.run_but(FAILOVER_MS, |letter| letter.is_snapshot() || letter.from == 1 && letter.is_append());
+        cluster.run_but(FAILOVER_MS, |msg| msg.is_snapshot() || msg.from == 1 && msg.is_append());
         assert!(
             cluster.leader().is_some_and(|leader| leader != 1),
-            "refused: {is_refused}\n{}",
+            "rejected: {is_rejected}\n{}",
             cluster.describe()
         );
     }

@@ -14,7 +14,7 @@ fn leader_that_reaches_only_a_slow_voter() -> (Cluster, Letter) {
     let mut cluster = Cluster::with_config(3, config);
     cluster.elect(1);
     cluster.time_out(1);
-    let delayed = cluster.intercept(|letter| letter.is_heartbeat() && letter.to == 3).remove(0);
+    let delayed = cluster.intercept(|msg| msg.is_heartbeat() && msg.to == 3).remove(0);
     cluster.slow_disk(3);
     cluster.transfer(1, Some(2));
     cluster.settle();
@@ -67,8 +67,7 @@ fn joining_node_reports_store_id_only_once_durable() {
     cluster.receive(2, 1, Message::new(2, heartbeat));
     assert_ne!(cluster.metrics(2).store, cluster.node(2).disk.hard_state.store);
     cluster.receive(2, 1, Message::new(2, Body::IdentityRequest { question: 7 }));
-    let is_response =
-        |letter: &Letter| matches!(letter.body(), Some(Body::IdentityResponse { question: 7, .. }));
+    let is_response = |msg: &Letter| matches!(msg.body(), Some(Body::IdentityResponse { question: 7, .. }));
     assert!(cluster.intercept(is_response).is_empty());
     cluster.speed_up(2);
     assert_eq!(cluster.intercept(is_response).len(), 1);
@@ -113,17 +112,17 @@ fn deferred_promotion_waits_for_quorum() {
 
 #[test]
 fn timeout_now_is_repeated_only_while_target_is_up_to_date() {
-    let is_timeout_now = |letter: &Letter| matches!(letter.body(), Some(Body::TimeoutNow));
+    let is_timeout_now = |msg: &Letter| matches!(msg.body(), Some(Body::TimeoutNow));
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.change(1, MembershipChange::SetVoters([1, 2, 3].into()));
-    let delayed = cluster.intercept(|letter| letter.to != 2);
+    let delayed = cluster.intercept(|msg| msg.to != 2);
     cluster.settle();
     cluster.transfer(1, Some(2));
     assert_eq!(cluster.intercept(is_timeout_now).len(), 1);
     // The joint membership commits, and the leader appends the final one, which node 2 misses.
-    delayed.into_iter().for_each(|letter| cluster.deliver(letter));
-    cluster.settle_but(|letter| letter.to == 2);
+    delayed.into_iter().for_each(|msg| cluster.deliver(msg));
+    cluster.settle_but(|msg| msg.to == 2);
     assert!(cluster.metrics(2).last < cluster.metrics(1).last);
     cluster.time_out(1);
     assert!(cluster.intercept(is_timeout_now).is_empty(), "node 2 would depose the leader and could lose");

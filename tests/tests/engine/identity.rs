@@ -40,7 +40,7 @@ pub(super) fn initialize(
 }
 
 /// Three voters, bootstrapped through `Input::Initialize`.
-fn founded() -> Cluster {
+fn bootstrapped() -> Cluster {
     let mut cluster = with_empty_stores(1..=3);
     let request = initialize(&mut cluster, 1, 70, 1..=3);
     assert!(matches!(cluster.reply(request), Some(Reply::Initialized)));
@@ -67,7 +67,7 @@ fn join_error(cluster: &Cluster, request: RequestId) -> JoinError<Test> {
 /// The bootstrap node starts as the only voter, so no empty store has to vote. The others are promoted automatically.
 #[test]
 fn bootstrap_starts_with_one_voter_and_promotes_the_others() {
-    let cluster = founded();
+    let cluster = bootstrapped();
     assert_eq!(cluster.leader(), Some(1));
     assert!(cluster.membership(2).goal().is_empty());
     assert_eq!(cluster.membership(2).cluster(), ClusterId::new(70));
@@ -92,7 +92,7 @@ fn bootstrap_resumes_after_crash() {
 
 /// Nodes 1 and 2 are down. They have acknowledged a write that node 3 lacks.
 fn with_a_write_that_node_3_lacks() -> Cluster {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     cluster.isolate(&[3]);
     cluster.write(1, 7);
     cluster.settle();
@@ -138,19 +138,19 @@ fn node_on_copied_directory_neither_wins_nor_votes() {
 /// count again.
 #[test]
 fn acknowledgement_from_lost_disk_does_not_commit() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     cluster.isolate(&[3]);
     cluster.slow_disk(1);
     cluster.write(1, 7);
     cluster.settle();
-    let is_answer = |letter: &Letter| matches!(letter.body(), Some(Body::HeartbeatResponse { .. }));
+    let is_response = |msg: &Letter| matches!(msg.body(), Some(Body::HeartbeatResponse { .. }));
     cluster.time_out(1);
     let late = loop {
-        if let Some(late) = cluster.intercept(|letter| letter.from == 2 && is_answer(letter)).pop() {
+        if let Some(late) = cluster.intercept(|msg| msg.from == 2 && is_response(msg)).pop() {
             break late;
         }
-        let letter = cluster.take_oldest().expect("no heartbeat response from node 2");
-        cluster.deliver(letter);
+        let msg = cluster.take_oldest().expect("no heartbeat response from node 2");
+        cluster.deliver(msg);
     };
     cluster.crash(2);
     place_store(&mut cluster, 2, 20);
@@ -169,7 +169,7 @@ fn acknowledgement_from_lost_disk_does_not_commit() {
 /// Electing itself would create a second leader. Found by simulator seed 6118.
 #[test]
 fn bootstrap_node_on_copied_directory_does_not_elect_itself() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let early = cluster.node(3).disk.entries()[..2].to_vec();
     let hard_state = HardState { term: 2, store: StoreId::new(3), ..HardState::default() };
     cluster.crash(1);
@@ -188,7 +188,7 @@ fn bootstrap_node_on_copied_directory_does_not_elect_itself() {
 #[test]
 fn leader_detects_store_restored_from_backup() {
     for (before, after) in (0..4).flat_map(|before| (1..6).map(move |after| (before, after))) {
-        let mut cluster = founded();
+        let mut cluster = bootstrapped();
         let write = |cluster: &mut Cluster, command| {
             cluster.write(1, command);
             cluster.settle();
@@ -222,15 +222,15 @@ fn leader_detects_store_restored_from_backup() {
 /// that an operator adds the node under a new id.
 #[test]
 fn member_with_new_store_is_reported_and_excluded_from_quorum() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     cluster.crash(2);
     place_store(&mut cluster, 2, 20);
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert!(cluster.metrics(1).peers[&2].replaced);
     assert!(!cluster.metrics(1).peers[&3].replaced);
     assert_eq!(cluster.metrics(2).last, LogId::ZERO);
-    let stranger = cluster.metrics(2).stranger.expect("the leader still addresses the old store");
-    assert_eq!((stranger.id, stranger.recipient.store), (1, StoreId::new(2)));
+    let sender = cluster.metrics(2).stranger.expect("the leader still addresses the old store");
+    assert_eq!((sender.id, sender.recipient.store), (1, StoreId::new(2)));
     cluster.crash(3);
     cluster.write(1, 7);
     cluster.settle();
@@ -240,7 +240,7 @@ fn member_with_new_store_is_reported_and_excluded_from_quorum() {
 /// A wrong address must not be reported as data loss, and the report must clear once the address is corrected.
 #[test]
 fn address_of_another_cluster_is_not_data_loss() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let who = Introduction { store: StoreId::new(99), cluster: ClusterId::new(80), is_founding: false };
     cluster.receive(1, 2, Message::new(7, Body::IdentityResponse { question: 0, who }));
     let peer_status = |cluster: &Cluster| {
@@ -255,7 +255,7 @@ fn address_of_another_cluster_is_not_data_loss() {
 /// Adding a node of another cluster would overwrite its data.
 #[test]
 fn node_of_another_cluster_is_not_added() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let mut other = with_empty_stores([4]);
     initialize(&mut other, 4, 80, [4]);
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([4])));
@@ -269,7 +269,7 @@ fn node_of_another_cluster_is_not_added() {
 
 #[test]
 fn node_needs_new_id_after_its_addition_is_truncated() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     place_store(&mut cluster, 4, 4);
     cluster.isolate(&[1, 4]);
     add(&mut cluster, 1, 4);
@@ -290,7 +290,7 @@ fn node_needs_new_id_after_its_addition_is_truncated() {
 
 #[test]
 fn unreachable_node_is_not_added() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let request = add(&mut cluster, 1, 4);
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
 }
@@ -299,7 +299,7 @@ fn unreachable_node_is_not_added() {
 /// and would block all later additions. Found by simulator seed 85.
 #[test]
 fn removal_does_not_cancel_pending_identity_check() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([4])));
     cluster.step(1, Input::ChangeMembership { request, change, expected: None });
     let (removal, change) = (cluster.request(), MembershipChange::Remove(BTreeSet::from([3])));
@@ -312,7 +312,7 @@ fn removal_does_not_cancel_pending_identity_check() {
 /// Peers may still address the old node, and mistake its responses for those of the new one.
 #[test]
 fn node_id_is_never_reused() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let removal = cluster.change(1, MembershipChange::Remove(BTreeSet::from([3])));
     cluster.settle();
     assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
@@ -324,9 +324,9 @@ fn node_id_is_never_reused() {
 
 /// Delivers the in-flight messages for node `id` of cluster `from` to the node with that id in cluster `to`.
 fn misroute(from: &mut Cluster, to: &mut Cluster, id: u64) {
-    for letter in from.intercept(|letter| letter.to == id) {
-        if let What::Message(message) = letter.what {
-            to.receive(id, letter.from, message);
+    for msg in from.intercept(|msg| msg.to == id) {
+        if let What::Message(message) = msg.what {
+            to.receive(id, msg.from, message);
         }
     }
 }
@@ -334,7 +334,7 @@ fn misroute(from: &mut Cluster, to: &mut Cluster, id: u64) {
 /// The bootstrap node loses its directory and restarts with `--init`. That must not create a second cluster.
 #[test]
 fn bootstrap_node_with_lost_disk_does_not_bootstrap_again() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     cluster.crash(1);
     place_store(&mut cluster, 1, 10);
     let request = initialize(&mut cluster, 1, 90, 1..=3);
@@ -362,7 +362,7 @@ fn concurrent_bootstraps_reject_each_other() {
 /// Two clusters with the same node ids can reach each other.
 #[test]
 fn message_from_another_cluster_is_rejected_and_reported() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let mut other = with_empty_stores(1..=3);
     initialize(&mut other, 1, 80, 1..=3);
     let before = cluster.metrics(2);
@@ -379,7 +379,7 @@ fn message_from_another_cluster_is_rejected_and_reported() {
 /// Otherwise any sender could disrupt the cluster permanently with one heartbeat in a huge term.
 #[test]
 fn message_without_store_id_does_not_depose_leader() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
     let term = cluster.term(1);
     cluster.receive(1, 2, Message::new(term + 1_000_000, body));
@@ -417,7 +417,7 @@ fn rejected_senders_are_logged_at_most_every_ten_seconds() {
     let _second = tracing::Dispatch::new(Events::default());
     let _guard = tracing::subscriber::set_default(events.clone());
     let logged = || events.0.lock().unwrap().iter().filter(|name| **name == "raft.stranger").count();
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     let send_heartbeat = |cluster: &mut Cluster, from: u64| {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(from.into()), group: 0 };
         let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };

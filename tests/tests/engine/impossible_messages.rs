@@ -98,7 +98,8 @@ fn leader_contradicting_committed_entry_stops_node() {
         let text = format!("{body:?}");
         let caught = panics::catch(|| cluster.receive(3, 2, Message::new(3, body)));
         let message = caught.expect_err(&text).message;
-        let expected = format!("node 2 leads in term 3 and says that its log has {contradicting}, which contradicts");
+        let expected =
+            format!("node 2 leads in term 3 and says that its log has {contradicting}, which contradicts");
         assert!(message.contains(&expected), "{text}: {message}");
     }
 }
@@ -141,12 +142,12 @@ fn huge_term_jump_is_rejected_and_reported() {
         Body::AppendResponse { result: AppendResult::StaleTerm },
         Body::TimeoutNow,
     ];
-    for (refused, body) in (1..).zip(bodies) {
+    for (rejected, body) in (1..).zip(bodies) {
         cluster.receive(1, 2, Message::new(far, body));
         assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, 2));
         let metrics = cluster.metrics(1);
-        assert_eq!(metrics.counters.messages_refused, refused);
-        assert!(metrics.stranger.is_some_and(|stranger| stranger.id == 2 && stranger.is_impossible));
+        assert_eq!(metrics.counters.messages_refused, rejected);
+        assert!(metrics.stranger.is_some_and(|sender| sender.id == 2 && sender.is_impossible));
     }
     let request = cluster.request();
     let membership = MembershipAt { log_id: LogId::new(1, 1), membership: cluster.membership(3) };
@@ -158,7 +159,7 @@ fn huge_term_jump_is_rejected_and_reported() {
     let metrics = cluster.metrics(3);
     assert_eq!((metrics.term, metrics.leader), (2, Some(1)));
     assert_eq!((metrics.counters.messages_refused, metrics.counters.snapshots_refused), (1, 1));
-    assert!(metrics.stranger.is_some_and(|stranger| stranger.id == 2 && stranger.is_impossible));
+    assert!(metrics.stranger.is_some_and(|sender| sender.id == 2 && sender.is_impossible));
 
     // The limit still lets a node rejoin after years of downtime.
     let heartbeat = Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO };
@@ -177,6 +178,6 @@ fn non_member_claiming_leadership_is_rejected() {
         cluster.receive(id, 9, Message::new(term, heartbeat));
         let metrics = cluster.metrics(id);
         assert_eq!((metrics.leader, metrics.counters.messages_refused), (Some(1), 1));
-        assert!(metrics.stranger.is_some_and(|stranger| stranger.id == 9 && stranger.is_impossible));
+        assert!(metrics.stranger.is_some_and(|sender| sender.id == 9 && sender.is_impossible));
     }
 }

@@ -41,7 +41,7 @@ fn write_commits_within_three_heartbeats_after_link_recovers() {
         let write = cluster.write(1, 7);
         cluster.lose_all();
         cluster.step(1, Input::Unreachable { peer: 2 });
-        cluster.run_but(lost_ms, |letter| letter.is_append());
+        cluster.run_but(lost_ms, |msg| msg.is_append());
         assert_eq!(cluster.outcome(write), Outcome::Open);
         let ms = committed_after(&mut cluster, write);
         assert!(ms <= 3 * INTERVAL_MS, "{ms} ms after {lost_ms} ms of loss");
@@ -82,7 +82,7 @@ fn lossy_link_pauses_writes_only_briefly() {
 fn lost_timeout_now_is_repeated_under_read_load() {
     let mut cluster = led_by_node_1(3, Config::default());
     let transfer = cluster.transfer(1, Some(2));
-    let lost = cluster.intercept(|letter| matches!(letter.body(), Some(Body::TimeoutNow)));
+    let lost = cluster.intercept(|msg| matches!(msg.body(), Some(Body::TimeoutNow)));
     assert_eq!(lost.len(), 1);
     for _ in 0..3 * INTERVAL_MS {
         cluster.read(1);
@@ -143,12 +143,12 @@ fn reordered_appends_have_bounded_retransmission() {
             // Deliver a random one of the 16 oldest messages.
             while let Some(first) = cluster.take_oldest() {
                 cluster.put_back(first);
-                let under_way: Vec<Letter> = cluster.intercept(|_| true);
-                inflight_max = inflight_max.max(under_way.iter().filter(|letter| letter.is_append()).count());
-                let position = rng.usize(0..under_way.len().min(16));
+                let in_flight: Vec<Letter> = cluster.intercept(|_| true);
+                inflight_max = inflight_max.max(in_flight.iter().filter(|msg| msg.is_append()).count());
+                let position = rng.usize(0..in_flight.len().min(16));
                 let mut chosen = None;
-                for (at, letter) in under_way.into_iter().enumerate() {
-                    if at == position { chosen = Some(letter) } else { cluster.put_back(letter) }
+                for (at, msg) in in_flight.into_iter().enumerate() {
+                    if at == position { chosen = Some(msg) } else { cluster.put_back(msg) }
                 }
                 cluster.deliver(chosen.expect("the position is in range"));
             }
@@ -164,7 +164,10 @@ fn reordered_appends_have_bounded_retransmission() {
         let backlog = COMMANDS * BYTES;
         assert!(sent <= 5 * backlog, "seed {seed}: {sent} bytes for {backlog}");
         // With each heartbeat, the leader may also send an empty append to probe for a lost one.
-        assert!(inflight_max <= limit + limit / 8, "seed {seed}: {inflight_max} appends in flight, limit {limit}");
+        assert!(
+            inflight_max <= limit + limit / 8,
+            "seed {seed}: {inflight_max} appends in flight, limit {limit}"
+        );
     }
 }
 
@@ -259,7 +262,7 @@ fn failed_log_read_is_retried_with_backoff() {
 #[test]
 fn forwarded_read_retries_are_coalesced() {
     let mut cluster = led_by_node_1(3, Config::default());
-    let is_lost = |letter: &Letter| matches!(letter.body(), Some(Body::ReadRequest { .. }));
+    let is_lost = |msg: &Letter| matches!(msg.body(), Some(Body::ReadRequest { .. }));
     let mut reads = Vec::new();
     for _ in 0..100 {
         reads.push(cluster.read(3));

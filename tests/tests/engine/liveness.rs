@@ -50,11 +50,11 @@ fn leader_without_quorum_steps_down_within_election_timeout() {
                         cluster.cut_one_way(other, 1);
                     }
                 }
-                let begun = cluster.now;
+                let started = cluster.now;
                 let led = run_until(&mut cluster, 2 * ELECTION_TIMEOUT_MS, |cluster| !cluster.is_leader(1));
                 assert!(led <= ELECTION_TIMEOUT_MS, "{voters} voters, cut {from} {to}: it led {led} ms");
                 run_until(&mut cluster, 3 * ELECTION_TIMEOUT_MS, has_other_leader);
-                assert!(cluster.now - begun <= Duration::from_millis(4 * ELECTION_TIMEOUT_MS));
+                assert!(cluster.now - started <= Duration::from_millis(4 * ELECTION_TIMEOUT_MS));
             }
         }
     }
@@ -115,8 +115,8 @@ fn leader_grants_vote(cluster: &mut Cluster, kind: VoteKind) -> bool {
     let (term, last) = (cluster.term(1), cluster.metrics(1).last);
     let term = if kind == VoteKind::Pre { term } else { term + 1 };
     cluster.receive(1, 3, Message::new(term, Body::VoteRequest { kind, campaign: 4_711, last }));
-    let answers = cluster.intercept(Letter::is_vote_response);
-    matches!(answers[0].body(), Some(Body::VoteResponse { granted: true, .. }))
+    let responses = cluster.intercept(Letter::is_vote_response);
+    matches!(responses[0].body(), Some(Body::VoteResponse { granted: true, .. }))
 }
 
 /// Thesis 4.2.3: a leader with an active quorum rejects votes in every configuration, or a removed node that is unaware
@@ -149,19 +149,19 @@ fn stale_responses_do_not_satisfy_check_quorum() {
     let mut cluster = led_by_node_1(3, Config::default());
     cluster.time_out(1);
     let heartbeats = cluster.intercept(Letter::is_heartbeat);
-    heartbeats.into_iter().for_each(|letter| cluster.deliver(letter));
-    let answers = cluster.intercept(Letter::is_heartbeat_response);
-    assert_eq!(answers.len(), 2);
+    heartbeats.into_iter().for_each(|msg| cluster.deliver(msg));
+    let responses = cluster.intercept(Letter::is_heartbeat_response);
+    assert_eq!(responses.len(), 2);
     cluster.isolate(&[1]);
-    let begun = cluster.now;
+    let started = cluster.now;
     while cluster.is_leader(1) {
         cluster.run(10);
-        for letter in answers.clone() {
-            let Some(body) = letter.body().cloned() else { continue };
-            let term = letter.term().unwrap_or_default();
-            cluster.receive(1, letter.from, Message::new(term, body));
+        for msg in responses.clone() {
+            let Some(body) = msg.body().cloned() else { continue };
+            let term = msg.term().unwrap_or_default();
+            cluster.receive(1, msg.from, Message::new(term, body));
         }
-        assert!(cluster.now - begun <= Duration::from_millis(ELECTION_TIMEOUT_MS));
+        assert!(cluster.now - started <= Duration::from_millis(ELECTION_TIMEOUT_MS));
     }
 }
 
@@ -179,9 +179,9 @@ fn split_vote_is_retried_before_election_timeout() {
         cluster.step(1, Input::Timeout);
         cluster.step(2, Input::Timeout);
         let asked = cluster.intercept(Letter::is_vote_request);
-        asked.into_iter().for_each(|letter| cluster.deliver(letter));
+        asked.into_iter().for_each(|msg| cluster.deliver(msg));
         let granted = cluster.intercept(Letter::is_vote_response);
-        granted.into_iter().for_each(|letter| cluster.deliver(letter));
+        granted.into_iter().for_each(|msg| cluster.deliver(msg));
         assert_eq!([1, 2].map(|id| cluster.role(id)), [RoleName::Candidate; 2]);
         let ms = run_until(&mut cluster, 2 * ELECTION_TIMEOUT_MS, |cluster| cluster.leader().is_some());
         longest = longest.max(ms);
@@ -243,8 +243,8 @@ fn transfer_picks_most_up_to_date_active_voter() {
     assert!(cluster.is_leader(1));
     cluster.step(1, Input::StorageFailed);
     let asked = |cluster: &Cluster| -> Vec<u64> {
-        let is_timeout_now = |letter: &&Letter| matches!(letter.body(), Some(Body::TimeoutNow));
-        cluster.letters().filter(is_timeout_now).map(|letter| letter.to).collect()
+        let is_timeout_now = |msg: &&Letter| matches!(msg.body(), Some(Body::TimeoutNow));
+        cluster.letters().filter(is_timeout_now).map(|msg| msg.to).collect()
     };
     assert_eq!(asked(&cluster), [3]);
     // There is no target if no voter responds.
@@ -322,7 +322,7 @@ fn unreachable_peer_rejoins_without_election() {
 #[test]
 fn peer_that_ignores_appends_gets_only_empty_probes() {
     let mut cluster = led_by_node_1(3, Config::default());
-    let is_lost = |letter: &Letter| letter.is_append() && letter.to == 3;
+    let is_lost = |msg: &Letter| msg.is_append() && msg.to == 3;
     cluster.write(1, 1);
     cluster.settle_but(is_lost);
     cluster.step(1, Input::Unreachable { peer: 3 });

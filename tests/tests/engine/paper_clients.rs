@@ -58,7 +58,7 @@ fn concurrent_requests_are_batched() {
         .collect();
     cluster.step_all(1, inputs);
     assert_eq!(cluster.node(1).writes.len(), 1);
-    assert_eq!(cluster.letters().filter(|letter| letter.is_append()).count(), 2);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_append()).count(), 2);
     cluster.speed_up(1);
     cluster.settle();
     assert!(requests.into_iter().all(|request| cluster.outcome(request) == Outcome::Applied));
@@ -99,9 +99,9 @@ fn locally_truncated_write_may_still_commit() {
     cluster.isolate(&[2]);
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.is_append());
+    cluster.settle_but(|msg| msg.is_append());
     assert!(cluster.is_leader(3));
-    cluster.settle_but(|letter| letter.is_append());
+    cluster.settle_but(|msg| msg.is_append());
     cluster.cut(3, 4);
     cluster.cut(3, 5);
     cluster.run_until(2 * ELECTION_TIMEOUT_MS, "truncation on node 1", |cluster| {
@@ -175,14 +175,14 @@ fn thesis_6_4_earlier_heartbeat_round_does_not_confirm_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.time_out(1);
-    cluster.intercept(Letter::is_heartbeat).into_iter().for_each(|letter| cluster.deliver(letter));
+    cluster.intercept(Letter::is_heartbeat).into_iter().for_each(|msg| cluster.deliver(msg));
     let early = cluster.intercept(Letter::is_heartbeat_response);
     assert_eq!(early.len(), 2);
     let read = cluster.read(1);
     let own_round = cluster.intercept(Letter::is_heartbeat);
-    for letter in early {
-        cluster.deliver(letter.clone());
-        cluster.deliver(letter);
+    for msg in early {
+        cluster.deliver(msg.clone());
+        cluster.deliver(msg);
     }
     assert_eq!(read_index(&cluster, read), None);
     let term = cluster.term(1);
@@ -192,7 +192,7 @@ fn thesis_6_4_earlier_heartbeat_round_does_not_confirm_read() {
         Message::new(term, Body::HeartbeatResponse { round: 0, promise_ms: 0, election_timeout_ms: 0 }),
     );
     assert_eq!(read_index(&cluster, read), None);
-    own_round.into_iter().for_each(|letter| cluster.deliver(letter));
+    own_round.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     cluster.run(2 * Config::default().heartbeat_interval_ms());
     assert!(read_index(&cluster, read).is_some());
@@ -238,7 +238,7 @@ fn thesis_6_4_read_waits_for_first_commit_of_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.write(1, 7);
-    cluster.settle_but(|letter| matches!(letter.body(), Some(Body::Commit { .. })));
+    cluster.settle_but(|msg| matches!(msg.body(), Some(Body::Commit { .. })));
     assert_eq!(cluster.outcome(request), Outcome::Applied);
     let acknowledged = cluster.committed(1);
     assert!(cluster.committed(2) < acknowledged);
@@ -248,7 +248,7 @@ fn thesis_6_4_read_waits_for_first_commit_of_term() {
     cluster.settle_but(Letter::is_append);
     assert!(cluster.is_leader(2));
     let read = cluster.read(2);
-    cluster.run_but(Config::default().heartbeat_interval_ms() * 2, |letter| letter.is_append());
+    cluster.run_but(Config::default().heartbeat_interval_ms() * 2, |msg| msg.is_append());
     if let Some(index) = read_index(&cluster, read) {
         assert!(acknowledged < index, "a read at {index} would miss {acknowledged}");
         assert!(cluster.committed(2) < index, "the read must wait for an entry of the new term");
@@ -264,7 +264,7 @@ fn thesis_6_4_one_round_confirms_many_reads() {
     let requests: Vec<RequestId> = (0..100).map(|_| cluster.read_later()).collect();
     let inputs: Vec<Input<Test>> = requests.iter().map(|request| Input::Read { request: *request }).collect();
     cluster.step_all(1, inputs);
-    assert_eq!(cluster.letters().filter(|letter| letter.is_heartbeat()).count(), 2, "one to each peer");
+    assert_eq!(cluster.letters().filter(|msg| msg.is_heartbeat()).count(), 2, "one to each peer");
     cluster.settle();
     assert!(requests.iter().all(|request| read_index(&cluster, *request).is_some()));
 }
@@ -305,10 +305,10 @@ fn lagging_follower_waits_for_leader_index() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
-    cluster.settle_but(|letter| letter.to == 3);
+    cluster.settle_but(|msg| msg.to == 3);
     let read = cluster.read(3);
-    cluster.settle_but(|letter| {
-        letter.to == 3 && (letter.is_append() || matches!(letter.body(), Some(Body::Commit { .. })))
+    cluster.settle_but(|msg| {
+        msg.to == 3 && (msg.is_append() || matches!(msg.body(), Some(Body::Commit { .. })))
     });
     let index = read_index(&cluster, read).expect("no read index from the leader");
     assert_eq!(index, cluster.committed(1));
@@ -352,7 +352,7 @@ fn one_read_round_is_in_flight_at_a_time() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let rounds = |cluster: &mut Cluster| {
-        cluster.intercept(|letter| letter.from == 1 && letter.is_heartbeat() && letter.to == 2).len()
+        cluster.intercept(|msg| msg.from == 1 && msg.is_heartbeat() && msg.to == 2).len()
     };
     cluster.read(1);
     assert_eq!(rounds(&mut cluster), 1);
@@ -369,8 +369,8 @@ fn forwarded_read_times_out_if_response_is_lost() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let read = cluster.read(3);
-    cluster.run_but(2 * Config::default().tuning.read_timeout_ms, |letter| {
-        matches!(letter.body(), Some(Body::ReadResponse { .. }))
+    cluster.run_but(2 * Config::default().tuning.read_timeout_ms, |msg| {
+        matches!(msg.body(), Some(Body::ReadResponse { .. }))
     });
     assert_eq!(cluster.metrics(3).leader, Some(1));
     assert!(is_read_failed(&cluster, read));
@@ -401,7 +401,7 @@ fn forwarded_read_survives_loss_and_duplication() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let read = cluster.read(2);
-    let read_requests = cluster.intercept(|letter| matches!(letter.body(), Some(Body::ReadRequest { .. })));
+    let read_requests = cluster.intercept(|msg| matches!(msg.body(), Some(Body::ReadRequest { .. })));
     assert_eq!(read_requests.len(), 1);
     let stray = Message::new(cluster.term(2), Body::ReadResponse { read: 4_711, index: 1 });
     cluster.receive(2, 1, stray);

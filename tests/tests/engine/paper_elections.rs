@@ -15,8 +15,8 @@ fn vote_request(cluster: &Cluster, from: u64, term: u64, kind: VoteKind) -> Mess
     Message::new(term, Body::VoteRequest { kind, campaign: 77, last })
 }
 
-fn granted(letter: &Letter) -> Option<bool> {
-    match letter.body() {
+fn granted(msg: &Letter) -> Option<bool> {
+    match msg.body() {
         Some(Body::VoteResponse { granted, .. }) => Some(*granted),
         _ => None,
     }
@@ -62,9 +62,9 @@ fn section_5_1_stale_request_is_rejected_with_current_term() {
     let prev = LogId::ZERO;
     cluster.receive(3, 1, Message::new(old, Body::Append { prev, entries: Entries::empty(), commit: 0 }));
     cluster.receive(3, 1, vote_request(&cluster, 1, old, VoteKind::Normal));
-    let answers = cluster.intercept(|letter| letter.from == 3);
-    assert_eq!(answers.len(), 2);
-    for response in answers {
+    let responses = cluster.intercept(|msg| msg.from == 3);
+    assert_eq!(responses.len(), 2);
+    for response in responses {
         match response.body() {
             Some(Body::AppendResponse { result: AppendResult::StaleTerm }) => {}
             Some(Body::VoteResponse { granted: false, .. }) => {}
@@ -107,12 +107,12 @@ fn section_5_2_idle_leader_sends_periodic_heartbeats() {
     cluster.elect(1);
     let interval = Duration::from_millis(Config::default().heartbeat_interval_ms());
     for _ in 0..20 {
-        let begun = cluster.now;
+        let started = cluster.now;
         cluster.time_out(1);
-        assert!(cluster.now - begun <= interval);
+        assert!(cluster.now - started <= interval);
         let heartbeats = cluster.intercept(Letter::is_heartbeat);
-        assert_eq!(heartbeats.iter().map(|letter| letter.to).collect::<Vec<_>>(), [2, 3]);
-        heartbeats.into_iter().for_each(|letter| cluster.deliver(letter));
+        assert_eq!(heartbeats.iter().map(|msg| msg.to).collect::<Vec<_>>(), [2, 3]);
+        heartbeats.into_iter().for_each(|msg| cluster.deliver(msg));
         cluster.settle();
     }
 }
@@ -129,8 +129,7 @@ fn section_5_2_election_timeout_starts_election() {
     cluster.time_out(1);
     let metrics = cluster.metrics(1);
     assert_eq!((metrics.role, metrics.term, metrics.voted_for), (RoleName::Candidate, term + 1, Some(1)));
-    let asked: BTreeSet<u64> =
-        cluster.intercept(Letter::is_vote_request).iter().map(|letter| letter.to).collect();
+    let asked: BTreeSet<u64> = cluster.intercept(Letter::is_vote_request).iter().map(|msg| msg.to).collect();
     assert_eq!(asked, BTreeSet::from([2, 3, 4, 5]));
 }
 
@@ -142,7 +141,7 @@ fn section_5_2_majority_wins_election() {
             let mut cluster = Cluster::of(voters);
             cluster.step(1, Input::ForceCampaign);
             let unreachable: Vec<u64> = (2 + granting..=voters).collect();
-            cluster.settle_but(|letter| unreachable.contains(&letter.to));
+            cluster.settle_but(|msg| unreachable.contains(&msg.to));
             let is_majority = 2 * (granting + 1) > voters;
             assert_eq!(cluster.is_leader(1), is_majority, "{} of {voters} votes", granting + 1);
         }
@@ -157,8 +156,8 @@ fn section_5_2_server_votes_once_per_term() {
     let ask = |cluster: &mut Cluster, from| {
         let request = vote_request(cluster, from, term, VoteKind::Normal);
         cluster.receive(3, from, request);
-        let answers = cluster.intercept(Letter::is_vote_response);
-        answers.iter().map(|letter| (letter.to, granted(letter))).collect::<Vec<_>>()
+        let responses = cluster.intercept(Letter::is_vote_response);
+        responses.iter().map(|msg| (msg.to, granted(msg))).collect::<Vec<_>>()
     };
     assert_eq!(ask(&mut cluster, 1), [(1, Some(true))]);
     assert_eq!(ask(&mut cluster, 2), [(2, Some(false))]);
@@ -187,12 +186,12 @@ fn section_5_2_new_leader_sends_heartbeats_immediately() {
     let mut cluster = Cluster::of(3);
     cluster.step(1, Input::ForceCampaign);
     let requests = cluster.intercept(Letter::is_vote_request);
-    cluster.deliver(requests.into_iter().find(|letter| letter.to == 2).expect("a request for node 2"));
+    cluster.deliver(requests.into_iter().find(|msg| msg.to == 2).expect("a request for node 2"));
     let grants = cluster.intercept(Letter::is_vote_response);
     cluster.deliver(grants.into_iter().next().expect("a response"));
     assert!(cluster.is_leader(1));
     let notified: BTreeSet<u64> =
-        cluster.letters().filter(|letter| letter.is_heartbeat()).map(|letter| letter.to).collect();
+        cluster.letters().filter(|msg| msg.is_heartbeat()).map(|msg| msg.to).collect();
     assert_eq!(notified, BTreeSet::from([2, 3]));
     cluster.settle();
     assert_eq!(cluster.metrics(3).leader, Some(1));
@@ -207,7 +206,7 @@ fn section_5_2_candidate_follows_leader_of_same_term() {
     cluster.step(2, Input::ForceCampaign);
     assert_eq!(cluster.term(1), cluster.term(2));
     let (early, late) = (cluster.intercept(|l| l.from == 1), cluster.intercept(|l| l.from == 2));
-    early.into_iter().chain(late).for_each(|letter| cluster.deliver(letter));
+    early.into_iter().chain(late).for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     assert!(cluster.is_leader(1));
     assert_eq!(cluster.role(2), RoleName::Follower, "a majority rejected node 2");
@@ -230,8 +229,8 @@ fn section_5_2_candidate_rejects_leader_of_lower_term() {
     let body = Body::Append { prev, entries: Entries::empty(), commit: 0 };
     cluster.receive(1, 2, Message::new(term, body));
     assert_eq!(cluster.role(1), RoleName::Candidate);
-    let answers = cluster.intercept(Letter::is_append_response);
-    assert_eq!(answers.iter().map(Letter::term).collect::<Vec<_>>(), [Some(term + 1)]);
+    let responses = cluster.intercept(Letter::is_append_response);
+    assert_eq!(responses.iter().map(Letter::term).collect::<Vec<_>>(), [Some(term + 1)]);
 }
 
 /// 5.2: when votes are split, each candidate times out and begins another election in a higher term.
@@ -263,14 +262,14 @@ fn section_5_2_election_timeouts_are_randomized() {
     let mut cluster = Cluster::of(5);
     let mut timeouts = BTreeSet::new();
     for id in 1..=5 {
-        let begun = cluster.now;
+        let started = cluster.now;
         for _ in 0..20 {
-            let begun = cluster.now;
+            let started = cluster.now;
             cluster.time_out(id);
             cluster.lose_all();
-            timeouts.insert(cluster.now - begun);
+            timeouts.insert(cluster.now - started);
         }
-        cluster.now = begun + Duration::from_secs(60);
+        cluster.now = started + Duration::from_secs(60);
         cluster.step(id, Input::Timeout);
         cluster.lose_all();
     }
@@ -293,9 +292,9 @@ fn section_5_2_random_timeouts_resolve_split_votes() {
             cluster.crash(round % 5 + 1);
             cluster.restart(round % 5 + 1);
         }
-        let begun = cluster.now;
+        let started = cluster.now;
         cluster.elect_any();
-        assert!(cluster.now - begun < Duration::from_millis(5 * ELECTION_TIMEOUT_MS), "round {round}");
+        assert!(cluster.now - started < Duration::from_millis(5 * ELECTION_TIMEOUT_MS), "round {round}");
     }
 }
 
@@ -317,7 +316,7 @@ fn leader_ignores_campaign_request() {
 fn duplicate_or_stale_vote_is_not_counted() {
     let mut cluster = Cluster::of(5);
     cluster.step(1, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.is_vote_request() && letter.to != 2 || letter.is_vote_response());
+    cluster.settle_but(|msg| msg.is_vote_request() && msg.to != 2 || msg.is_vote_response());
     assert_eq!(cluster.role(1), RoleName::Candidate);
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
     let response =
@@ -346,7 +345,7 @@ fn learner_or_non_member_vote_is_not_counted() {
     cluster.isolate(&[1]);
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(2, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.to == 3);
+    cluster.settle_but(|msg| msg.to == 3);
     let (term, campaign) = (cluster.term(2), cluster.campaign_of(2));
     for id in [4, 9] {
         let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
@@ -364,14 +363,14 @@ fn vote_survives_step_down_within_term() {
         cluster.step(id, Input::ForceCampaign);
     }
     let mut requests = cluster.intercept(Letter::is_vote_request);
-    let of_3 = requests.extract_if(.., |letter| letter.from == 3).collect::<Vec<_>>();
-    requests.into_iter().filter(|letter| letter.from == 1).for_each(|letter| cluster.deliver(letter));
+    let of_3 = requests.extract_if(.., |msg| msg.from == 3).collect::<Vec<_>>();
+    requests.into_iter().filter(|msg| msg.from == 1).for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     assert!(cluster.is_leader(1));
     assert_eq!((cluster.role(2), cluster.metrics(2).voted_for), (RoleName::Follower, Some(2)));
-    of_3.into_iter().for_each(|letter| cluster.deliver(letter));
-    let answers = cluster.intercept(Letter::is_vote_response);
-    assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(false); 4]);
+    of_3.into_iter().for_each(|msg| cluster.deliver(msg));
+    let responses = cluster.intercept(Letter::is_vote_response);
+    assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(false); 4]);
     cluster.settle();
 }
 
@@ -386,8 +385,8 @@ fn pre_candidate_keeps_its_vote() {
     assert_eq!((cluster.role(2), cluster.metrics(2).voted_for), (RoleName::PreCandidate, Some(1)));
     let request = vote_request(&cluster, 3, cluster.term(2), VoteKind::Normal);
     cluster.receive(2, 3, request);
-    let answers = cluster.intercept(Letter::is_vote_response);
-    assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(false)]);
+    let responses = cluster.intercept(Letter::is_vote_response);
+    assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(false)]);
 }
 
 /// 5.2: a rejection may raise the term, but never counts as a vote.
@@ -415,8 +414,8 @@ fn thesis_4_2_3_server_with_live_leader_rejects_votes() {
     for voter in [1, 2] {
         let request = vote_request(&cluster, 3, term + 9, VoteKind::Normal);
         cluster.receive(voter, 3, request);
-        let answers = cluster.intercept(Letter::is_vote_response);
-        assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(false)], "voter {voter}");
+        let responses = cluster.intercept(Letter::is_vote_response);
+        assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(false)], "voter {voter}");
         assert_eq!(cluster.term(voter), term);
     }
     assert!(cluster.is_leader(1));
@@ -431,8 +430,8 @@ fn thesis_4_2_3_stickiness_expires_after_election_timeout() {
     cluster.skip(Config::default().election_timeout_ms);
     let request = vote_request(&cluster, 3, cluster.term(3) + 1, VoteKind::Normal);
     cluster.receive(2, 3, request);
-    let answers = cluster.intercept(Letter::is_vote_response);
-    assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
+    let responses = cluster.intercept(Letter::is_vote_response);
+    assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
 }
 
 /// 4.2.3: stickiness does not apply to the leader itself, which may have stepped down without the voter's knowledge.
@@ -445,8 +444,8 @@ fn stickiness_does_not_block_known_leader() {
     cluster.restart(1);
     let request = vote_request(&cluster, 1, cluster.term(1), VoteKind::Pre);
     cluster.receive(2, 1, request);
-    let answers = cluster.intercept(Letter::is_vote_response);
-    assert_eq!(answers.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
+    let responses = cluster.intercept(Letter::is_vote_response);
+    assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
 }
 
 /// Thesis 6.2: a leader steps down after an election timeout without responses from a quorum.
@@ -504,7 +503,11 @@ fn thesis_9_6_partitioned_server_does_not_raise_term() {
     assert_eq!((cluster.role(5), cluster.term(5)), (RoleName::PreCandidate, term));
     cluster.heal();
     cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term), "the rejoining node does not disrupt the leader");
+    assert_eq!(
+        (cluster.is_leader(1), cluster.term(1)),
+        (true, term),
+        "the rejoining node does not disrupt the leader"
+    );
     assert_eq!(cluster.metrics(5).leader, Some(1));
 }
 
@@ -545,8 +548,8 @@ fn thesis_9_6_pre_vote_does_not_change_voter_state() {
 fn thesis_9_6_every_election_starts_with_pre_vote() {
     let mut cluster = Cluster::of(3);
     cluster.time_out(1);
-    cluster.settle_but(|letter| {
-        letter.body().is_some_and(|body| matches!(body, Body::VoteRequest { kind: VoteKind::Normal, .. }))
+    cluster.settle_but(|msg| {
+        msg.body().is_some_and(|body| matches!(body, Body::VoteRequest { kind: VoteKind::Normal, .. }))
     });
     assert_eq!(cluster.role(1), RoleName::Candidate);
     let term = cluster.term(1);
@@ -642,9 +645,9 @@ fn bootstrap_on_one_node_elects_leader() {
 fn elections_continue_under_message_loss() {
     let mut cluster = Cluster::of(3);
     let lost = std::cell::Cell::new(0);
-    cluster.run_but(6 * ELECTION_TIMEOUT_MS, |letter| {
+    cluster.run_but(6 * ELECTION_TIMEOUT_MS, |msg| {
         lost.set(lost.get() + 1);
-        letter.is_vote_response()
+        msg.is_vote_response()
     });
     assert_eq!(cluster.leader(), None);
     assert!(lost.get() > 10);

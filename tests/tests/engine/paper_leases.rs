@@ -53,8 +53,8 @@ fn would_vote(cluster: &mut Cluster, voter: u64, candidate: u64, kind: VoteKind)
     let term = cluster.term(voter) + 10;
     let body = Body::VoteRequest { kind, campaign: 99, last: LogId::new(term - 1, 1_000) };
     cluster.receive(voter, candidate, Message::new(term, body));
-    let answers = cluster.intercept(|letter| letter.from == voter && letter.is_vote_response());
-    let [Letter { what: What::Message(response), .. }] = &answers[..] else { panic!("{answers:?}") };
+    let responses = cluster.intercept(|msg| msg.from == voter && msg.is_vote_response());
+    let [Letter { what: What::Message(response), .. }] = &responses[..] else { panic!("{responses:?}") };
     matches!(response.body, Body::VoteResponse { granted: true, .. })
 }
 
@@ -193,9 +193,9 @@ fn voter_without_leases_promises_nothing() {
     cluster.step(1, Input::Timeout);
     let (heartbeats, term) = (cluster.intercept(Letter::is_heartbeat), cluster.term(1));
     assert_eq!(heartbeats.len(), 2);
-    heartbeats.into_iter().for_each(|letter| cluster.deliver(letter));
-    for letter in cluster.intercept(Letter::is_heartbeat_response) {
-        assert!(matches!(letter.body(), Some(Body::HeartbeatResponse { promise_ms: 0, .. })), "{letter:?}");
+    heartbeats.into_iter().for_each(|msg| cluster.deliver(msg));
+    for msg in cluster.intercept(Letter::is_heartbeat_response) {
+        assert!(matches!(msg.body(), Some(Body::HeartbeatResponse { promise_ms: 0, .. })), "{msg:?}");
     }
     assert_eq!(term, cluster.term(1));
     // A leader with leases uses the duration in the response, not its own configuration.
@@ -393,9 +393,9 @@ fn clock_jump_invalidates_earlier_rounds() {
 fn lease_stays_revoked_after_timeout_now() {
     let mut cluster = led_by_node_1(3);
     let transfer = cluster.transfer(1, Some(2));
-    let sent = cluster.intercept(|letter| matches!(letter.body(), Some(Body::TimeoutNow)));
+    let sent = cluster.intercept(|msg| matches!(msg.body(), Some(Body::TimeoutNow)));
     assert_eq!(sent.len(), 1);
-    cluster.run_but(600, |letter| matches!(letter.body(), Some(Body::TimeoutNow)));
+    cluster.run_but(600, |msg| matches!(msg.body(), Some(Body::TimeoutNow)));
     assert!(matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_))));
     assert!(cluster.is_leader(1));
     assert_eq!(lease(&cluster, 1), None);
@@ -422,8 +422,8 @@ fn lease_stays_revoked_after_timeout_now() {
 fn lease_ends_with_the_term() {
     let mut cluster = led_by_node_1(3);
     let term = cluster.term(1) + 1;
-    let refusal = Body::VoteResponse { kind: VoteKind::Normal, campaign: 0, granted: false };
-    cluster.receive(1, 2, Message::new(term, refusal));
+    let rejection = Body::VoteResponse { kind: VoteKind::Normal, campaign: 0, granted: false };
+    cluster.receive(1, 2, Message::new(term, rejection));
     assert!(!cluster.is_leader(1));
     assert_eq!(lease(&cluster, 1), None);
     cluster.skip(ELECTION_TIMEOUT_MS);
@@ -449,17 +449,21 @@ fn leader_without_quorum_does_not_queue_read_retries() {
     let read = cluster.read(2);
     let (mut undelivered, end) = (0, cluster.now + std::time::Duration::from_millis(900));
     while cluster.now < end {
-        cluster.run_but(10, |letter| letter.is_vote_request());
-        undelivered += cluster.intercept(|letter| matches!(letter.body(), Some(Body::ReadRequest { .. }))).len();
+        cluster.run_but(10, |msg| msg.is_vote_request());
+        undelivered += cluster.intercept(|msg| matches!(msg.body(), Some(Body::ReadRequest { .. }))).len();
     }
-    assert_eq!((undelivered, index(&cluster, read)), (0, None), "the requests were delivered but not confirmed");
+    assert_eq!(
+        (undelivered, index(&cluster, read)),
+        (0, None),
+        "the requests were delivered but not confirmed"
+    );
     cluster.heal();
     cluster.settle();
     cluster.time_out(1);
-    let answers = |letter: &Letter| matches!(letter.body(), Some(Body::ReadResponse { .. }));
+    let responses = |msg: &Letter| matches!(msg.body(), Some(Body::ReadResponse { .. }));
     let mut response_count = 0;
     for _ in 0..100 {
-        response_count += cluster.intercept(answers).len();
+        response_count += cluster.intercept(responses).len();
         cluster.deliver_oldest();
     }
     assert_eq!(response_count, 1);
@@ -484,6 +488,9 @@ fn read_index_is_never_below_saved_commit_index() {
         let read = if by_lease { cluster.read_by_lease(3) } else { cluster.read(3) };
         cluster.run(60);
         let index = index(&cluster, read).expect("no read index from the leader");
-        assert!(hint <= index && cluster.metrics(3).applied.index < hint, "the read must wait for the state machine");
+        assert!(
+            hint <= index && cluster.metrics(3).applied.index < hint,
+            "the read must wait for the state machine"
+        );
     }
 }

@@ -13,10 +13,10 @@ fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
     ids.into_iter().collect()
 }
 
-fn refusal(cluster: &Cluster, request: openconsensus::engine::RequestId) -> &ChangeMembershipError<Test> {
+fn rejection(cluster: &Cluster, request: openconsensus::engine::RequestId) -> &ChangeMembershipError<Test> {
     match cluster.reply(request) {
         Some(Reply::ChangeMembershipFailed(error)) => error,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("not rejected: {other:?}"),
     }
 }
 
@@ -24,7 +24,7 @@ fn is_changed(cluster: &Cluster, request: openconsensus::engine::RequestId) -> b
     matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }))
 }
 
-/// Voters 1 to `voters` with node 1 leading, and learners behind them that have caught up.
+/// Voters 1 to `voters`, led by node 1, and learners that have caught up.
 fn with_learners(voters: u64, learners: impl IntoIterator<Item = u64>) -> Cluster {
     let mut cluster = Cluster::of(voters);
     let learners = nodes(learners);
@@ -39,31 +39,29 @@ fn with_learners(voters: u64, learners: impl IntoIterator<Item = u64>) -> Cluste
     cluster
 }
 
-/// A server that was removed and the term in which it campaigns for ever.
-fn is_commit(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::Commit { .. }))
+fn is_commit(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::Commit { .. }))
 }
 
-// ---- 4.1: when a configuration is in force ----
+// ---- 4.1: the effective configuration ----
 
-/// Section 6, thesis 4.1: a server uses the latest configuration in its log from the moment it is appended, committed or
-/// not.
+/// Section 6, thesis 4.1: a server uses the latest configuration in its log, whether or not it is committed.
 #[test]
-fn section_6_a_configuration_is_in_force_when_it_is_appended() {
+fn section_6_configuration_takes_effect_when_appended() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.change(1, MembershipChange::Remove(ids([3])));
     assert_eq!(cluster.membership(1).voters(), &ids([1, 2]));
     assert!(cluster.committed(1) < cluster.metrics(1).membership.log_id.index);
-    let to_2 = cluster.intercept(|letter| letter.is_append() && letter.to == 2);
-    to_2.into_iter().for_each(|letter| cluster.deliver(letter));
+    let to_2 = cluster.intercept(|msg| msg.is_append() && msg.to == 2);
+    to_2.into_iter().for_each(|msg| cluster.deliver(msg));
     assert_eq!(cluster.membership(2).voters(), &ids([1, 2]));
     cluster.settle();
 }
 
-/// Thesis 4.1: when an entry with a configuration is removed from the log, the one before it is in force again.
+/// Thesis 4.1: truncating a configuration entry restores the previous configuration.
 #[test]
-fn thesis_4_1_a_configuration_that_is_truncated_gives_way_to_the_one_before() {
+fn thesis_4_1_truncation_restores_previous_configuration() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.isolate(&[1, 2]);
@@ -80,9 +78,9 @@ fn thesis_4_1_a_configuration_that_is_truncated_gives_way_to_the_one_before() {
     }
 }
 
-/// 4.1: also when the log before that entry has been purged, and after a restart.
+/// 4.1: the previous configuration is restored even after its entry was purged and the node restarted.
 #[test]
-fn a_truncated_configuration_gives_way_also_behind_a_purged_log_and_a_restart() {
+fn truncation_restores_configuration_after_purge_and_restart() {
     let config = Config {
         log_keep_entries: 0,
         tuning: Tuning { log_hold_entries_max: 0, ..Tuning::default() },
@@ -108,24 +106,24 @@ fn a_truncated_configuration_gives_way_also_behind_a_purged_log_and_a_restart() 
     assert_eq!(cluster.membership(1).voters(), &ids([1, 2, 3]));
 }
 
-/// The mistake in single-server changes that was found in 2015: two leaders, each without having committed anything in
-/// its term, could each change the same configuration. A leader first commits an entry of its own term.
+/// The 2015 bug in single-server changes: two leaders that have committed nothing in their terms could each change the
+/// same configuration. A leader must first commit an entry of its own term.
 #[test]
-fn a_new_leader_changes_nothing_before_it_has_committed_an_entry_of_its_term() {
+fn new_leader_rejects_changes_before_first_commit() {
     let mut cluster = with_learners(4, [5]);
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(2, Input::ForceCampaign);
     cluster.settle_but(Letter::is_append);
     assert!(cluster.is_leader(2));
     let request = cluster.change(2, MembershipChange::Remove(ids([1])));
-    assert_eq!(refusal(&cluster, request), &ChangeMembershipError::NotReady);
+    assert_eq!(rejection(&cluster, request), &ChangeMembershipError::NotReady);
     cluster.run(2 * Config::default().heartbeat_interval_ms());
     let request = cluster.change(2, MembershipChange::Remove(ids([1])));
     cluster.settle();
     assert!(is_changed(&cluster, request));
 }
 
-/// Thesis 4.1: one change at a time. The next is refused until the one before is committed, whoever began it.
+/// Thesis 4.1: a change is rejected until the previous one is committed, whichever leader started it.
 #[test]
 fn thesis_4_1_one_change_at_a_time() {
     let mut cluster = Cluster::of(5);
@@ -136,21 +134,21 @@ fn thesis_4_1_one_change_at_a_time() {
     let pending = cluster.metrics(1).membership.log_id;
     for change in [MembershipChange::Remove(ids([4])), MembershipChange::AddLearners(nodes([9]))] {
         let request = cluster.change(1, change);
-        assert_eq!(refusal(&cluster, request), &ChangeMembershipError::InProgress { pending });
+        assert_eq!(rejection(&cluster, request), &ChangeMembershipError::InProgress { pending });
     }
-    // The next leader has inherited it, and sees that from its log.
+    // The next leader finds the pending change in its log.
     cluster.crash(1);
     cluster.heal();
     cluster.elect_until(2);
     let request = cluster.change(2, MembershipChange::Remove(ids([4])));
     cluster.settle();
-    assert!(is_changed(&cluster, request), "its first commit has committed the one before");
+    assert!(is_changed(&cluster, request), "the new leader's first commit covers the inherited change");
     assert_eq!(cluster.membership(2).voters(), &ids([1, 2, 3]));
 }
 
-/// 4.1: while the inherited change is not committed, a new leader refuses others, entry of its term or not.
+/// 4.1: a new leader rejects changes while an inherited one is uncommitted.
 #[test]
-fn a_change_that_was_inherited_counts_as_under_way() {
+fn inherited_change_counts_as_pending() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(1, 3);
@@ -163,7 +161,7 @@ fn a_change_that_was_inherited_counts_as_under_way() {
     assert!(cluster.is_leader(2));
     let request = cluster.change(2, MembershipChange::Remove(ids([3])));
     assert!(matches!(
-        refusal(&cluster, request),
+        rejection(&cluster, request),
         ChangeMembershipError::NotReady | ChangeMembershipError::InProgress { .. }
     ));
     assert_eq!(cluster.node(2).view.entries().len(), 4, "nothing was appended");
@@ -171,10 +169,10 @@ fn a_change_that_was_inherited_counts_as_under_way() {
 
 // ---- 4.3: joint consensus ----
 
-/// Section 6, thesis 4.3: more than one voter changes through a joint configuration, which is left as soon as it is
-/// committed. Nobody has to ask for the second step.
+/// Section 6, thesis 4.3: a change of more than one voter uses a joint configuration, which the leader leaves
+/// automatically once it is committed.
 #[test]
-fn section_6_a_joint_configuration_is_entered_and_left() {
+fn section_6_joint_configuration_is_entered_and_left() {
     let mut cluster = with_learners(3, [4, 5]);
     let request = cluster.change(1, MembershipChange::SetVoters(ids([3, 4, 5])));
     assert!(cluster.membership(1).is_joint());
@@ -191,8 +189,9 @@ fn section_6_a_joint_configuration_is_entered_and_left() {
 
 /// Section 6: while the configuration is joint, an entry needs a majority of the old *and* of the new voters.
 #[test]
-fn section_6_a_joint_commit_needs_a_majority_of_each_set() {
-    // Old voters 1, 2, 3; new ones 3, 4, 5. The nodes that hear the leader, and whether they are enough.
+fn section_6_joint_commit_needs_both_majorities() {
+    // The old voters are 1, 2, 3 and the new ones 3, 4, 5. Each case lists the reachable followers and whether they
+    // complete a quorum.
     let cases: &[(&[u64], bool)] = &[
         (&[2], false),
         (&[4, 5], false),
@@ -213,24 +212,25 @@ fn section_6_a_joint_commit_needs_a_majority_of_each_set() {
     }
 }
 
-/// Section 6: while the configuration is joint, an election needs a majority of each set too: a majority of all voters
-/// together would let two leaders be elected.
+/// Section 6: an election in a joint configuration needs a majority of each set. A majority of the union would allow
+/// two leaders.
 #[test]
-fn section_6_a_joint_election_needs_a_majority_of_each_set() {
+fn section_6_joint_election_needs_both_majorities() {
     let cases: &[(&[u64], bool)] =
         &[(&[1, 4], false), (&[4, 5], false), (&[1, 2], false), (&[1, 4, 5], true), (&[3, 4], true)];
     for (granting, is_enough) in cases {
         let mut cluster = with_learners(3, [4, 5]);
         cluster.change(1, MembershipChange::SetVoters(ids([3, 4, 5])));
-        // All have the joint entry, and it is not committed.
+        // Every node has the joint entry, but it is not committed.
         cluster.settle_but(Letter::is_append_response);
         assert!((1..=5).all(|id| cluster.membership(id).is_joint()));
         cluster.crash(1);
         cluster.restart(1);
         cluster.skip(ELECTION_TIMEOUT_MS);
         cluster.step(2, Input::ForceCampaign);
-        cluster.settle_but(|letter| letter.to != 2 && !granting.contains(&letter.to));
-        // Once elected it finishes the change, by which it is no voter any more, and hands over.
+        cluster.settle_but(|msg| msg.to != 2 && !granting.contains(&msg.to));
+        // Check the counter, not the role: once elected, node 2 completes the change, which demotes it, and transfers
+        // leadership.
         let is_elected = cluster.metrics(2).counters.elections_won == 1;
         assert_eq!(is_elected, *is_enough, "votes of 2 and {granting:?}");
     }
@@ -238,13 +238,13 @@ fn section_6_a_joint_election_needs_a_majority_of_each_set() {
 
 /// Section 6: if the leader fails while the configuration is joint, the next one finishes the change.
 #[test]
-fn section_6_the_next_leader_finishes_a_joint_change() {
+fn section_6_next_leader_completes_joint_change() {
     for committed_by_the_first in [false, true] {
         let mut cluster = with_learners(3, [4, 5]);
         cluster.change(1, MembershipChange::SetVoters(ids([2, 3, 4, 5])));
         if committed_by_the_first {
-            // The joint entry is committed, the entry that leaves it reaches nobody.
-            cluster.settle_but(|letter| match letter.body() {
+            // The joint entry commits, but the entry that leaves it reaches no follower.
+            cluster.settle_but(|msg| match msg.body() {
                 Some(Body::Append { entries, .. }) => entries.iter().any(|entry| 5 <= entry.log_id.index),
                 _ => false,
             });
@@ -261,37 +261,37 @@ fn section_6_the_next_leader_finishes_a_joint_change() {
     }
 }
 
-/// 4.3: the leader asks and counts *all* voters of both sets while the configuration is joint, also one that is about to
-/// lose its vote: with another one down it may be the one that is needed.
+/// 4.3: in a joint configuration the leader contacts and counts the voters of both sets. With one voter down, the
+/// quorum may need an outgoing one.
 #[test]
-fn a_voter_on_its_way_out_still_confirms_reads_and_commits() {
+fn outgoing_voter_counts_towards_quorum() {
     let mut cluster = with_learners(3, [4]);
     cluster.crash(2);
     cluster.change(1, MembershipChange::SetVoters(ids([1, 2, 4])));
-    cluster.settle_but(|letter| letter.to == 3 && letter.is_append());
-    assert!(cluster.membership(1).is_joint(), "one of 1, 2 and 3 is missing");
+    cluster.settle_but(|msg| msg.to == 3 && msg.is_append());
+    assert!(cluster.membership(1).is_joint(), "the old set has no majority yet");
     let read = cluster.read(1);
-    cluster.settle_but(|letter| letter.to == 3 && letter.is_append());
+    cluster.settle_but(|msg| msg.to == 3 && msg.is_append());
     assert!(
         matches!(cluster.reply(read), Some(Reply::ReadReady { .. })),
         "3 and 1 are a majority of the old set"
     );
 }
 
-/// Section 6, thesis 4.2.2: a leader that is not in the new configuration leads until that is committed, without counting
-/// itself, then lets the others know and steps down.
+/// Section 6, thesis 4.2.2: a removed leader continues, without counting itself, until the new configuration is
+/// committed. It then notifies the followers and steps down.
 #[test]
-fn section_6_a_leader_that_removes_itself_steps_down_when_that_is_committed() {
+fn section_6_removed_leader_steps_down_after_commit() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.change(1, MembershipChange::Remove(ids([1])));
-    assert!(cluster.is_leader(1), "it still leads");
+    assert!(cluster.is_leader(1), "node 1 leads until the removal commits");
     let before = cluster.committed(1);
-    cluster.settle_but(|letter| letter.to == 3);
+    cluster.settle_but(|msg| msg.to == 3);
     assert_eq!(
         cluster.committed(1),
         before,
-        "its own copy does not count: 2 alone is no majority of 2 and 3"
+        "the leader does not count itself, and node 2 alone is not a quorum"
     );
     cluster.run(ELECTION_TIMEOUT_MS);
     assert!(is_changed(&cluster, request));
@@ -307,7 +307,7 @@ fn section_6_a_leader_that_removes_itself_steps_down_when_that_is_committed() {
 
 /// Thesis 4.2.2: entries that follow the removal do not count the leader's own copy either.
 #[test]
-fn a_leader_outside_its_configuration_does_not_count_itself() {
+fn removed_leader_does_not_count_itself() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[3]);
@@ -318,10 +318,10 @@ fn a_leader_outside_its_configuration_does_not_count_itself() {
     assert!(!cluster.membership(1).is_voter(1));
 }
 
-/// Thesis 4.2.2: a server that is removed by an entry that is not committed may still be needed: here only it has that
-/// entry, so nobody without it can win, and the other voter alone is the new configuration.
+/// Thesis 4.2.2: a server may be needed until its removal is committed. Here only node 1 has the removal entry, so node
+/// 2 cannot win its vote, although node 2 is the only voter of the new configuration.
 #[test]
-fn thesis_4_2_2_a_server_may_be_elected_until_its_removal_is_committed() {
+fn thesis_4_2_2_server_is_electable_until_removal_commits() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.cut(1, 2);
@@ -338,10 +338,9 @@ fn thesis_4_2_2_a_server_may_be_elected_until_its_removal_is_committed() {
 
 // ---- 4.2.1: learners ----
 
-/// Section 6, thesis 4.2.1: a new server gets the log before it gets a vote. Until then it is neither counted nor
-/// waited for.
+/// Section 6, thesis 4.2.1: a new server receives the log before it becomes a voter. Until then it is in no quorum.
 #[test]
-fn thesis_4_2_1_a_learner_gets_the_log_and_does_not_count() {
+fn thesis_4_2_1_learner_replicates_but_is_not_in_quorum() {
     let mut cluster = with_learners(3, [4, 5]);
     cluster.write(1, 7);
     cluster.settle();
@@ -351,16 +350,12 @@ fn thesis_4_2_1_a_learner_gets_the_log_and_does_not_count() {
     let request = cluster.write(1, 8);
     cluster.settle();
     assert_eq!(cluster.metrics(4).last.index, cluster.metrics(1).last.index);
-    assert_eq!(
-        cluster.outcome(request),
-        Outcome::Open,
-        "the leader and two learners are no majority of three voters"
-    );
+    assert_eq!(cluster.outcome(request), Outcome::Open, "the leader and two learners are not a quorum");
 }
 
-/// Thesis 4.2.1: a learner is promoted only when it has caught up, and when it is there at all.
+/// Thesis 4.2.1: a learner is promoted only if it is active and has caught up.
 #[test]
-fn thesis_4_2_1_a_learner_is_promoted_when_it_has_caught_up() {
+fn thesis_4_2_1_learner_is_promoted_once_caught_up() {
     let config =
         Config { tuning: Tuning { promotion_lag_entries_max: 10, ..Tuning::default() }, ..Config::default() };
     let mut cluster = Cluster::with_config(3, config);
@@ -371,18 +366,16 @@ fn thesis_4_2_1_a_learner_is_promoted_when_it_has_caught_up() {
     cluster.settle();
     assert!(is_changed(&cluster, added));
     let request = cluster.change(1, MembershipChange::Promote(ids([4])));
-    assert_eq!(refusal(&cluster, request), &ChangeMembershipError::NotActive { id: 4 });
+    assert_eq!(rejection(&cluster, request), &ChangeMembershipError::NotActive { id: 4 });
     for command in 0..50 {
         cluster.write(1, command);
     }
     cluster.settle();
     cluster.heal();
-    cluster.run_but(2 * Config::default().heartbeat_interval_ms(), |letter| {
-        letter.to == 4 && letter.is_append()
-    });
+    cluster.run_but(2 * Config::default().heartbeat_interval_ms(), |msg| msg.to == 4 && msg.is_append());
     let request = cluster.change(1, MembershipChange::Promote(ids([4])));
     assert!(matches!(
-        refusal(&cluster, request),
+        rejection(&cluster, request),
         ChangeMembershipError::NotCaughtUp { id: 4, limit: 10, .. }
     ));
     cluster.run(ELECTION_TIMEOUT_MS);
@@ -392,9 +385,9 @@ fn thesis_4_2_1_a_learner_is_promoted_when_it_has_caught_up() {
     assert_eq!(cluster.membership(4).voters(), &ids([1, 2, 3, 4]));
 }
 
-/// 4.2.1: what the leader knows of a learner's log is kept when it becomes a voter, and of the others too.
+/// 4.2.1: a membership change preserves the replication progress of every peer.
 #[test]
-fn progress_is_kept_over_a_change_of_membership() {
+fn progress_survives_membership_change() {
     let mut cluster = with_learners(1, [2, 3, 4]);
     for command in 0..20 {
         cluster.write(1, command);
@@ -408,16 +401,16 @@ fn progress_is_kept_over_a_change_of_membership() {
     cluster.settle();
     cluster.write(1, 99);
     cluster.settle();
-    assert_eq!(cluster.commands(4).last(), Some(&99), "the learner that was left alone is still served");
+    assert_eq!(cluster.commands(4).last(), Some(&99), "the remaining learner still receives entries");
 }
 
-/// Thesis 4.2.2: any server answers a vote request by its term and log. One that has been promoted may be needed before
-/// it knows.
+/// Thesis 4.2.2: a server decides on a vote request by term and log alone, because it may be needed before it learns of
+/// its promotion.
 #[test]
-fn a_promoted_learner_votes_before_it_knows_that_it_is_a_voter() {
+fn promoted_learner_votes_before_learning_of_promotion() {
     let mut cluster = with_learners(2, [3]);
     cluster.change(1, MembershipChange::Promote(ids([3])));
-    cluster.settle_but(|letter| letter.to == 3 || is_commit(letter));
+    cluster.settle_but(|msg| msg.to == 3 || is_commit(msg));
     assert!(!cluster.membership(3).is_voter(3));
     cluster.crash(1);
     cluster.skip(ELECTION_TIMEOUT_MS);
@@ -428,9 +421,9 @@ fn a_promoted_learner_votes_before_it_knows_that_it_is_a_voter() {
 
 // ---- 4.2.3: removed servers ----
 
-/// Thesis 4.2.3: a removed server that does not know of it cannot disturb the others, with or without pre-vote.
+/// Thesis 4.2.3: a server that is unaware of its removal cannot disrupt the cluster, with or without pre-vote.
 #[test]
-fn thesis_4_2_3_a_removed_server_does_not_disturb_the_others() {
+fn thesis_4_2_3_removed_server_does_not_disrupt_cluster() {
     for pre_vote in [true, false] {
         let mut cluster = Cluster::with_config(
             4,
@@ -441,7 +434,7 @@ fn thesis_4_2_3_a_removed_server_does_not_disturb_the_others() {
         let request = cluster.change(1, MembershipChange::Remove(ids([4])));
         cluster.settle();
         assert!(is_changed(&cluster, request));
-        // Long enough for the leader to give up on telling it.
+        // Wait until the leader stops trying to notify node 4.
         cluster.run(10 * ELECTION_TIMEOUT_MS);
         let term = cluster.term(1);
         cluster.heal();
@@ -450,9 +443,9 @@ fn thesis_4_2_3_a_removed_server_does_not_disturb_the_others() {
     }
 }
 
-/// Thesis 4.2.2: a removed server is told of its removal when it can be reached, and then stays quiet by itself.
+/// Thesis 4.2.2: a reachable server learns of its removal and stops campaigning.
 #[test]
-fn a_removed_server_learns_that_it_was_removed() {
+fn removed_server_learns_of_removal() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     cluster.change(1, MembershipChange::Remove(ids([4])));
@@ -461,12 +454,12 @@ fn a_removed_server_learns_that_it_was_removed() {
     assert_eq!(cluster.committed(4), cluster.metrics(1).membership.log_id.index);
     cluster.run(20 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.role(4), RoleName::Follower);
-    assert!(!cluster.metrics(1).peers.contains_key(&4), "and is not served any more");
+    assert!(!cluster.metrics(1).peers.contains_key(&4), "the leader no longer tracks node 4");
 }
 
-/// 4.2.3: an answer of somebody who is no member does not raise a leader's term, whatever term it carries.
+/// 4.2.3: a response from a non-member never raises the leader's term.
 #[test]
-fn an_answer_of_a_stranger_does_not_depose_the_leader() {
+fn non_member_response_does_not_depose_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -480,9 +473,10 @@ fn an_answer_of_a_stranger_does_not_depose_the_leader() {
     assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
 }
 
-/// 6: shrinking the configuration can be what an entry was waiting for: commit is looked at again, with no new answer.
+/// 6: a smaller configuration may already have a quorum for an entry, so the leader recomputes the commit index without
+/// waiting for a response.
 #[test]
-fn an_entry_that_the_smaller_configuration_has_is_committed() {
+fn shrinking_configuration_commits_pending_entry() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     cluster.crash(4);
@@ -497,14 +491,14 @@ fn an_entry_that_the_smaller_configuration_has_is_committed() {
     assert!(is_changed(&cluster, second));
 }
 
-// ---- bad requests ----
+// ---- invalid requests ----
 
-/// A change that cannot be right is refused with the reason, and nothing is appended.
+/// An invalid change is rejected with a reason, and nothing is appended.
 #[test]
-fn an_impossible_change_is_refused_with_the_reason() {
+fn invalid_change_is_rejected() {
     let mut cluster = with_learners(3, [4]);
     let last = cluster.metrics(1).last;
-    let refused: Vec<(MembershipChange<Test>, ChangeMembershipError<Test>)> = vec![
+    let rejected: Vec<(MembershipChange<Test>, ChangeMembershipError<Test>)> = vec![
         (MembershipChange::Remove(ids([1, 2, 3])), ChangeMembershipError::NoVoters),
         (MembershipChange::SetVoters(ids([])), ChangeMembershipError::NoVoters),
         (
@@ -520,20 +514,20 @@ fn an_impossible_change_is_refused_with_the_reason() {
         (MembershipChange::Demote(ids([4])), ChangeMembershipError::WrongRole { id: 4, is_voter: false }),
         (MembershipChange::SetVoters(ids([1, 2, 3])), ChangeMembershipError::Empty),
     ];
-    for (change, error) in refused {
+    for (change, error) in rejected {
         let request = cluster.change(1, change.clone());
-        assert_eq!(refusal(&cluster, request), &error, "{change:?}");
+        assert_eq!(rejection(&cluster, request), &error, "{change:?}");
     }
     let request = cluster.request();
     let change = MembershipChange::Remove(ids([4]));
     cluster.step(1, Input::ChangeMembership { request, change, expected: Some(LogId::new(1, 1)) });
-    assert!(matches!(refusal(&cluster, request), ChangeMembershipError::Mismatch { .. }));
+    assert!(matches!(rejection(&cluster, request), ChangeMembershipError::Mismatch { .. }));
     assert_eq!(cluster.metrics(1).last, last);
 }
 
-/// A cluster is begun once, by a node that is in it: a node with a log refuses.
+/// Bootstrap requires a node with an empty log that is among the initial voters.
 #[test]
-fn a_cluster_is_initialized_once() {
+fn cluster_is_initialized_once() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(8);
     let mut try_to = |id: u64, voters: &[u64]| {
@@ -548,7 +542,7 @@ fn a_cluster_is_initialized_once() {
         );
         match cluster.reply(request) {
             Some(Reply::InitializeFailed(error)) => error.clone(),
-            other => panic!("not refused: {other:?}"),
+            other => panic!("not rejected: {other:?}"),
         }
     };
     assert!(
@@ -560,10 +554,10 @@ fn a_cluster_is_initialized_once() {
 
 // ---- 3.10: leadership transfer ----
 
-/// Thesis 3.10: the leader stops taking writes, brings the target's log up to its own, and tells it to campaign at once;
-/// the target wins without waiting for an election timeout, although everybody has just heard the leader.
+/// Thesis 3.10: the leader stops accepting writes, catches the target up, and sends `TimeoutNow`. The target wins
+/// without waiting for an election timeout, despite leader stickiness.
 #[test]
-fn thesis_3_10_leadership_is_transferred_to_an_up_to_date_target() {
+fn thesis_3_10_transfer_catches_up_lagging_target() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.cut(1, 4);
@@ -572,25 +566,25 @@ fn thesis_3_10_leadership_is_transferred_to_an_up_to_date_target() {
     }
     cluster.settle();
     cluster.heal();
-    let begun = cluster.now;
+    let started = cluster.now;
     let request = cluster.transfer(1, Some(4));
-    assert_eq!(cluster.letters().filter(|letter| matches!(letter.body(), Some(Body::TimeoutNow))).count(), 0);
+    assert_eq!(cluster.letters().filter(|msg| matches!(msg.body(), Some(Body::TimeoutNow))).count(), 0);
     cluster.run(3 * Config::default().heartbeat_interval_ms());
     assert!(cluster.is_leader(4), "{}", cluster.describe());
     assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 4 })));
     assert_eq!(cluster.commands(4), (0..20).collect::<Vec<_>>());
-    assert!((cluster.now - begun).as_millis() < u128::from(Config::default().election_timeout_ms));
+    assert!((cluster.now - started).as_millis() < u128::from(Config::default().election_timeout_ms));
 }
 
-/// Thesis 3.10: a target that is up to date is told at once: no time passes.
+/// Thesis 3.10: a transfer to an up-to-date target needs no timer.
 #[test]
-fn thesis_3_10_an_up_to_date_target_takes_over_at_once() {
+fn thesis_3_10_up_to_date_target_takes_over_immediately() {
     for target in [Some(3), None] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
         let request = cluster.transfer(1, target);
         cluster.settle();
-        let leader = cluster.leader().expect("somebody leads");
+        let leader = cluster.leader().expect("no leader");
         assert_ne!(leader, 1);
         assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: to }) if *to == leader));
         let write = cluster.write(leader, 7);
@@ -599,9 +593,9 @@ fn thesis_3_10_an_up_to_date_target_takes_over_at_once() {
     }
 }
 
-/// Thesis 3.10: writes are not taken while leadership moves, or the target would never be up to date.
+/// Thesis 3.10: the leader accepts no writes during a transfer, or the target might never catch up.
 #[test]
-fn thesis_3_10_no_writes_are_taken_during_a_transfer() {
+fn thesis_3_10_writes_are_rejected_during_transfer() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(2);
@@ -611,9 +605,9 @@ fn thesis_3_10_no_writes_are_taken_during_a_transfer() {
     assert!(cluster.node(1).engine().holds_writes());
 }
 
-/// Thesis 3.10: a transfer that takes too long is given up, and the leader takes writes again.
+/// Thesis 3.10: a transfer that times out is aborted, and the leader accepts writes again.
 #[test]
-fn thesis_3_10_a_transfer_to_a_dead_target_is_given_up() {
+fn thesis_3_10_transfer_to_dead_target_times_out() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(2);
@@ -628,21 +622,21 @@ fn thesis_3_10_a_transfer_to_a_dead_target_is_given_up() {
     assert_eq!(cluster.outcome(write), Outcome::Applied);
 }
 
-/// Thesis 3.10: when the message that tells the target is lost, it is sent again.
+/// Thesis 3.10: the leader resends a lost `TimeoutNow`.
 #[test]
-fn a_lost_timeout_now_is_repeated() {
+fn lost_timeout_now_is_resent() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.transfer(1, Some(2));
-    let lost = cluster.intercept(|letter| matches!(letter.body(), Some(Body::TimeoutNow)));
+    let lost = cluster.intercept(|msg| matches!(msg.body(), Some(Body::TimeoutNow)));
     assert_eq!(lost.len(), 1);
     cluster.run(3 * Config::default().heartbeat_interval_ms());
     assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 })));
 }
 
-/// Thesis 3.10: the request of a target of a transfer is answered although a leader is alive; any other is not.
+/// Thesis 3.10: only a transfer vote is granted while the leader is alive.
 #[test]
-fn thesis_3_10_voters_do_not_shield_the_leader_from_its_own_target() {
+fn thesis_3_10_transfer_vote_bypasses_stickiness() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let last = cluster.metrics(2).last;
@@ -650,18 +644,18 @@ fn thesis_3_10_voters_do_not_shield_the_leader_from_its_own_target() {
     for (kind, is_granted) in [(VoteKind::Pre, false), (VoteKind::Normal, false), (VoteKind::Transfer, true)]
     {
         cluster.receive(3, 2, Message::new(term, Body::VoteRequest { kind, campaign: 1, last }));
-        let answers = cluster.intercept(Letter::is_vote_response);
+        let responses = cluster.intercept(Letter::is_vote_response);
         assert_eq!(
-            matches!(answers[0].body(), Some(Body::VoteResponse { granted: true, .. })),
+            matches!(responses[0].body(), Some(Body::VoteResponse { granted: true, .. })),
             is_granted,
             "{kind:?}"
         );
     }
 }
 
-/// 3.10: TimeoutNow moves nobody who is not a voter, and nobody on behalf of a leader of the past.
+/// 3.10: `TimeoutNow` is ignored by learners, and unless it comes from the current leader.
 #[test]
-fn timeout_now_is_obeyed_only_by_voters_and_from_the_leader() {
+fn only_voters_obey_timeout_now_from_leader() {
     let mut cluster = with_learners(3, [4]);
     let term = cluster.term(1);
     cluster.receive(4, 1, Message::new(term, Body::TimeoutNow));
@@ -670,15 +664,15 @@ fn timeout_now_is_obeyed_only_by_voters_and_from_the_leader() {
     assert_eq!([2, 4].map(|id| (cluster.role(id), cluster.term(id))), [(RoleName::Follower, term); 2]);
 }
 
-/// 3.10: bad requests for a transfer are refused with the reason.
+/// 3.10: an invalid transfer is rejected with a reason.
 #[test]
-fn an_impossible_transfer_is_refused_with_the_reason() {
+fn invalid_transfer_is_rejected() {
     let mut cluster = with_learners(3, [4]);
     let mut try_to = |id: u64, target| {
         let request = cluster.transfer(id, target);
         match cluster.reply(request) {
             Some(Reply::TransferFailed(error)) => error.clone(),
-            other => panic!("not refused: {other:?}"),
+            other => panic!("not rejected: {other:?}"),
         }
     };
     assert_eq!(try_to(1, Some(4)), TransferError::NotAVoter { target: 4, voters: ids([1, 2, 3]) });
@@ -689,16 +683,15 @@ fn an_impossible_transfer_is_refused_with_the_reason() {
     assert!(matches!(alone.reply(request), Some(Reply::TransferFailed(TransferError::NoTarget))));
 }
 
-/// A membership never has a voter that is no member.
 #[test]
-fn a_membership_names_every_voter() {
+fn every_voter_must_be_a_member() {
     assert!(Membership::<Test>::new(ids([1, 2]), nodes([1])).is_none());
     assert!(Membership::<Test>::new(ids([1]), nodes([1, 2])).is_some());
 }
 
-/// Thesis 4.2.1: a learner is promoted when it answers. One that has been silent for two election timeouts does not.
+/// Thesis 4.2.1: a learner counts as inactive after two election timeouts without a response.
 #[test]
-fn a_silent_learner_is_not_promoted() {
+fn inactive_learner_is_not_promoted() {
     let silence = 2 * Config::default().election_timeout_ms_max();
     for (ms, is_promoted) in [(silence - 1, true), (silence, false)] {
         let mut cluster = Cluster::of(3);
@@ -708,22 +701,22 @@ fn a_silent_learner_is_not_promoted() {
         cluster.settle();
         cluster.skip(ms);
         let request = cluster.change(1, MembershipChange::Promote(BTreeSet::from([4])));
-        let is_refused = matches!(
+        let is_rejected = matches!(
             cluster.reply(request),
             Some(Reply::ChangeMembershipFailed(ChangeMembershipError::NotActive { id: 4 }))
         );
-        assert_eq!(is_refused, !is_promoted, "after {ms} ms: {:?}", cluster.reply(request));
+        assert_eq!(is_rejected, !is_promoted, "after {ms} ms: {:?}", cluster.reply(request));
     }
 }
 
-/// Thesis 4.2.1: what a membership needs to commit anything must be there. A change after which the voters that answer
-/// would be no majority is refused, and its error names the silent ones; one that makes that no worse is not, or what is
-/// dead could never be removed.
+/// Thesis 4.2.1: a change is rejected if the reachable voters of the new membership would not be a quorum, and the
+/// error lists the unreachable ones. It is accepted if there is no quorum now either, or dead nodes could never be
+/// removed.
 #[test]
-fn a_change_whose_quorum_is_silent_is_refused_unless_it_makes_that_no_worse() {
+fn change_that_loses_quorum_is_rejected() {
     let silence = 2 * Config::default().election_timeout_ms_max();
     let to = |voters: &[u64]| MembershipChange::SetVoters(ids(voters.iter().copied()));
-    // Of five voters 4 and 5 are silent, and for how long.
+    // Voters 4 and 5 are unreachable. Each case is the duration, the new voters, and the nodes that the error lists.
     for (ms, voters, silent) in [
         (silence, vec![1, 2, 4], None),
         (silence, vec![1, 4, 5], Some(vec![4, 5])),
@@ -749,7 +742,7 @@ fn a_change_whose_quorum_is_silent_is_refused_unless_it_makes_that_no_worse() {
             cluster.skip(1);
         }
         let request = cluster.change(1, to(&voters));
-        let refused = match cluster.reply(request) {
+        let rejected = match cluster.reply(request) {
             Some(Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent {
                 silent,
                 voters: named,
@@ -760,9 +753,9 @@ fn a_change_whose_quorum_is_silent_is_refused_unless_it_makes_that_no_worse() {
             None => None,
             other => panic!("{other:?}"),
         };
-        assert_eq!(refused, silent, "to {voters:?} after {ms} ms");
+        assert_eq!(rejected, silent, "to {voters:?} after {ms} ms");
     }
-    // Nothing can be committed, and it could not be after the change: it is begun all the same.
+    // There is no quorum before or after the change, so it is accepted.
     let mut cluster = Cluster::with_config(
         3,
         Config { tuning: Tuning { check_quorum: false, ..Tuning::default() }, ..Config::default() },

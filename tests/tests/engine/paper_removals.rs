@@ -1,4 +1,5 @@
-//! Nodes that are removed: how they learn it, whom they believe, and how those that lead hand over first.
+//! Removed nodes: how they learn of their removal, which notifications they trust, and how a removed leader transfers
+//! leadership.
 
 use std::collections::BTreeSet;
 
@@ -12,26 +13,25 @@ fn standing(cluster: &Cluster, id: u64) -> Standing {
     cluster.metrics(id).standing
 }
 
-fn is_removed(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::Removed { .. }))
+fn is_removed(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::Removed { .. }))
 }
 
-/// Three voters, of which node 3 was removed while it was cut off.
-fn removed_while_away(config: Config) -> Cluster {
+/// Three voters, of which node 3 was removed while partitioned.
+fn removed_while_partitioned(config: Config) -> Cluster {
     let mut cluster = Cluster::with_config(3, config);
     cluster.elect(1);
     cluster.isolate(&[3]);
     let request = cluster.change(1, MembershipChange::Remove(ids([3])));
     cluster.settle();
     assert!(is_changed(&cluster, request));
-    // The leader does not serve it any more.
+    // Wait until the leader stops replicating to node 3.
     cluster.run(5 * ELECTION_TIMEOUT_MS);
     cluster
 }
 
-/// A node says what it is: new, learner, voter, removed.
 #[test]
-fn a_node_says_what_it_is_in_its_cluster() {
+fn node_reports_membership_status() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     assert_eq!(standing(&cluster, 4), Standing::Outsider);
@@ -46,22 +46,23 @@ fn a_node_says_what_it_is_in_its_cluster() {
     cluster.change(1, MembershipChange::Remove(ids([4])));
     cluster.settle();
     assert_eq!(standing(&cluster, 4), Standing::Removed);
-    // What it was is not written down: a new beginning knows the latest membership only, unless the log shows more.
+    // The status is not persisted. After a restart, the node knows that it was a member only if its log still shows
+    // that.
     cluster.crash(4);
     cluster.restart(4);
     assert!(matches!(standing(&cluster, 4), Standing::Removed | Standing::Outsider));
 }
 
-/// A node that was away when it was removed asks for votes, is told, and is silent from then on, with and without
-/// pre-votes. After a restart it asks once more, and is told again.
+/// A node that missed its removal requests votes, receives `Removed`, and stops campaigning, with or without pre-vote.
+/// This repeats once after each restart.
 #[test]
-fn a_node_that_was_away_when_it_was_removed_is_told_once() {
+fn partitioned_node_learns_of_removal_and_stops_campaigning() {
     for (pre_vote, check_quorum) in [(true, true), (false, true), (true, false), (false, false)] {
-        let mut cluster = removed_while_away(Config {
+        let mut cluster = removed_while_partitioned(Config {
             tuning: Tuning { pre_vote, check_quorum, ..Tuning::default() },
             ..Config::default()
         });
-        assert_eq!(standing(&cluster, 3), Standing::Voter, "it does not know");
+        assert_eq!(standing(&cluster, 3), Standing::Voter, "node 3 has not learned of its removal");
         for _ in 0..2 {
             cluster.heal();
             cluster.run(2 * ELECTION_TIMEOUT_MS);
@@ -71,20 +72,20 @@ fn a_node_that_was_away_when_it_was_removed_is_told_once() {
             cluster.run(20 * ELECTION_TIMEOUT_MS);
             assert_eq!((1..=3).map(|id| cluster.term(id)).collect::<Vec<_>>(), terms);
             assert_eq!(cluster.metrics(3).counters.elections_started, elections);
-            assert!([1, 2].contains(&cluster.leader().expect("somebody leads")));
+            assert!([1, 2].contains(&cluster.leader().expect("no leader")));
             cluster.crash(3);
             cluster.restart(3);
         }
     }
 }
 
-/// It is believed by a campaign that is under way, and by nobody else: not by a follower, a leader or a later campaign.
+/// `Removed` applies only to the campaign that it responds to. Followers, leaders and later campaigns ignore it.
 #[test]
-fn whoever_does_not_campaign_does_not_believe_that_it_was_removed() {
+fn removal_notice_applies_only_to_current_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let (term, membership) = (cluster.term(1), LogId::new(9, 9));
-    let told = |campaign| Message::new(term, Body::Removed { campaign, membership });
+    let removed = |campaign| Message::new(term, Body::Removed { campaign, membership });
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::Timeout);
     let early = cluster.campaign_of(3);
@@ -92,28 +93,29 @@ fn whoever_does_not_campaign_does_not_believe_that_it_was_removed() {
     cluster.run(heartbeats());
     assert_eq!(cluster.role(3), RoleName::Follower);
     for id in 1..=3 {
-        cluster.receive(id, 2, told(early));
+        cluster.receive(id, 2, removed(early));
     }
     cluster.crash(1);
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::Timeout);
     assert_eq!(cluster.role(3), RoleName::PreCandidate);
     let now = cluster.campaign_of(3);
-    cluster.receive(3, 2, told(early));
+    cluster.receive(3, 2, removed(early));
     assert_eq!((cluster.role(3), standing(&cluster, 3)), (RoleName::PreCandidate, Standing::Voter));
-    cluster.receive(3, 2, told(now));
+    cluster.receive(3, 2, removed(now));
     assert_eq!((cluster.role(3), standing(&cluster, 3)), (RoleName::Follower, Standing::Removed));
-    // It was a lie. The node still votes, so the others elect a leader; it hears that one, and is itself again.
+    // The notification was false. Node 3 still votes, so node 2 is elected, and its messages restore the status of node
+    // 3.
     cluster.lose_all();
     cluster.run(5 * ELECTION_TIMEOUT_MS);
     assert!(cluster.is_leader(2) && standing(&cluster, 3) == Standing::Voter, "{}", cluster.describe());
     cluster.recover();
 }
 
-/// An operator who knows better asks the node to campaign.
+/// An operator can override the notification.
 #[test]
-fn a_node_that_was_told_campaigns_when_it_is_asked_to() {
-    let mut cluster = removed_while_away(Config::default());
+fn removed_node_obeys_forced_campaign() {
+    let mut cluster = removed_while_partitioned(Config::default());
     cluster.heal();
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert_eq!(standing(&cluster, 3), Standing::Removed);
@@ -123,16 +125,16 @@ fn a_node_that_was_told_campaigns_when_it_is_asked_to() {
     assert_eq!((cluster.role(3), standing(&cluster, 3)), (RoleName::Follower, Standing::Removed));
 }
 
-/// A member that lags does not know that a node was added again: it says that the node was removed, and its vote is the
-/// one that is missing. Its word is not believed, because the candidate knows of a later membership; and its vote is
-/// given, because it is given by log and term alone. Without either nobody could ever be elected here.
+/// A lagging member has not seen the candidate's re-addition and reports it as removed, yet its vote is needed. The
+/// candidate ignores the report, because it knows a later membership. The member grants the vote, because that depends
+/// only on log and term. Without either rule, no leader could be elected here.
 #[test]
-fn a_member_that_lags_cannot_silence_the_only_node_that_can_be_elected() {
+fn lagging_member_cannot_block_only_electable_node() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     cluster.change(1, MembershipChange::Remove(ids([4])));
     cluster.settle();
-    // Node 3 knows of the removal, and of nothing behind it.
+    // Node 3 sees the removal, but no later entry.
     cluster.isolate(&[3]);
     cluster.change(1, MembershipChange::AddLearners(openconsensus_tests::engines::nodes([4])));
     cluster.settle();
@@ -140,7 +142,7 @@ fn a_member_that_lags_cannot_silence_the_only_node_that_can_be_elected() {
     let request = cluster.change(1, MembershipChange::Promote(ids([4])));
     cluster.settle();
     assert!(is_changed(&cluster, request) && standing(&cluster, 4) == Standing::Voter);
-    // Only node 4 has the last entry beside the leader, who dies.
+    // Only node 4 receives the last entry before the leader crashes.
     cluster.cut(1, 2);
     let write = cluster.write(1, 7);
     cluster.settle();
@@ -149,24 +151,24 @@ fn a_member_that_lags_cannot_silence_the_only_node_that_can_be_elected() {
     cluster.heal();
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(4, Input::ForceCampaign);
-    let requests = cluster.intercept(|letter| letter.is_vote_request() && letter.to == 3);
-    requests.into_iter().for_each(|letter| cluster.deliver(letter));
-    assert!(cluster.letters().any(|letter| is_removed(letter) && (letter.from, letter.to) == (3, 4)));
-    assert!(cluster.letters().any(|letter| letter.from == 3 && granted(letter) == Some(true)));
+    let requests = cluster.intercept(|msg| msg.is_vote_request() && msg.to == 3);
+    requests.into_iter().for_each(|msg| cluster.deliver(msg));
+    assert!(cluster.letters().any(|msg| is_removed(msg) && (msg.from, msg.to) == (3, 4)));
+    assert!(cluster.letters().any(|msg| msg.from == 3 && granted(msg) == Some(true)));
     cluster.settle();
     assert!(cluster.is_leader(4), "{}", cluster.describe());
     assert_eq!(cluster.outcome(write), Outcome::Applied);
     cluster.recover();
 }
 
-/// One that was added again while it was away believes that it was removed, and is back as soon as the leader speaks to it.
+/// A node that considers itself removed rejoins as soon as a leader replicates to it.
 #[test]
-fn a_node_that_is_added_again_is_back_when_it_hears_the_leader() {
-    let mut cluster = removed_while_away(Config::default());
+fn readded_node_rejoins() {
+    let mut cluster = removed_while_partitioned(Config::default());
     cluster.heal();
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert_eq!(standing(&cluster, 3), Standing::Removed);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("no leader");
     cluster.change(leader, MembershipChange::AddLearners(openconsensus_tests::engines::nodes([3])));
     cluster.settle();
     assert_eq!(standing(&cluster, 3), Standing::Learner);
@@ -176,24 +178,24 @@ fn a_node_that_is_added_again_is_back_when_it_hears_the_leader() {
     cluster.elect(3);
 }
 
-/// Who asks for votes and is a member of the membership in force is told nothing, whatever is committed.
+/// A candidate in the effective membership never receives `Removed`, whatever is committed.
 #[test]
-fn members_are_not_told_that_they_were_removed() {
+fn members_get_no_removal_notice() {
     let mut cluster = with_learners(3, [4]);
     let last = cluster.metrics(1).last;
     let term = cluster.term(1) + 1;
-    for (from, is_told) in [(1, false), (2, false), (4, false), (9, true)] {
+    for (from, is_notified) in [(1, false), (2, false), (4, false), (9, true)] {
         let body = Body::VoteRequest { kind: VoteKind::Pre, campaign: 5, last };
         cluster.receive(3, from, Message::new(term, body));
-        let answers = cluster.intercept(|letter| letter.from == 3);
-        assert_eq!(answers.iter().any(is_removed), is_told, "node {from}: {answers:?}");
+        let responses = cluster.intercept(|msg| msg.from == 3);
+        assert_eq!(responses.iter().any(is_removed), is_notified, "node {from}: {responses:?}");
     }
 }
 
-/// Nobody waits for an election when a leader removes or demotes itself, also where its word to the successor is lost:
-/// the time without a leader that takes writes is a round trip, or that and the time to the next heartbeat.
+/// A leader that removes or demotes itself transfers leadership instead of leaving it to an election timeout. Writes
+/// pause for one round trip, plus a heartbeat interval for each lost `TimeoutNow`.
 #[test]
-fn a_leader_that_leaves_is_followed_within_a_heartbeat() {
+fn departing_leader_is_replaced_within_a_heartbeat() {
     for voters in [2, 3, 4, 5, 7] {
         for is_demoted in [false, true] {
             for lost in 0..3_u64 {
@@ -201,31 +203,31 @@ fn a_leader_that_leaves_is_followed_within_a_heartbeat() {
                 cluster.elect(1);
                 let change = if is_demoted { MembershipChange::Demote } else { MembershipChange::Remove };
                 let request = cluster.change(1, change(ids([1])));
-                let begun = cluster.now;
+                let started = cluster.now;
                 let mut losses = 0;
                 while cluster.leader() == Some(1) {
-                    while let Some(letter) = cluster.take_oldest() {
-                        if matches!(letter.body(), Some(Body::TimeoutNow)) && losses < lost {
+                    while let Some(msg) = cluster.take_oldest() {
+                        if matches!(msg.body(), Some(Body::TimeoutNow)) && losses < lost {
                             losses += 1;
                             continue;
                         }
-                        cluster.deliver(letter);
+                        cluster.deliver(msg);
                     }
                     if cluster.leader() == Some(1) {
                         cluster.run_timers(1);
                     }
-                    assert!((cluster.now - begun).as_millis() < 1000, "{}", cluster.describe());
+                    assert!((cluster.now - started).as_millis() < 1000, "{}", cluster.describe());
                 }
-                let waited = (cluster.now - begun).as_millis() as u64;
+                let waited = (cluster.now - started).as_millis() as u64;
                 let heartbeat = Config::default().heartbeat_interval_ms();
                 assert!(waited <= lost * heartbeat, "{waited} ms with {lost} losses");
                 assert!(waited < Config::default().election_timeout_ms);
                 assert!(matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. })));
-                let leader = cluster.leader().expect("somebody leads");
+                let leader = cluster.leader().expect("no leader");
                 let write = cluster.write(leader, 7);
                 cluster.settle();
                 assert_eq!(cluster.outcome(write), Outcome::Applied);
-                // The old leader hears of it with its next heartbeat.
+                // The old leader learns the result from the next heartbeat.
                 cluster.run(heartbeats());
                 assert_eq!(cluster.role(1), RoleName::Follower);
                 let expected = if is_demoted { Standing::Learner } else { Standing::Removed };

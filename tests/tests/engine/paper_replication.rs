@@ -6,14 +6,14 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, command_at, log_of};
 
-fn matched(letter: &Letter) -> Option<u64> {
-    match letter.body() {
+fn matched(msg: &Letter) -> Option<u64> {
+    match msg.body() {
         Some(Body::AppendResponse { result: AppendResult::Matched { matched } }) => Some(*matched),
         _ => None,
     }
 }
 
-/// An append as the leader of `term` might send it: the entries behind `prev` of a log with these terms.
+/// An append in `term` that carries the entries after index `prev` of a log with these `terms`.
 fn append(term: Term, prev: u64, terms: &[Term], commit: u64) -> Message<engines::Test> {
     let log: Entries<engines::Test> = log_of(3, terms).into();
     let entries = log.slice(prev + 1..u64::MAX);
@@ -21,36 +21,41 @@ fn append(term: Term, prev: u64, terms: &[Term], commit: u64) -> Message<engines
     Message::new(term, Body::Append { prev, entries, commit })
 }
 
-/// What node `id` answers to a message of the leader.
-fn answer(cluster: &mut Cluster, id: u64, leader: u64, message: Message<engines::Test>) -> AppendResult {
+/// Delivers an append to node `id` and returns its response.
+fn deliver_append(
+    cluster: &mut Cluster,
+    id: u64,
+    leader: u64,
+    message: Message<engines::Test>,
+) -> AppendResult {
     cluster.receive(id, leader, message);
-    let answers = cluster.intercept(|letter| letter.from == id);
-    match answers.last().and_then(Letter::body) {
+    let responses = cluster.intercept(|msg| msg.from == id);
+    match responses.last().and_then(Letter::body) {
         Some(Body::AppendResponse { result }) => *result,
-        other => panic!("no answer to an append, but {other:?}"),
+        other => panic!("expected an append response, got {other:?}"),
     }
 }
 
 /// 5.3: the leader appends a command to its log and sends it to all others at the same time.
 #[test]
-fn section_5_3_a_command_is_sent_to_all_servers_in_parallel() {
+fn section_5_3_command_is_sent_to_all_peers_in_parallel() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.write(1, 7);
-    let sent: Vec<u64> = cluster.intercept(Letter::is_append).iter().map(|letter| letter.to).collect();
+    let sent: Vec<u64> = cluster.intercept(Letter::is_append).iter().map(|msg| msg.to).collect();
     assert_eq!(sent, [2, 3, 4, 5]);
 }
 
-/// 5.3: an entry is committed as soon as a majority of the servers have it, and only then is it applied and answered.
+/// 5.3: an entry is committed once a majority has it. Only then is it applied and acknowledged to the client.
 #[test]
-fn section_5_3_an_entry_is_committed_once_a_majority_has_it() {
+fn section_5_3_entry_commits_on_majority() {
     for voters in 1..=7_u64 {
         for reached in 0..voters {
             let mut cluster = Cluster::of(voters);
             cluster.elect(1);
             let before = cluster.committed(1);
             let request = cluster.write(1, 7);
-            cluster.settle_but(|letter| letter.to > 1 + reached);
+            cluster.settle_but(|msg| msg.to > 1 + reached);
             let is_committed = 2 * (reached + 1) > voters;
             assert_eq!(cluster.committed(1) > before, is_committed, "{} of {voters}", reached + 1);
             assert_eq!(cluster.commands(1), if is_committed { vec![7] } else { vec![] });
@@ -73,10 +78,10 @@ fn section_5_3_followers_apply_committed_entries_in_log_order() {
     }
 }
 
-/// 5.3: the leader includes the highest index that it knows to be committed in later appends; when there are none it
-/// tells all the same, so that a follower does not wait for the next write.
+/// 5.3: the commit index piggybacks on later appends. If there are none, the leader sends it separately, so followers
+/// need not wait for the next write.
 #[test]
-fn section_5_3_followers_learn_the_commit_index_without_another_write() {
+fn section_5_3_followers_learn_commit_index_without_another_write() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
@@ -86,13 +91,13 @@ fn section_5_3_followers_learn_the_commit_index_without_another_write() {
     }
 }
 
-/// 5.3: when that message is lost, the next heartbeat brings the commit index: the second one, as appends stand for the first.
+/// 5.3: if the commit notification is lost, a heartbeat delivers the commit index within two intervals.
 #[test]
-fn a_heartbeat_brings_the_commit_index_that_was_lost() {
+fn heartbeat_delivers_lost_commit_index() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
-    cluster.settle_but(|letter| matches!(letter.body(), Some(Body::Commit { .. })));
+    cluster.settle_but(|msg| matches!(msg.body(), Some(Body::Commit { .. })));
     let last = cluster.metrics(1).last.index;
     assert_eq!(cluster.committed(1), last);
     assert!(cluster.committed(2) < last);
@@ -100,9 +105,9 @@ fn a_heartbeat_brings_the_commit_index_that_was_lost() {
     assert_eq!([2, 3].map(|id| cluster.committed(id)), [last; 2]);
 }
 
-/// 5.3: a slow or crashed follower does not delay the others; the leader keeps trying until it has everything.
+/// 5.3: a slow or crashed follower does not delay the others, and the leader retries until it has caught up.
 #[test]
-fn section_5_3_a_crashed_follower_delays_nobody_and_is_brought_up_to_date_later() {
+fn section_5_3_crashed_follower_catches_up_without_blocking_commits() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
@@ -117,22 +122,22 @@ fn section_5_3_a_crashed_follower_delays_nobody_and_is_brought_up_to_date_later(
     assert_eq!(cluster.commands(3), (0..50).collect::<Vec<_>>());
 }
 
-/// 5.3, 5.5: lost appends are sent again for as long as it takes.
+/// 5.3, 5.5: lost appends are retried indefinitely.
 #[test]
-fn section_5_5_appends_are_repeated_until_they_arrive() {
+fn section_5_5_lost_appends_are_retried() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
-    cluster.run_but(5 * ELECTION_TIMEOUT_MS, |letter| letter.is_append());
+    cluster.run_but(5 * ELECTION_TIMEOUT_MS, |msg| msg.is_append());
     assert!(cluster.commands(2).is_empty());
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [[7]; 3]);
 }
 
-/// 5.5: a server that crashed after it had done what it was asked, and before it answered, gets the same request again,
-/// and doing it twice does no harm.
+/// 5.5: a server that crashes after an append but before its response receives the append again. Appends are
+/// idempotent.
 #[test]
-fn section_5_5_an_append_that_was_done_and_not_answered_is_repeated_harmlessly() {
+fn section_5_5_unacknowledged_append_is_idempotent() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
@@ -146,18 +151,18 @@ fn section_5_5_an_append_that_was_done_and_not_answered_is_repeated_harmlessly()
     assert_eq!(cluster.terms(2), log);
 }
 
-/// 5.5: messages that come twice change nothing the second time.
+/// 5.5: duplicate messages have no effect.
 #[test]
-fn section_5_5_everything_delivered_twice_has_the_effect_of_once() {
+fn section_5_5_duplicate_messages_have_no_effect() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for command in 0..20 {
         cluster.write(1, command);
         for _ in 0..3 {
             let letters = cluster.intercept(|_| true);
-            for letter in letters {
-                cluster.deliver(letter.clone());
-                cluster.deliver(letter);
+            for msg in letters {
+                cluster.deliver(msg.clone());
+                cluster.deliver(msg);
             }
         }
     }
@@ -165,37 +170,40 @@ fn section_5_5_everything_delivered_twice_has_the_effect_of_once() {
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [1, 2, 3].map(|_| (0..20).collect::<Vec<_>>()));
 }
 
-/// 5.3: the consistency check. A follower that has no entry with the index and term that the new ones follow refuses.
+/// 5.3: the consistency check. A follower rejects an append unless its log has the previous entry's index and term.
 #[test]
-fn section_5_3_a_follower_refuses_entries_that_do_not_follow_its_log() {
+fn section_5_3_follower_rejects_append_with_mismatched_prev() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1]), (2, &[1]), (3, &[1, 1, 1, 1])]);
     // A gap.
-    let gap = answer(&mut cluster, 2, 1, append(3, 3, &[1, 1, 1, 3], 1));
+    let gap = deliver_append(&mut cluster, 2, 1, append(3, 3, &[1, 1, 1, 3], 1));
     assert_eq!(gap, AppendResult::Conflict { rejected: 3, hint: LogId::new(1, 1) });
-    // Another term.
-    let other = answer(&mut cluster, 3, 1, append(3, 3, &[1, 2, 2, 3], 1));
+    // A term mismatch.
+    let other = deliver_append(&mut cluster, 3, 1, append(3, 3, &[1, 2, 2, 3], 1));
     assert!(matches!(other, AppendResult::Conflict { rejected: 3, .. }));
-    assert_eq!((cluster.terms(2), cluster.terms(3)), (vec![1], vec![1, 1, 1, 1]), "nothing was touched");
+    assert_eq!(
+        (cluster.terms(2), cluster.terms(3)),
+        (vec![1], vec![1, 1, 1, 1]),
+        "the logs must be unchanged"
+    );
 }
 
-/// 5.3: entries that conflict with the leader's are removed with all that follow, and no others.
+/// 5.3: a follower truncates its log at the first conflicting entry, and no earlier.
 #[test]
-fn section_5_3_conflicting_entries_are_replaced_and_others_are_kept() {
+fn section_5_3_only_conflicting_entries_are_replaced() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1]), (2, &[1, 1, 2, 2, 2]), (3, &[1])]);
-    let result = answer(&mut cluster, 2, 1, append(4, 1, &[1, 1, 2, 3], 1));
+    let result = deliver_append(&mut cluster, 2, 1, append(4, 1, &[1, 1, 2, 3], 1));
     assert_eq!(result, AppendResult::Matched { matched: 4 });
     assert_eq!(cluster.terms(2), [1, 1, 2, 3]);
     assert_eq!(cluster.metrics(2).counters.truncations, 1);
 }
 
-/// 5.3: an append that arrives late, after others that go further, does not shorten the log. What follows in the log was
-/// acknowledged; cutting it would lose what is committed.
+/// 5.3: a delayed append does not truncate later entries. They were acknowledged and may be committed.
 #[test]
-fn an_append_that_arrives_late_does_not_shorten_the_log() {
+fn delayed_append_does_not_truncate() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 1);
-    let early = cluster.intercept(|letter| letter.to == 2 && letter.is_append());
+    let early = cluster.intercept(|msg| msg.to == 2 && msg.is_append());
     cluster.settle();
     for command in 2..6 {
         cluster.write(1, command);
@@ -204,52 +212,54 @@ fn an_append_that_arrives_late_does_not_shorten_the_log() {
     cluster.run(ELECTION_TIMEOUT_MS);
     let log = cluster.terms(2);
     assert_eq!(log.len(), 7);
-    early.into_iter().for_each(|letter| cluster.deliver(letter));
+    early.into_iter().for_each(|msg| cluster.deliver(msg));
     let term = cluster.term(1);
     let empty = append(term, 1, &[1], 1);
     assert_eq!(
-        answer(&mut cluster, 2, 1, empty),
+        deliver_append(&mut cluster, 2, 1, empty),
         AppendResult::Matched { matched: 7 },
-        "all of it is committed"
+        "the whole log is committed"
     );
     assert_eq!(cluster.terms(2), log);
     assert_eq!(cluster.metrics(2).counters.truncations, 0);
 }
 
-/// 5.3: an answer says how far *this* append has proved the log to be equal. Entries behind it may be leftovers of
-/// another leader: acknowledging them would commit what nobody has.
+/// 5.3: a response covers only the prefix that *this* append has matched. Later entries may be from another leader, and
+/// acknowledging them would commit entries that the follower lacks.
 #[test]
-fn an_acknowledgement_covers_what_the_append_proved_and_no_more() {
+fn acknowledgement_covers_only_matched_prefix() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1, 1]), (2, &[1, 1, 1, 1, 1, 1]), (3, &[1])]);
-    assert_eq!(answer(&mut cluster, 2, 1, append(2, 3, &[1, 1, 1], 3)), AppendResult::Matched { matched: 3 });
+    assert_eq!(
+        deliver_append(&mut cluster, 2, 1, append(2, 3, &[1, 1, 1], 3)),
+        AppendResult::Matched { matched: 3 }
+    );
     let partly = append(2, 3, &[1, 1, 1, 1], 3);
-    assert_eq!(answer(&mut cluster, 2, 1, partly), AppendResult::Matched { matched: 4 });
-    assert_eq!(cluster.terms(2).len(), 6, "leftovers that do not conflict stay");
+    assert_eq!(deliver_append(&mut cluster, 2, 1, partly), AppendResult::Matched { matched: 4 });
+    assert_eq!(cluster.terms(2).len(), 6, "stale entries that do not conflict are kept");
 }
 
-/// 5.3: a follower commits what the leader has committed *and* this leader has proved to be equal here. Its own last
-/// entry proves nothing.
+/// 5.3: a follower commits only entries that it has matched with this leader, not up to its own last index.
 #[test]
-fn a_commit_index_from_the_leader_does_not_commit_leftovers() {
+fn follower_does_not_commit_unmatched_entries() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 3]), (2, &[1, 1, 2]), (3, &[1, 1, 3])]);
-    answer(&mut cluster, 2, 1, append(4, 2, &[1, 1], 3));
+    deliver_append(&mut cluster, 2, 1, append(4, 2, &[1, 1], 3));
     assert_eq!(cluster.committed(2), 2);
     let heartbeat = Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO };
     cluster.receive(2, 1, Message::new(4, heartbeat));
-    assert_eq!(cluster.committed(2), 2, "entry 3 has another term here");
+    assert_eq!(cluster.committed(2), 2, "entry 3 has a different term on the follower");
     cluster.lose_all();
-    answer(&mut cluster, 2, 1, append(4, 2, &[1, 1, 3], 3));
+    deliver_append(&mut cluster, 2, 1, append(4, 2, &[1, 1, 3], 3));
     assert_eq!(
         (cluster.committed(2), cluster.commands(2)),
         (3, [2, 3].map(|i| command_at(LogId::new(2 * i - 3, i))).to_vec())
     );
 }
 
-/// 5.3: a commit index beyond the end of the log is no reason to panic; it is taken over as far as the log reaches.
+/// 5.3: a commit index beyond the end of the log is clamped, and does not panic.
 #[test]
-fn a_commit_index_beyond_the_log_is_taken_as_far_as_the_log_goes() {
+fn commit_index_is_clamped_to_log() {
     let mut cluster = Cluster::of(3);
-    let result = answer(&mut cluster, 2, 1, append(2, 1, &[1], 90));
+    let result = deliver_append(&mut cluster, 2, 1, append(2, 1, &[1], 90));
     assert_eq!(result, AppendResult::Matched { matched: 1 });
     for body in [
         Body::Heartbeat { round: 1, commit: LogId::new(2, 90), matched: LogId::ZERO },
@@ -260,19 +270,19 @@ fn a_commit_index_beyond_the_log_is_taken_as_far_as_the_log_goes() {
     assert_eq!(cluster.committed(2), 1);
 }
 
-/// 5.3: what a follower knows to be committed does not fall when a new leader knows less.
+/// 5.3: a follower's commit index does not decrease when a new leader's is lower.
 #[test]
-fn the_commit_index_does_not_fall_under_a_leader_that_knows_less() {
+fn commit_index_never_decreases() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2]), (2, &[1]), (3, &[1, 2])]);
-    answer(&mut cluster, 2, 1, append(2, 1, &[1, 2], 2));
+    deliver_append(&mut cluster, 2, 1, append(2, 1, &[1, 2], 2));
     assert_eq!(cluster.committed(2), 2);
-    answer(&mut cluster, 2, 3, append(3, 2, &[1, 2, 3], 1));
+    deliver_append(&mut cluster, 2, 3, append(3, 2, &[1, 2, 3], 1));
     assert_eq!(cluster.committed(2), 2);
 }
 
-/// Figure 3, Leader Append-Only: a leader never overwrites or removes entries of its own log, whatever is answered.
+/// Figure 3, Leader Append-Only: a leader never overwrites or removes its own entries.
 #[test]
-fn figure_3_a_leader_never_changes_its_own_entries() {
+fn figure_3_leader_is_append_only() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2, 2]), (2, &[1, 1, 1, 1, 1]), (3, &[1, 2])]);
     cluster.elect(1);
     assert_eq!(cluster.terms(1)[..3], [1, 2, 2]);
@@ -284,7 +294,7 @@ fn figure_3_a_leader_never_changes_its_own_entries() {
 
 const FIGURE_7_LEADER: &[Term] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
 
-/// Figure 7: the leader of term 8 brings a follower with this log to its own.
+/// Figure 7: checks that the leader of term 8 repairs a follower with this log.
 fn figure_7(follower: &[Term]) {
     let logs: Vec<(u64, &[Term])> = vec![(1, FIGURE_7_LEADER), (2, follower), (3, FIGURE_7_LEADER)];
     let mut cluster = Cluster::with_logs(3, &logs);
@@ -304,46 +314,40 @@ fn figure_7(follower: &[Term]) {
     }
 }
 
-/// Figure 7 (a): the follower lacks an entry.
 #[test]
-fn figure_7_a_a_follower_that_lacks_an_entry() {
+fn figure_7_a_follower_lacks_one_entry() {
     figure_7(&[1, 1, 1, 4, 4, 5, 5, 6, 6]);
 }
 
-/// Figure 7 (b): the follower lacks many.
 #[test]
-fn figure_7_b_a_follower_that_lacks_many_entries() {
+fn figure_7_b_follower_lacks_many_entries() {
     figure_7(&[1, 1, 1, 4]);
 }
 
-/// Figure 7 (c): the follower has an uncommitted entry too many.
 #[test]
-fn figure_7_c_a_follower_with_an_extra_entry_of_the_last_term() {
+fn figure_7_c_follower_has_extra_entry() {
     figure_7(&[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6]);
 }
 
-/// Figure 7 (d): the follower has entries of a term that the leader has none of.
 #[test]
-fn figure_7_d_a_follower_with_extra_entries_of_a_later_term() {
+fn figure_7_d_follower_has_entries_of_later_term() {
     figure_7(&[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7]);
 }
 
-/// Figure 7 (e): the follower lacks entries and has others in their place.
 #[test]
-fn figure_7_e_a_follower_with_other_entries_of_an_old_term() {
+fn figure_7_e_follower_has_conflicting_entries() {
     figure_7(&[1, 1, 1, 4, 4, 4, 4]);
 }
 
-/// Figure 7 (f): the follower has a long tail of old terms that never were committed.
 #[test]
-fn figure_7_f_a_follower_with_a_long_divergent_tail() {
+fn figure_7_f_follower_has_long_divergent_suffix() {
     figure_7(&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]);
 }
 
-/// 5.3: with a hint in the refusal, conflicts cost a round trip for each term and not for each entry. Both logs here
-/// have a hundred entries for each of five terms that the other has none of.
+/// 5.3: the conflict hint reduces backtracking to one round trip per term. Each log here has runs of a hundred entries
+/// from terms that the other lacks.
 #[test]
-fn section_5_3_a_conflict_costs_a_round_trip_for_each_term() {
+fn section_5_3_backtracking_costs_one_round_trip_per_term() {
     let mut ours: Vec<Term> = vec![1];
     let mut theirs: Vec<Term> = vec![1];
     for round in 0..5 {
@@ -357,9 +361,9 @@ fn section_5_3_a_conflict_costs_a_round_trip_for_each_term() {
     cluster.elect(1);
     cluster.heal();
     let conflicts = std::cell::Cell::new(0);
-    cluster.run_but(2 * ELECTION_TIMEOUT_MS, |letter| {
+    cluster.run_but(2 * ELECTION_TIMEOUT_MS, |msg| {
         let is_conflict =
-            matches!(letter.body(), Some(Body::AppendResponse { result: AppendResult::Conflict { .. } }));
+            matches!(msg.body(), Some(Body::AppendResponse { result: AppendResult::Conflict { .. } }));
         conflicts.set(conflicts.get() + u32::from(is_conflict));
         false
     });
@@ -367,28 +371,28 @@ fn section_5_3_a_conflict_costs_a_round_trip_for_each_term() {
     assert!(conflicts.get() <= 12, "{} conflicts for ten terms", conflicts.get());
 }
 
-/// 5.3: both sides skip. Here the leader has a hundred terms of one entry each where the follower has a hundred entries of
-/// one earlier term: the leader sees from the first refusal that none of them can match.
+/// 5.3: the leader skips entries too. It has a hundred terms of one entry each, and the follower a hundred entries of
+/// one earlier term, so the first rejection rules out all of them.
 #[test]
-fn section_5_3_a_leader_skips_its_own_terms_that_are_later_than_the_hint() {
+fn section_5_3_leader_skips_terms_later_than_hint() {
     let ours: Vec<Term> = std::iter::once(1).chain(3..103).collect();
     let theirs: Vec<Term> = std::iter::once(1).chain([2; 100]).collect();
     let mut cluster = Cluster::with_logs(3, &[(1, &ours), (2, &theirs), (3, &ours)]);
     cluster.cut(1, 2);
     cluster.elect(1);
     cluster.heal();
-    let asked = std::cell::Cell::new(0);
-    cluster.run_but(2 * ELECTION_TIMEOUT_MS, |letter| {
-        asked.set(asked.get() + u32::from(letter.to == 2 && letter.is_append()));
+    let appends_sent = std::cell::Cell::new(0);
+    cluster.run_but(2 * ELECTION_TIMEOUT_MS, |msg| {
+        appends_sent.set(appends_sent.get() + u32::from(msg.to == 2 && msg.is_append()));
         false
     });
     assert_eq!(cluster.terms(2), cluster.terms(1));
-    assert!(asked.get() <= 10, "{} appends", asked.get());
+    assert!(appends_sent.get() <= 10, "{} appends", appends_sent.get());
 }
 
-/// 5.3: each refusal makes the next probe earlier, so the search ends even where nothing but the first entry matches.
+/// 5.3: each rejection moves the next probe back, so probing ends even if only the first entry matches.
 #[test]
-fn a_search_for_the_match_always_ends() {
+fn probing_terminates() {
     let ours: Vec<Term> = std::iter::once(1).chain((0..60).map(|i| 2 + i / 3 * 2)).collect();
     let theirs: Vec<Term> = std::iter::once(1).chain((0..60).map(|i| 3 + i / 7 * 2)).collect();
     for (leader, follower) in [(&ours, &theirs), (&theirs, &ours)] {
@@ -400,11 +404,11 @@ fn a_search_for_the_match_always_ends() {
     }
 }
 
-// ---- what the leader knows of its peers ----
+// ---- progress tracking ----
 
-/// 5.3, figure 2: a leader knows nothing of its peers' logs when it is elected, whatever it knew in an earlier term.
+/// 5.3, figure 2: a new leader resets the progress of its peers, whatever it knew in an earlier term.
 #[test]
-fn figure_2_match_index_starts_at_zero_and_next_index_behind_the_log() {
+fn figure_2_new_leader_resets_progress() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 1);
@@ -412,36 +416,36 @@ fn figure_2_match_index_starts_at_zero_and_next_index_behind_the_log() {
     let last = cluster.metrics(2).last.index;
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(2, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.is_append());
+    cluster.settle_but(|msg| msg.is_append());
     assert!(cluster.is_leader(2));
     for peer in cluster.metrics(2).peers.values() {
         assert_eq!((peer.matched, peer.next, peer.progress), (0, last + 1, ProgressName::Probe));
     }
-    assert_eq!(cluster.committed(2), last, "nothing new is committed on the strength of guesses");
+    assert_eq!(cluster.committed(2), last, "nothing commits before a follower acknowledges it");
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.committed(2), last + 1);
 }
 
-/// 5.3: what a peer is known to have never becomes less, in whatever order its answers arrive.
+/// 5.3: the match index never decreases, in whatever order responses arrive.
 #[test]
-fn answers_that_arrive_late_or_in_another_order_move_nothing_back() {
+fn reordered_responses_do_not_regress_progress() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for command in 0..5 {
         cluster.write(1, command);
     }
     let appends = cluster.intercept(Letter::is_append);
-    appends.into_iter().for_each(|letter| cluster.deliver(letter));
-    let mut answers = cluster.intercept(|letter| matched(letter).is_some());
-    assert!(answers.len() >= 4);
-    answers.reverse();
+    appends.into_iter().for_each(|msg| cluster.deliver(msg));
+    let mut responses = cluster.intercept(|msg| matched(msg).is_some());
+    assert!(responses.len() >= 4);
+    responses.reverse();
     let last = cluster.metrics(1).last.index;
-    for answer in answers {
-        cluster.deliver(answer);
-        assert_eq!(cluster.committed(1), last, "the first to arrive was the latest");
+    for deliver_append in responses {
+        cluster.deliver(deliver_append);
+        assert_eq!(cluster.committed(1), last, "the first response delivered has the highest index");
     }
     let term = cluster.term(1);
-    let refuse = |cluster: &mut Cluster, rejected| {
+    let reject = |cluster: &mut Cluster, rejected| {
         let result = AppendResult::Conflict { rejected, hint: LogId::ZERO };
         cluster.receive(1, 2, Message::new(term, Body::AppendResponse { result }));
         let peer = &cluster.metrics(1).peers[&2];
@@ -449,36 +453,35 @@ fn answers_that_arrive_late_or_in_another_order_move_nothing_back() {
     };
     for rejected in [0, 1, 3, last] {
         let expected = (last, last + 1, ProgressName::Replicate);
-        assert_eq!(refuse(&mut cluster, rejected), expected, "a late refusal of {rejected}");
+        assert_eq!(reject(&mut cluster, rejected), expected, "stale rejection of {rejected}");
     }
-    // One that is not late, but older than what has been acknowledged since: nothing below that is searched.
+    // A current rejection whose hint is below the match index does not move the probe below that index.
     cluster.write(1, 5);
     cluster.lose_all();
-    let (matched, next, _) = refuse(&mut cluster, last + 1);
+    let (matched, next, _) = reject(&mut cluster, last + 1);
     assert_eq!(matched, last);
     assert!(last < next);
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(2), (0..6).collect::<Vec<_>>());
 }
 
-/// 5.3: a heartbeat asserts nothing about the log, so one that overtakes an append makes nobody believe that a follower
-/// has lost entries.
+/// 5.3: a heartbeat that overtakes an append makes no claim about those entries, so it is not mistaken for data loss.
 #[test]
-fn a_heartbeat_that_overtakes_an_append_is_no_conflict() {
+fn heartbeat_overtaking_append_is_not_a_conflict() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
     let appends = cluster.intercept(Letter::is_append);
     cluster.run(2 * Config::default().heartbeat_interval_ms());
-    appends.into_iter().for_each(|letter| cluster.deliver(letter));
+    appends.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [[7]; 3]);
     assert_eq!(cluster.metrics(1).peers[&2].progress, ProgressName::Replicate);
 }
 
-/// 5.3: an acknowledgement of what was never sent cannot be true, and is not believed.
+/// 5.3: an acknowledgement beyond the leader's log is impossible.
 #[test]
-fn an_acknowledgement_of_what_was_never_sent_is_ignored() {
+fn acknowledgement_beyond_log_is_ignored() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -490,10 +493,10 @@ fn an_acknowledgement_of_what_was_never_sent_is_ignored() {
     cluster.settle();
 }
 
-/// What no leader can have sent changes nothing and panics nobody: entries that do not follow what they claim to follow,
-/// or are from a later term than their sender.
+/// A malformed append is dropped without a panic: one whose entries do not follow `prev`, or are from a later term than
+/// the message.
 #[test]
-fn an_append_that_contradicts_itself_is_dropped() {
+fn malformed_append_is_dropped() {
     let mut cluster = Cluster::of(3);
     let log: Entries<engines::Test> = log_of(3, &[1, 1, 1, 4, 4]).into();
     let claims = [
@@ -506,14 +509,14 @@ fn an_append_that_contradicts_itself_is_dropped() {
     }
     assert_eq!(cluster.letters().count(), 0);
     assert_eq!((cluster.terms(2), cluster.committed(2)), (vec![1], 1));
-    // Nor is it a sign that its sender leads.
+    // The follower does not accept the sender as leader either.
     let metrics = cluster.metrics(2);
     assert_eq!((metrics.leader, metrics.counters.messages_refused), (None, 3));
 }
 
-/// A window full of appends that were all lost does not stay full for ever.
+/// Lost appends do not fill the in-flight window permanently.
 #[test]
-fn a_window_of_lost_appends_opens_again() {
+fn inflight_window_reopens_after_loss() {
     let config =
         Config { tuning: Tuning { inflight_appends_max: 2, ..Tuning::default() }, ..Config::default() };
     let mut cluster = Cluster::with_config(3, config);
@@ -521,16 +524,16 @@ fn a_window_of_lost_appends_opens_again() {
     cluster.crash(3);
     for command in 0..10 {
         cluster.write(1, command);
-        cluster.settle_but(|letter| letter.is_append());
+        cluster.settle_but(|msg| msg.is_append());
     }
     assert_eq!(cluster.metrics(1).peers[&2].inflight_appends, 2);
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(2), (0..10).collect::<Vec<_>>());
 }
 
-/// A peer that could not be reached and lacks nothing is replicated to again with the next write.
+/// An up-to-date peer returns from probing to replication once it responds.
 #[test]
-fn a_peer_that_was_unreachable_is_replicated_to_again() {
+fn replication_resumes_after_unreachable() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(1, Input::Unreachable { peer: 2 });
@@ -542,29 +545,28 @@ fn a_peer_that_was_unreachable_is_replicated_to_again() {
     assert_eq!(cluster.commands(2), [7]);
 }
 
-/// Appends are limited in bytes; an entry that is larger than the limit travels alone.
+/// An entry that exceeds the limit is sent alone.
 #[test]
-fn an_append_carries_no_more_bytes_than_the_limit() {
+fn append_respects_byte_limit() {
     let config =
         Config { tuning: Tuning { append_bytes_max: 1024, ..Tuning::default() }, ..Config::default() };
     let mut cluster = Cluster::with_config(3, config);
     cluster.elect(1);
     cluster.write_many(1, &(0..100).collect::<Vec<_>>());
-    while let Some(letter) = cluster.intercept(Letter::is_append).into_iter().next() {
-        let Some(Body::Append { entries, .. }) = letter.body() else { panic!("not an append") };
+    while let Some(msg) = cluster.intercept(Letter::is_append).into_iter().next() {
+        let Some(Body::Append { entries, .. }) = msg.body() else { panic!("not an append") };
         assert!(entries.size_bytes() <= 1024, "{} bytes in one append", entries.size_bytes());
-        cluster.deliver(letter);
-        let answers = cluster.intercept(Letter::is_append_response);
-        answers.into_iter().for_each(|answer| cluster.deliver(answer));
+        cluster.deliver(msg);
+        let responses = cluster.intercept(Letter::is_append_response);
+        responses.into_iter().for_each(|deliver_append| cluster.deliver(deliver_append));
     }
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(3), (0..100).collect::<Vec<_>>());
 }
 
-/// A peer that needs entries that are not in memory any more gets them from the disk, and the leader's memory stays
-/// within its limit.
+/// Entries that were evicted from memory are read from disk, and the leader's cache stays within its limit.
 #[test]
-fn a_peer_far_behind_is_served_from_the_disk() {
+fn lagging_peer_is_served_from_disk() {
     let config = Config {
         tuning: Tuning { tail_bytes_max: 1024, append_bytes_max: 2048, ..Tuning::default() },
         ..Config::default()
@@ -583,9 +585,9 @@ fn a_peer_far_behind_is_served_from_the_disk() {
     assert!(cluster.metrics(1).counters.catch_up_reads > 0);
 }
 
-/// 5.3: a leader without any client still brings a follower back that has nothing at all.
+/// 5.3: catching up a learner does not depend on client writes.
 #[test]
-fn an_idle_leader_brings_an_empty_learner_up_to_date() {
+fn idle_leader_catches_up_empty_learner() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     cluster.elect(1);

@@ -6,14 +6,13 @@ use openconsensus::engine::Input;
 use openconsensus::{AppendResult, Body, Config, Entries, LogId, Message, RoleName, Term, VoteKind};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
-fn is_grant(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::VoteResponse { granted: true, .. }))
+fn is_grant(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::VoteResponse { granted: true, .. }))
 }
 
-/// 5.4.1: of two logs the one whose last entry has the later term is more up to date; with equal terms the longer one.
-/// Both parts are looked at in this order, and not each by itself.
+/// 5.4.1: the log with the later last term is more up to date. Length matters only if the last terms are equal.
 #[test]
-fn section_5_4_1_logs_are_compared_by_last_term_and_then_by_length() {
+fn section_5_4_1_logs_are_compared_by_last_term_then_length() {
     let cases: &[(&[Term], &[Term], bool)] = &[
         (&[1, 2], &[1, 2], true),
         (&[1, 2, 2], &[1, 2], true),
@@ -36,16 +35,16 @@ fn section_5_4_1_logs_are_compared_by_last_term_and_then_by_length() {
     }
 }
 
-/// 5.4.1: who lacks a committed entry cannot be elected; who has it can. For every pair out of five that may have it
-/// beside the leader, and every candidate.
+/// 5.4.1: a candidate wins exactly if it has the committed entry. Checks every pair of followers that could hold the
+/// entry, with every candidate.
 #[test]
-fn section_5_4_1_only_a_server_with_every_committed_entry_is_elected() {
+fn section_5_4_1_only_server_with_all_committed_entries_is_elected() {
     for (first, second) in (2..=5_u64).flat_map(|a| (a + 1..=5).map(move |b| (a, b))) {
         for candidate in 2..=5_u64 {
             let mut cluster = Cluster::of(5);
             cluster.elect(1);
             let request = cluster.write(1, 7);
-            cluster.settle_but(|letter| ![1, first, second].contains(&letter.to));
+            cluster.settle_but(|msg| ![1, first, second].contains(&msg.to));
             assert_eq!(cluster.outcome(request), Outcome::Applied);
             cluster.crash(1);
             cluster.skip(ELECTION_TIMEOUT_MS);
@@ -57,9 +56,9 @@ fn section_5_4_1_only_a_server_with_every_committed_entry_is_elected() {
     }
 }
 
-/// 5.4.1: of a long log without the committed entry and a shorter one with it, the shorter one wins.
+/// 5.4.1: a short log with the committed entry beats a long one without it.
 #[test]
-fn section_5_4_1_a_long_log_of_old_terms_does_not_win() {
+fn section_5_4_1_long_log_of_old_terms_does_not_win() {
     let old: Vec<Term> = std::iter::once(1).chain([2; 50]).collect();
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 3]), (2, &[1, 3]), (3, &old)]);
     cluster.elect_any();
@@ -68,7 +67,7 @@ fn section_5_4_1_a_long_log_of_old_terms_does_not_win() {
     assert_eq!(cluster.terms(3), cluster.terms(1));
 }
 
-/// The logs of figure 8 (c): S1 leads term 4 and has brought its entry of term 2 to a majority.
+/// The logs of figure 8 (c): S1 leads term 4 and has replicated its entry of term 2 to a majority.
 fn figure_8_c() -> Cluster {
     let mut cluster =
         Cluster::with_logs(5, &[(1, &[1, 2]), (2, &[1, 2]), (3, &[1]), (4, &[1]), (5, &[1, 3])]);
@@ -79,7 +78,7 @@ fn figure_8_c() -> Cluster {
     }
     cluster.isolate(&[5]);
     cluster.step(1, Input::ForceCampaign);
-    // Its own entry of term 4 gets nowhere: every append of it is lost, but the one of term 2 is repeated to S3.
+    // Drop every append of the term 4 entry, and deliver only the term 2 entry to S2 and S3.
     cluster.settle_but(Letter::is_append);
     assert!(cluster.is_leader(1));
     assert_eq!((cluster.term(1), cluster.terms(1)), (4, vec![1, 2, 4]));
@@ -93,13 +92,13 @@ fn figure_8_c() -> Cluster {
     cluster
 }
 
-/// 5.4.2, figure 8 (c) and (d): an entry of an earlier term on a majority is not committed by that, because a later
-/// leader may still replace it.
+/// 5.4.2, figure 8 (c) and (d): an entry of an earlier term is not committed by counting replicas, because a later
+/// leader may still overwrite it.
 #[test]
-fn figure_8_an_entry_of_an_earlier_term_is_not_committed_by_counting() {
+fn figure_8_earlier_term_entry_is_not_committed_by_counting() {
     let mut cluster = figure_8_c();
     let matched = cluster.metrics(1).peers.values().filter(|peer| 2 <= peer.matched).count();
-    assert_eq!(matched, 2, "with S1 itself a majority of five");
+    assert_eq!(matched, 2, "with S1, the entry is on a majority");
     assert_eq!(cluster.committed(1), 1);
     cluster.crash(1);
     cluster.heal();
@@ -115,7 +114,7 @@ fn figure_8_an_entry_of_an_earlier_term_is_not_committed_by_counting() {
 
 /// 5.4.2, figure 8 (e): when an entry of the leader's own term is on a majority, that and all before it are committed.
 #[test]
-fn figure_8_an_entry_of_the_own_term_commits_all_before_it() {
+fn figure_8_current_term_entry_commits_earlier_entries() {
     let mut cluster = figure_8_c();
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.committed(1), 3);
@@ -129,7 +128,7 @@ fn figure_8_an_entry_of_the_own_term_commits_all_before_it() {
     assert_eq!(cluster.terms(5)[..3], [1, 2, 4]);
 }
 
-/// 5.4.2: entries keep the term in which they were created when a later leader sends them on.
+/// 5.4.2: entries keep their original term when a later leader replicates them.
 #[test]
 fn section_5_4_2_entries_keep_their_terms() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2, 3, 3]), (2, &[1]), (3, &[1])]);
@@ -137,15 +136,15 @@ fn section_5_4_2_entries_keep_their_terms() {
     assert_eq!(cluster.terms(2), [1, 2, 3, 3, 4]);
 }
 
-/// 5.4.3: an entry that is not committed stays in the log until a leader replaces it. Voting, stepping down or
-/// campaigning is no reason to drop it: it may be committed without this node knowing.
+/// 5.4.3: only a leader's conflicting append removes an uncommitted entry. Voting, stepping down and campaigning must
+/// keep it, because it may be committed without this node's knowledge.
 #[test]
-fn an_uncommitted_tail_survives_votes_and_changes_of_role() {
+fn uncommitted_suffix_survives_role_changes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write(1, 7);
     // Node 2 has the entry and has acknowledged it; node 1 knows that it is committed, node 2 does not.
-    cluster.settle_but(|letter| letter.to == 3 || letter.to == 2 && !letter.is_append());
+    cluster.settle_but(|msg| msg.to == 3 || msg.to == 2 && !msg.is_append());
     assert_eq!((cluster.committed(1), cluster.committed(2)), (3, 2));
     cluster.crash(1);
     cluster.skip(ELECTION_TIMEOUT_MS);
@@ -156,28 +155,27 @@ fn an_uncommitted_tail_survives_votes_and_changes_of_role() {
     cluster.lose_all();
     assert_eq!(cluster.metrics(2).last.index, 3);
     let leader = cluster.elect_any();
-    assert_eq!(leader, 2, "node 3 lacks what is committed");
+    assert_eq!(leader, 2, "node 3 lacks a committed entry");
     assert_eq!(cluster.commands(2), [7]);
 }
 
-/// 5.1, 5.4: one term counts for votes and for appends. Whoever has promised something in a term takes no entries of an
-/// earlier one.
+/// 5.1, 5.4: votes and appends share one term. After voting in a term, a server rejects appends from earlier ones.
 #[test]
-fn a_promise_made_to_a_candidate_binds_for_appends_too() {
+fn vote_rejects_appends_from_earlier_terms() {
     let mut cluster = Cluster::of(3);
     let body = Body::VoteRequest { kind: VoteKind::Normal, campaign: 1, last: LogId::new(1, 1) };
     cluster.receive(2, 1, Message::new(9, body));
     cluster.lose_all();
     let body = Body::Append { prev: LogId::new(1, 1), entries: Entries::empty(), commit: 1 };
     cluster.receive(2, 3, Message::new(8, body));
-    let answers = cluster.intercept(Letter::is_append_response);
-    assert!(matches!(answers[0].body(), Some(Body::AppendResponse { result: AppendResult::StaleTerm })));
+    let responses = cluster.intercept(Letter::is_append_response);
+    assert!(matches!(responses[0].body(), Some(Body::AppendResponse { result: AppendResult::StaleTerm })));
     assert_eq!((cluster.term(2), cluster.metrics(2).leader), (9, None));
 }
 
-/// 5.6: as long as messages take less than the election timeout, a cluster that loses its leader has another one soon.
+/// 5.6: if messages are faster than the election timeout, a failed leader is replaced quickly.
 #[test]
-fn section_5_6_a_new_leader_is_elected_soon_after_a_crash() {
+fn section_5_6_new_leader_is_elected_soon_after_crash() {
     for round in 0..20 {
         let mut cluster = Cluster::of(5);
         let mut down = 0;
@@ -187,22 +185,25 @@ fn section_5_6_a_new_leader_is_elected_soon_after_a_crash() {
                 cluster.restart(down);
             }
             cluster.run(50);
-            let begun = cluster.now;
+            let started = cluster.now;
             cluster.crash(leader);
             down = leader;
             cluster.elect_any();
-            let without = cluster.now - begun;
-            assert!(without < Duration::from_millis(3 * ELECTION_TIMEOUT_MS), "{without:?} without a leader");
+            let downtime = cluster.now - started;
+            assert!(
+                downtime < Duration::from_millis(3 * ELECTION_TIMEOUT_MS),
+                "{downtime:?} without a leader"
+            );
         }
     }
 }
 
 // ---- 3.8: what must be durable ----
 
-/// Thesis 3.8: term and vote are durable before a vote is given. A crash before that leaves no vote, neither there nor
-/// in anybody's count.
+/// Thesis 3.8: term and vote are durable before the vote is sent. After an earlier crash, neither the voter nor the
+/// candidate has a record of the vote.
 #[test]
-fn thesis_3_8_a_vote_leaves_only_when_it_is_durable() {
+fn thesis_3_8_vote_is_sent_only_once_durable() {
     let mut cluster = Cluster::of(3);
     cluster.slow_disk(3);
     let term = cluster.term(3) + 1;
@@ -211,55 +212,52 @@ fn thesis_3_8_a_vote_leaves_only_when_it_is_durable() {
         cluster.receive(3, from, Message::new(term, body));
     };
     ask(&mut cluster, 1);
-    assert_eq!(cluster.letters().filter(|letter| is_grant(letter)).count(), 0);
+    assert_eq!(cluster.letters().filter(|msg| is_grant(msg)).count(), 0);
     cluster.crash(3);
     cluster.restart(3);
     ask(&mut cluster, 2);
     cluster.complete_write(3);
-    let granted: Vec<u64> =
-        cluster.letters().filter(|letter| is_grant(letter)).map(|letter| letter.to).collect();
-    assert_eq!(granted, [2], "the vote for node 1 was never given");
+    let granted: Vec<u64> = cluster.letters().filter(|msg| is_grant(msg)).map(|msg| msg.to).collect();
+    assert_eq!(granted, [2], "the vote for node 1 was never sent");
     cluster.crash(3);
     cluster.restart(3);
     assert_eq!((cluster.term(3), cluster.metrics(3).voted_for), (term, Some(2)));
     ask(&mut cluster, 1);
     assert_eq!(
-        cluster.letters().filter(|letter| is_grant(letter)).count(),
+        cluster.letters().filter(|msg| is_grant(msg)).count(),
         1,
-        "and it is kept over a restart"
+        "the vote for node 2 survives the restart"
     );
 }
 
-/// Thesis 3.8: a candidate's vote for itself is a vote like any other: durable before others are asked and before it is
-/// counted.
+/// Thesis 3.8: a candidate's own vote is durable before it requests other votes or counts its own.
 #[test]
-fn thesis_3_8_a_candidate_asks_only_when_its_own_vote_is_durable() {
+fn thesis_3_8_candidate_requests_votes_only_once_own_vote_is_durable() {
     let mut cluster = Cluster::of(5);
     cluster.slow_disk(1);
     cluster.step(1, Input::ForceCampaign);
-    assert_eq!(cluster.letters().count(), 0, "nobody is asked yet");
+    assert_eq!(cluster.letters().count(), 0, "no vote request is sent yet");
     cluster.crash(1);
     cluster.restart(1);
-    assert_eq!(
-        (cluster.term(1), cluster.metrics(1).voted_for),
-        (1, None),
-        "so nothing is lost by forgetting it"
-    );
+    assert_eq!((cluster.term(1), cluster.metrics(1).voted_for), (1, None), "the unsent vote is safely lost");
     cluster.step(1, Input::ForceCampaign);
     cluster.complete_write(1);
-    assert_eq!(cluster.letters().filter(|letter| letter.is_vote_request()).count(), 4);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_vote_request()).count(), 4);
     cluster.crash(1);
     cluster.restart(1);
     let body = Body::VoteRequest { kind: VoteKind::Normal, campaign: 1, last: LogId::new(1, 1) };
     cluster.lose_all();
     cluster.receive(1, 5, Message::new(2, body));
-    assert_eq!(cluster.letters().filter(|letter| is_grant(letter)).count(), 0, "it has voted in term 2");
+    assert_eq!(
+        cluster.letters().filter(|msg| is_grant(msg)).count(),
+        0,
+        "node 1 has already voted in term 2"
+    );
 }
 
-/// Thesis 3.8: entries are durable before they are acknowledged. Else a quorum could be counted that a loss of power
-/// takes back.
+/// Thesis 3.8: entries are durable before they are acknowledged. Otherwise a power failure could undo a quorum.
 #[test]
-fn thesis_3_8_an_append_is_acknowledged_only_when_it_is_durable() {
+fn thesis_3_8_append_is_acknowledged_only_once_durable() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(2);
@@ -267,25 +265,25 @@ fn thesis_3_8_an_append_is_acknowledged_only_when_it_is_durable() {
     let request = cluster.write(1, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(request), Outcome::Open);
-    assert_eq!(cluster.metrics(2).last.index, 3, "it is in memory");
+    assert_eq!(cluster.metrics(2).last.index, 3, "the entry is in memory");
     cluster.complete_write(2);
     cluster.settle();
     assert_eq!(cluster.outcome(request), Outcome::Applied);
 }
 
-/// 3.8: of two writes that are under way the first completes what it carries, and says nothing of the second.
+/// 3.8: with two writes in flight, the first completion acknowledges only its own entries.
 #[test]
-fn an_append_waits_for_the_write_that_carries_it_and_not_for_an_earlier_one() {
+fn acknowledgement_waits_for_its_own_write() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(2);
     cluster.isolate(&[3]);
     let requests = [7, 8].map(|command| {
         let request = cluster.write(1, command);
-        // Twice: the second time the entry is on its way to the disk already.
-        for letter in cluster.intercept(|letter| letter.to == 2) {
-            cluster.deliver(letter.clone());
-            cluster.deliver(letter);
+        // Deliver twice, so that the duplicate finds the entry already being written.
+        for msg in cluster.intercept(|msg| msg.to == 2) {
+            cluster.deliver(msg.clone());
+            cluster.deliver(msg);
         }
         request
     });
@@ -298,9 +296,9 @@ fn an_append_waits_for_the_write_that_carries_it_and_not_for_an_earlier_one() {
     assert_eq!(requests.map(|request| cluster.outcome(request)), [Outcome::Applied; 2]);
 }
 
-/// 3.8: the completion of an earlier write does not count a candidate's vote for itself, also where that alone decides.
+/// 3.8: an earlier write's completion does not count the candidate's own vote, even if that vote alone is a quorum.
 #[test]
-fn a_vote_for_oneself_waits_for_the_write_that_carries_it() {
+fn self_vote_waits_for_its_own_write() {
     let mut cluster = Cluster::empty(Config::default());
     cluster.add_fresh(1);
     cluster.slow_disk(1);
@@ -317,35 +315,35 @@ fn a_vote_for_oneself_waits_for_the_write_that_carries_it() {
     assert!(cluster.is_leader(1));
 }
 
-/// 3.8: an acknowledgement waits for the term too, not for the entries alone: else a node could come back in the old
-/// term and vote again in it.
+/// 3.8: an acknowledgement also waits for the term to be durable. Otherwise the node could restart in the old term and
+/// vote in it again.
 #[test]
-fn an_acknowledgement_waits_for_the_term_it_is_given_in() {
+fn acknowledgement_waits_for_durable_term() {
     let mut cluster = Cluster::of(3);
     cluster.slow_disk(2);
     let body = Body::Append { prev: LogId::new(1, 1), entries: Entries::empty(), commit: 1 };
     cluster.receive(2, 1, Message::new(7, body));
-    assert_eq!(cluster.letters().filter(|letter| letter.is_append_response()).count(), 0);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_append_response()).count(), 0);
     cluster.complete_write(2);
-    assert_eq!(cluster.letters().filter(|letter| letter.is_append_response()).count(), 1);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_append_response()).count(), 1);
     assert_eq!(cluster.node(2).disk.hard_state.term, 7);
 }
 
-/// 3.8: a refusal promises nothing, so it waits for no disk.
+/// 3.8: a rejection promises nothing, so it does not wait for the disk.
 #[test]
-fn a_refusal_waits_for_no_disk() {
+fn rejection_does_not_wait_for_disk() {
     let mut cluster = Cluster::of(3);
     cluster.slow_disk(2);
     let body = Body::Append { prev: LogId::new(7, 50), entries: Entries::empty(), commit: 1 };
     cluster.receive(2, 1, Message::new(7, body));
-    assert_eq!(cluster.letters().filter(|letter| letter.is_append_response()).count(), 1);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_append_response()).count(), 1);
     assert!(cluster.has_writes(2));
 }
 
-/// A heartbeat is answered without the disk, and it keeps the follower calm: a slow disk must not look like a dead node
-/// on either side.
+/// Heartbeats reset the election timer and get a response without a disk write, so neither side mistakes a slow disk
+/// for a dead node.
 #[test]
-fn a_slow_disk_neither_delays_heartbeats_nor_starts_elections() {
+fn slow_disk_neither_delays_heartbeats_nor_starts_elections() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -358,10 +356,10 @@ fn a_slow_disk_neither_delays_heartbeats_nor_starts_elections() {
     assert!(cluster.metrics(1).peers[&2].active);
 }
 
-/// 10.2.1 with truncation: entries 3 to 5 of one leader are in flight to the disk when the next leader replaces them
-/// with an entry of its own. When the first write is done, the new entry 3 is not durable yet.
+/// 10.2.1 with truncation: one leader's entries are being written when the next leader overwrites them. Completion of
+/// the first write does not make the new entry durable.
 #[test]
-fn the_completion_of_an_old_write_says_nothing_of_entries_that_replaced_it() {
+fn stale_completion_does_not_cover_overwriting_entries() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1]), (2, &[1]), (3, &[1])]);
     cluster.slow_disk(2);
     let old: Entries<engines::Test> = engines::log_of(3, &[1, 2, 2, 2]).into();
@@ -374,21 +372,21 @@ fn the_completion_of_an_old_write_says_nothing_of_entries_that_replaced_it() {
     };
     cluster.receive(2, 1, append(2, &old));
     cluster.receive(2, 3, append(3, &new));
-    let matched = |letter: &Letter| {
-        matches!(letter.body(), Some(Body::AppendResponse { result: AppendResult::Matched { .. } }))
+    let matched = |msg: &Letter| {
+        matches!(msg.body(), Some(Body::AppendResponse { result: AppendResult::Matched { .. } }))
     };
     cluster.complete_write(2);
-    assert_eq!(cluster.letters().filter(|letter| matched(letter)).count(), 0);
+    assert_eq!(cluster.letters().filter(|msg| matched(msg)).count(), 0);
     assert_eq!(cluster.metrics(2).stable, 1);
     cluster.complete_write(2);
-    assert_eq!(cluster.letters().filter(|letter| matched(letter)).count(), 1);
+    assert_eq!(cluster.letters().filter(|msg| matched(msg)).count(), 1);
     assert_eq!((cluster.metrics(2).stable, cluster.node(2).disk.terms()), (2, vec![1, 3]));
 }
 
-/// 3.8: a commit index on disk is a hint. When it is ahead of the log, because the end of the log was not durable, it is
-/// cut to the log; when it is missing, nothing is lost.
+/// 3.8: the saved commit index is a hint. It is clamped to the log if the log's suffix was not durable, and losing it
+/// is harmless.
 #[test]
-fn a_commit_hint_ahead_of_the_log_is_cut_to_the_log() {
+fn commit_hint_is_clamped_to_log() {
     for hint in [0, 1, 2, 3, 40] {
         let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1]), (2, &[1, 1]), (3, &[1, 1])]);
         cluster.crash(2);
@@ -403,19 +401,19 @@ fn a_commit_hint_ahead_of_the_log_is_cut_to_the_log() {
 
 /// Thesis 10.2.1: a leader sends its entries before they are on its own disk.
 #[test]
-fn thesis_10_2_1_a_leader_sends_entries_before_its_own_disk_has_them() {
+fn thesis_10_2_1_leader_replicates_in_parallel_with_its_disk() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(1);
     cluster.write(1, 7);
-    assert_eq!(cluster.letters().filter(|letter| letter.is_append()).count(), 2);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_append()).count(), 2);
     assert!(cluster.has_writes(1));
 }
 
-/// Thesis 10.2.1: an entry is committed when a majority of the others have it, even before the leader itself has. It is
-/// applied there only when it is durable there, so that no state is ahead of its log.
+/// Thesis 10.2.1: a majority of followers commits an entry before it is durable on the leader. The leader applies it
+/// only once it is, so that its state is never ahead of its log.
 #[test]
-fn thesis_10_2_1_a_majority_without_the_leader_commits() {
+fn thesis_10_2_1_followers_commit_without_leader_disk() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(1);
@@ -428,24 +426,24 @@ fn thesis_10_2_1_a_majority_without_the_leader_commits() {
     assert_eq!(cluster.commands(1), [7]);
 }
 
-/// Thesis 10.2.1: the leader counts itself only once its own write is done; when that is what was missing, the commit
-/// moves then and not with the next message.
+/// Thesis 10.2.1: the leader counts itself only once its own write completes. If that completes the quorum, the entry
+/// commits immediately, not with the next message.
 #[test]
-fn thesis_10_2_1_a_leader_counts_itself_when_its_write_is_done() {
+fn thesis_10_2_1_leader_counts_itself_once_durable() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[3]);
     cluster.slow_disk(1);
     let request = cluster.write(1, 7);
     cluster.settle();
-    assert_eq!(cluster.outcome(request), Outcome::Open, "only node 2 has it");
+    assert_eq!(cluster.outcome(request), Outcome::Open, "the entry is durable only on node 2");
     cluster.complete_write(1);
     assert_eq!(cluster.outcome(request), Outcome::Applied);
 }
 
-/// 10.2.1: a leader that crashes before its own write is done loses its copy, and the entry is still there for the next.
+/// 10.2.1: a committed entry survives on the followers if the leader crashes before its own write completes.
 #[test]
-fn a_leader_may_lose_its_own_copy_of_what_is_committed() {
+fn committed_entry_survives_loss_of_leader_copy() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(1);
@@ -459,10 +457,10 @@ fn a_leader_may_lose_its_own_copy_of_what_is_committed() {
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [[7]; 3]);
 }
 
-/// A disk that fails ends leadership: the index of an entry that others may have seen must never get another entry from
-/// the same leader. Nothing that waited for the write ever leaves.
+/// A storage failure ends leadership, because the leader must never reuse an index that followers may have seen.
+/// Messages that were waiting for the write are never sent.
 #[test]
-fn a_failed_disk_ends_leadership_and_silences_the_node() {
+fn storage_failure_ends_leadership_and_silences_node() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(1);
@@ -476,15 +474,15 @@ fn a_failed_disk_ends_leadership_and_silences_the_node() {
     cluster.step(1, Input::ForceCampaign);
     let body = Body::VoteRequest { kind: VoteKind::Normal, campaign: 1, last: LogId::new(9, 9) };
     cluster.receive(1, 2, Message::new(9, body));
-    assert_eq!(cluster.letters().count(), 0, "it never speaks again");
+    assert_eq!(cluster.letters().count(), 0, "the failed node sends nothing");
     cluster.run_until(10 * ELECTION_TIMEOUT_MS, "another leader", |cluster| {
         [2, 3].iter().any(|id| cluster.is_leader(*id))
     });
 }
 
-/// A follower whose write fails never acknowledges what was in it.
+/// A follower never acknowledges the entries of a failed write.
 #[test]
-fn a_follower_with_a_failed_disk_acknowledges_nothing() {
+fn follower_with_failed_disk_acknowledges_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(2);
@@ -496,9 +494,8 @@ fn a_follower_with_a_failed_disk_acknowledges_nothing() {
     assert_eq!(cluster.outcome(request), Outcome::Open);
 }
 
-/// One completion may speak for all writes before it.
 #[test]
-fn one_completion_completes_all_writes_before_it() {
+fn completion_covers_all_earlier_writes() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     cluster.slow_disk(1);
@@ -509,9 +506,9 @@ fn one_completion_completes_all_writes_before_it() {
     assert!(requests.into_iter().all(|request| cluster.outcome(request) == Outcome::Applied));
 }
 
-/// A cluster of one that restarts elects itself again and finishes what it had not committed.
+/// A restarted single voter elects itself and commits its uncommitted entries.
 #[test]
-fn a_single_voter_that_restarts_commits_what_it_has() {
+fn restarted_single_voter_commits_its_log() {
     let mut cluster = Cluster::with_logs(1, &[(1, &[1, 1, 1])]);
     assert_eq!(cluster.committed(1), 1);
     cluster.run(2 * ELECTION_TIMEOUT_MS);
@@ -519,9 +516,9 @@ fn a_single_voter_that_restarts_commits_what_it_has() {
     assert_eq!(cluster.commands(1).len(), 2);
 }
 
-/// 3.8: a store that contradicts itself is refused with the reason: such a node has lost what it had promised to keep.
+/// 3.8: a node does not start on an inconsistent store, because it has lost state that it promised to keep.
 #[test]
-fn a_store_that_has_lost_its_term_is_refused() {
+fn store_that_lost_its_term_is_rejected() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 5, 5]), (2, &[1]), (3, &[1])]);
     cluster.crash(1);
     cluster.node_mut(1).disk.hard_state = openconsensus::HardState::default();

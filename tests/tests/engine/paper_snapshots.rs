@@ -9,7 +9,7 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, What, nodes};
 
-/// Nothing is kept behind a snapshot, so that whoever is late needs one.
+/// Purges the whole log up to the snapshot, so that any lagging follower needs one.
 fn purging() -> Config {
     Config {
         log_keep_entries: 0,
@@ -18,7 +18,7 @@ fn purging() -> Config {
     }
 }
 
-/// Three voters of which node 1 leads, with `count` commands applied everywhere but on the isolated nodes.
+/// Three voters led by node 1, with `count` commands applied on all but the `isolated` nodes.
 fn with_commands(count: u64, isolated: &[u64]) -> Cluster {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.elect(1);
@@ -30,7 +30,7 @@ fn with_commands(count: u64, isolated: &[u64]) -> Cluster {
     cluster
 }
 
-/// What a snapshot covers whose last entry is `last`, with the first membership.
+/// Metadata of a snapshot that ends at `last` and has the initial membership.
 fn meta(last: LogId) -> SnapshotMeta<Test> {
     let membership = openconsensus::Membership::of_voters(nodes([1, 2, 3]));
     SnapshotMeta {
@@ -41,7 +41,7 @@ fn meta(last: LogId) -> SnapshotMeta<Test> {
     }
 }
 
-/// What node `id` answers when `leader` announces a snapshot in `term`.
+/// Offers node `id` a snapshot from `leader` in `term`, and returns its immediate response, if any.
 fn offer(
     cluster: &mut Cluster,
     id: u64,
@@ -75,21 +75,21 @@ fn offer_part(
     }
 }
 
-/// Section 7: each server takes snapshots by itself, of what it has applied, and drops the log before it.
+/// Section 7: each server independently snapshots its applied state and purges the log that the snapshot covers.
 #[test]
-fn section_7_each_server_takes_its_own_snapshot_and_drops_the_log_before_it() {
+fn section_7_each_server_snapshots_and_purges_independently() {
     let mut cluster = with_commands(20, &[]);
     let last = cluster.metrics(2).last;
     let request = cluster.build_snapshot(2);
     assert!(matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(built)) if built.last == last));
     assert_eq!((cluster.metrics(2).snapshot, cluster.metrics(2).purged), (last, last));
-    assert_eq!(cluster.metrics(1).snapshot, LogId::ZERO, "the others did nothing");
+    assert_eq!(cluster.metrics(1).snapshot, LogId::ZERO, "other nodes are unaffected");
     assert_eq!(cluster.node(2).disk.terms(), [0_u64; 0]);
 }
 
-/// Section 7: a snapshot is taken by itself when the log has grown by a fixed amount.
+/// Section 7: a snapshot is taken automatically when the log has grown by a fixed amount.
 #[test]
-fn section_7_a_snapshot_is_taken_when_the_log_has_grown() {
+fn section_7_log_growth_triggers_snapshot() {
     let config = Config {
         snapshot_after_entries: Some(10),
         tuning: Tuning { snapshot_jitter_percent: 0, ..purging().tuning },
@@ -108,10 +108,10 @@ fn section_7_a_snapshot_is_taken_when_the_log_has_grown() {
     }
 }
 
-/// Section 7: a snapshot holds the last entry that it replaces, index and term, so that the entry behind it can be
-/// checked; and the membership as of that entry.
+/// Section 7: a snapshot records the index and term of its last entry, for the consistency check of the next append,
+/// and the membership as of that entry.
 #[test]
-fn section_7_a_snapshot_knows_its_last_entry_and_the_membership_then() {
+fn section_7_snapshot_records_last_entry_and_membership() {
     let mut cluster = with_commands(5, &[]);
     cluster.add_fresh(4);
     cluster.node_mut(1).is_building_slow = true;
@@ -122,13 +122,13 @@ fn section_7_a_snapshot_knows_its_last_entry_and_the_membership_then() {
     cluster.speed_up(1);
     let Some(Reply::SnapshotBuilt(built)) = cluster.reply(request) else { panic!("not built") };
     assert_eq!(built.last, last);
-    assert!(!built.membership.membership.is_member(4), "node 4 came later");
+    assert!(!built.membership.membership.is_member(4), "node 4 was added after the snapshot");
     assert!(built.membership.log_id <= built.last);
 }
 
 /// Section 7: with everything purged, the consistency check of the next append is against the snapshot's last entry.
 #[test]
-fn section_7_the_append_behind_a_snapshot_is_checked_against_it() {
+fn section_7_append_is_checked_against_snapshot() {
     let mut cluster = with_commands(10, &[]);
     let last = cluster.metrics(2).last;
     cluster.build_snapshot(2);
@@ -139,8 +139,8 @@ fn section_7_the_append_behind_a_snapshot_is_checked_against_it() {
             1,
             Message::new(term, Body::Append { prev, entries: Entries::empty(), commit: 0 }),
         );
-        let answers = cluster.intercept(Letter::is_append_response);
-        match answers[0].body() {
+        let responses = cluster.intercept(Letter::is_append_response);
+        match responses[0].body() {
             Some(Body::AppendResponse { result }) => *result,
             other => panic!("{other:?}"),
         }
@@ -149,9 +149,9 @@ fn section_7_the_append_behind_a_snapshot_is_checked_against_it() {
     assert!(matches!(ask(LogId::new(last.term, last.index + 1)), AppendResult::Conflict { .. }));
 }
 
-/// Section 7: also after a restart; the last purged entry is stored, with its term.
+/// Section 7: the index and term of the last purged entry survive a restart.
 #[test]
-fn section_7_a_server_restarts_from_its_snapshot_and_the_log_behind_it() {
+fn section_7_server_restarts_from_snapshot_and_log() {
     for loses_state in [false, true] {
         let mut cluster = with_commands(10, &[]);
         cluster.build_snapshot(1);
@@ -170,9 +170,9 @@ fn section_7_a_server_restarts_from_its_snapshot_and_the_log_behind_it() {
     }
 }
 
-/// Section 7: a leader whose whole log is purged goes on: the next entry follows the last one, term and all.
+/// Section 7: a leader whose log is fully purged appends after the snapshot's last entry.
 #[test]
-fn a_leader_with_an_empty_log_goes_on_behind_its_snapshot() {
+fn leader_appends_after_full_purge() {
     let mut cluster = with_commands(10, &[]);
     for id in 1..=3 {
         cluster.build_snapshot(id);
@@ -185,9 +185,9 @@ fn a_leader_with_an_empty_log_goes_on_behind_its_snapshot() {
     assert_eq!(cluster.commands(3).last(), Some(&99));
 }
 
-/// 5.4.1 with section 7: with an empty log, the last entry of the snapshot is what is compared in an election.
+/// 5.4.1 and section 7: a node with an empty log compares candidates against its snapshot's last entry.
 #[test]
-fn an_empty_log_behind_a_snapshot_is_as_up_to_date_as_the_snapshot() {
+fn empty_log_is_as_up_to_date_as_snapshot() {
     let mut cluster = with_commands(10, &[3]);
     cluster.build_snapshot(2);
     cluster.crash(1);
@@ -195,14 +195,14 @@ fn an_empty_log_behind_a_snapshot_is_as_up_to_date_as_the_snapshot() {
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::ForceCampaign);
     cluster.settle();
-    assert!(!cluster.is_leader(3), "it lacks what node 2 has in its snapshot");
+    assert!(!cluster.is_leader(3), "node 3 lacks entries in the snapshot of node 2");
     cluster.elect_until(2);
 }
 
-/// Section 7: what is purged is committed, so it matches by definition. An append that begins before the purged entry and
-/// goes beyond the end of the log is no conflict; the log is not cut, and the rest is taken.
+/// Section 7: purged entries are committed, so they match by definition. An append that starts among them is not a
+/// conflict: nothing is truncated, and its new entries are appended.
 #[test]
-fn an_append_that_begins_before_the_purged_entry_is_no_conflict() {
+fn append_starting_in_purged_prefix_is_not_a_conflict() {
     let mut cluster = with_commands(10, &[]);
     cluster.build_snapshot(2);
     assert_eq!(cluster.metrics(2).purged.index, 12);
@@ -217,10 +217,10 @@ fn an_append_that_begins_before_the_purged_entry_is_no_conflict() {
             if prev == 0 { LogId::ZERO } else { cluster.node(1).view.id_at(prev).expect("node 1 has it") };
         cluster.receive(2, 1, Message::new(term, Body::Append { prev, entries, commit: 12 }));
     }
-    let answers = cluster.intercept(Letter::is_append_response);
-    let matched: Vec<_> = answers
+    let responses = cluster.intercept(Letter::is_append_response);
+    let matched: Vec<_> = responses
         .iter()
-        .map(|letter| match letter.body() {
+        .map(|msg| match msg.body() {
             Some(Body::AppendResponse { result: AppendResult::Matched { matched } }) => *matched,
             other => panic!("{other:?}"),
         })
@@ -231,9 +231,9 @@ fn an_append_that_begins_before_the_purged_entry_is_no_conflict() {
 
 // ---- sending ----
 
-/// Section 7: a follower that needs entries that have been dropped gets the snapshot, and then the log behind it.
+/// Section 7: a follower that needs purged entries gets the snapshot, followed by the rest of the log.
 #[test]
-fn section_7_a_follower_that_lags_gets_the_snapshot_and_the_log_behind_it() {
+fn section_7_lagging_follower_gets_snapshot_then_log() {
     let mut cluster = with_commands(30, &[3]);
     cluster.build_snapshot(1);
     for command in 30..40 {
@@ -251,7 +251,7 @@ fn section_7_a_follower_that_lags_gets_the_snapshot_and_the_log_behind_it() {
 
 /// Section 7: a follower that has the entries gets no snapshot, however old its acknowledgement.
 #[test]
-fn section_7_a_follower_that_is_up_to_date_gets_no_snapshot() {
+fn section_7_up_to_date_follower_gets_no_snapshot() {
     let mut cluster = with_commands(30, &[]);
     cluster.build_snapshot(1);
     cluster.elect(1);
@@ -259,13 +259,13 @@ fn section_7_a_follower_that_is_up_to_date_gets_no_snapshot() {
     assert_eq!([2, 3].map(|id| cluster.metrics(id).counters.snapshots_installed), [0, 0]);
 }
 
-/// Section 7: a new server gets the snapshot first. Also where the log is purged to its very end and nobody writes.
+/// Section 7: a new server gets the snapshot even if the log is fully purged and the cluster is idle.
 #[test]
-fn a_fresh_learner_gets_a_snapshot_from_a_leader_that_has_nothing_else() {
+fn fresh_learner_gets_snapshot_from_idle_leader() {
     let mut cluster = with_commands(10, &[]);
     cluster.add_fresh(4);
     cluster.change(1, MembershipChange::AddLearners(nodes([4])));
-    cluster.settle_but(|letter| letter.to == 4);
+    cluster.settle_but(|msg| msg.to == 4);
     cluster.build_snapshot(1);
     assert_eq!(cluster.metrics(1).purged, cluster.metrics(1).last);
     cluster.run(2 * ELECTION_TIMEOUT_MS);
@@ -273,9 +273,9 @@ fn a_fresh_learner_gets_a_snapshot_from_a_leader_that_has_nothing_else() {
     assert!(cluster.membership(4).is_member(4), "the membership comes with the snapshot");
 }
 
-/// Section 7: for all places at which the log may have been purged and the follower's may end.
+/// Section 7: covers combinations of the purge point and the follower's last index.
 #[test]
-fn a_follower_is_brought_up_to_date_whatever_has_been_purged() {
+fn follower_catches_up_from_any_purge_point() {
     for had in [0, 3, 9, 10] {
         for snapshot_at in [1, 5, 10] {
             let mut cluster = with_commands(had, &[]);
@@ -298,10 +298,10 @@ fn a_follower_is_brought_up_to_date_whatever_has_been_purged() {
     }
 }
 
-/// While a snapshot is on its way, appends to that follower pause and the others go on; the log that it will need behind
-/// the snapshot is kept meanwhile. Purged ahead of it, it would need another snapshot, and so on for ever.
+/// While a snapshot is in flight, appends to that follower pause and the leader retains the entries after the snapshot.
+/// Otherwise the follower would need one snapshot after another.
 #[test]
-fn the_log_behind_a_snapshot_on_its_way_is_kept_for_the_follower() {
+fn log_is_retained_while_snapshot_is_in_flight() {
     let config = Config {
         snapshot_after_entries: Some(5),
         tuning: Tuning { log_hold_entries_max: 1_000, ..purging().tuning },
@@ -314,7 +314,7 @@ fn the_log_behind_a_snapshot_on_its_way_is_kept_for_the_follower() {
         cluster.write(1, command);
         cluster.settle();
     }
-    // So long without an answer that nothing is held for it.
+    // Node 3 becomes inactive, so the leader retains no entries for it.
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     cluster.write(1, 20);
     cluster.run(ELECTION_TIMEOUT_MS);
@@ -330,16 +330,16 @@ fn the_log_behind_a_snapshot_on_its_way_is_kept_for_the_follower() {
     assert!(cluster.metrics(1).snapshot.index > sent + 20, "snapshots are taken meanwhile");
     cluster.speed_up(3);
     cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.metrics(3).counters.snapshots_installed, 1, "one was enough");
+    assert_eq!(cluster.metrics(3).counters.snapshots_installed, 1, "one snapshot was enough");
     assert_eq!(cluster.commands(3), (0..60).collect::<Vec<_>>());
     cluster.write(1, 60);
     cluster.run(ELECTION_TIMEOUT_MS);
-    assert!(cluster.metrics(1).purged.index > sent + 20, "and then it is purged after all");
+    assert!(cluster.metrics(1).purged.index > sent + 20, "purging resumes after the catch-up");
 }
 
-/// What is held back for a slow follower has a limit: beyond it the log is purged, and the follower gets a snapshot.
+/// Retention for a slow follower is bounded. Beyond the limit, the log is purged and the follower gets a snapshot.
 #[test]
-fn the_log_is_not_held_back_beyond_the_limit() {
+fn log_retention_is_bounded() {
     let config = Config {
         snapshot_after_entries: Some(5),
         tuning: Tuning { log_hold_entries_max: 10, ..purging().tuning },
@@ -349,8 +349,8 @@ fn the_log_is_not_held_back_beyond_the_limit() {
     cluster.elect(1);
     for _ in 0..30 {
         cluster.write_many(1, &[7; 100]);
-        // It answers heartbeats, and appends do not get through.
-        cluster.run_but(10, |letter| letter.to == 3 && letter.is_append());
+        // Node 3 responds to heartbeats but receives no appends.
+        cluster.run_but(10, |msg| msg.to == 3 && msg.is_append());
     }
     let metrics = cluster.metrics(1);
     assert_eq!(metrics.purged.index + 10, metrics.snapshot.index, "purged to {}", metrics.purged);
@@ -358,10 +358,10 @@ fn the_log_is_not_held_back_beyond_the_limit() {
     assert_eq!(cluster.commands(3).len(), 3000);
 }
 
-/// What is held back is for peers that answer. One that has been silent for two election timeouts gets a snapshot when it
-/// comes back, and holds up nothing until then.
+/// The log is retained only for active peers. A peer that has not responded for two election timeouts gets a snapshot
+/// when it returns.
 #[test]
-fn the_log_is_not_held_back_for_a_silent_follower() {
+fn log_is_not_retained_for_inactive_follower() {
     let config = Config {
         snapshot_after_entries: None,
         tuning: Tuning { log_hold_entries_max: 1_000_000, ..purging().tuning },
@@ -375,7 +375,7 @@ fn the_log_is_not_held_back_for_a_silent_follower() {
     cluster.build_snapshot(1);
     cluster.settle();
     let metrics = cluster.metrics(1);
-    assert!(metrics.purged.index + 100 <= metrics.snapshot.index, "it may answer yet");
+    assert!(metrics.purged.index + 100 <= metrics.snapshot.index, "node 3 still counts as active");
     cluster.run(3 * ELECTION_TIMEOUT_MS);
     let metrics = cluster.metrics(1);
     assert_eq!(metrics.purged, metrics.snapshot);
@@ -384,9 +384,9 @@ fn the_log_is_not_held_back_for_a_silent_follower() {
     assert_eq!(cluster.commands(3).len(), 100);
 }
 
-/// 5.1: a leader whose snapshot is answered from a later term is no leader any more.
+/// 5.1: a snapshot response from a later term deposes the leader.
 #[test]
-fn a_snapshot_that_is_answered_from_a_later_term_ends_leadership() {
+fn snapshot_response_from_later_term_deposes_leader() {
     let mut cluster = with_commands(10, &[3]);
     cluster.build_snapshot(1);
     cluster.node_mut(3).is_installing_slow = true;
@@ -405,14 +405,14 @@ fn a_snapshot_that_is_answered_from_a_later_term_ends_leadership() {
     assert_eq!(cluster.term(1), term);
 }
 
-/// A transfer that breaks off is begun again later: nobody stays in the state of waiting for it.
+/// An interrupted transfer is retried, so the peer does not stay in the snapshot state forever.
 #[test]
-fn a_snapshot_that_did_not_arrive_is_sent_again() {
+fn lost_snapshot_is_resent() {
     let mut cluster = with_commands(10, &[3]);
     cluster.build_snapshot(1);
     cluster.heal();
     for _ in 0..3 {
-        cluster.run_until(4 * ELECTION_TIMEOUT_MS, "a snapshot on its way", |cluster| {
+        cluster.run_until(4 * ELECTION_TIMEOUT_MS, "a snapshot in flight", |cluster| {
             cluster.metrics(1).peers[&3].progress == ProgressName::Snapshot
                 || cluster.metrics(3).counters.snapshots_installed > 0
         });
@@ -420,15 +420,15 @@ fn a_snapshot_that_did_not_arrive_is_sent_again() {
             break;
         }
         let lost = cluster.intercept(Letter::is_snapshot);
-        lost.into_iter().for_each(|letter| cluster.lose(letter));
+        lost.into_iter().for_each(|msg| cluster.lose(msg));
     }
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(3), (0..10).collect::<Vec<_>>());
 }
 
-/// Also when the follower cannot install it, or crashes over it.
+/// A snapshot is also resent if the follower fails or crashes while installing it.
 #[test]
-fn a_snapshot_that_could_not_be_installed_is_sent_again() {
+fn snapshot_is_resent_after_failed_install() {
     for crashes in [false, true] {
         let mut cluster = with_commands(10, &[3]);
         cluster.build_snapshot(1);
@@ -436,8 +436,8 @@ fn a_snapshot_that_could_not_be_installed_is_sent_again() {
         cluster.heal();
         cluster.run(ELECTION_TIMEOUT_MS);
         let installing = |cluster: &Cluster| cluster.node(3).installing.as_ref().map(|work| work.id);
-        let begun = installing(&cluster);
-        assert!(begun.is_some());
+        let started = installing(&cluster);
+        assert!(started.is_some());
         let state = cluster.metrics(3).applied;
         if crashes {
             cluster.crash(3);
@@ -445,19 +445,18 @@ fn a_snapshot_that_could_not_be_installed_is_sent_again() {
         } else {
             cluster.fail_installing(3);
         }
-        assert_eq!(cluster.metrics(3).applied, state, "its state is as before");
+        assert_eq!(cluster.metrics(3).applied, state, "the applied state is unchanged");
         cluster.settle();
         cluster.run(2 * ELECTION_TIMEOUT_MS);
-        assert!(installing(&cluster).is_some_and(|again| Some(again) != begun));
+        assert!(installing(&cluster).is_some_and(|again| Some(again) != started));
         cluster.speed_up(3);
         cluster.run(ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.commands(3), (0..10).collect::<Vec<_>>());
     }
 }
 
-/// The result of a transfer that nobody waits for any more is no news.
 #[test]
-fn a_late_result_of_a_transfer_is_ignored() {
+fn stale_transfer_result_is_ignored() {
     let mut cluster = with_commands(10, &[]);
     let before = cluster.metrics(1);
     let response = InstallSnapshotResponse { term: before.term, installed: Some(12), received: None };
@@ -467,22 +466,21 @@ fn a_late_result_of_a_transfer_is_ignored() {
     assert_eq!(cluster.metrics(1), before);
 }
 
-/// A leader that is deposed gives its transfers up.
 #[test]
-fn a_deposed_leader_gives_its_transfers_up() {
+fn deposed_leader_aborts_snapshot_transfers() {
     let mut cluster = with_commands(10, &[3]);
     cluster.build_snapshot(1);
     cluster.heal();
     while !cluster.letters().any(Letter::is_snapshot) {
         cluster.time_out(1);
-        for letter in cluster.intercept(|letter| !letter.is_snapshot()) {
-            cluster.deliver(letter);
+        for msg in cluster.intercept(|msg| !msg.is_snapshot()) {
+            cluster.deliver(msg);
         }
     }
     let term = cluster.term(1) + 1;
     let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
     cluster.receive(1, 2, Message::new(term, body));
-    assert_eq!(cluster.letters().filter(|letter| letter.is_snapshot()).count(), 0);
+    assert_eq!(cluster.letters().filter(|msg| msg.is_snapshot()).count(), 0);
     cluster.lose_all();
 }
 
@@ -490,8 +488,8 @@ fn a_deposed_leader_gives_its_transfers_up() {
 
 /// Section 7: a snapshot that goes beyond the receiver's log, or contradicts it, replaces the whole log.
 #[test]
-fn section_7_a_snapshot_that_contradicts_the_log_replaces_it() {
-    // All of these are leftovers of a leader of term 2; the others have gone on in term 3.
+fn section_7_conflicting_snapshot_replaces_log() {
+    // Node 3 has stale entries from term 2, while the others continue in term 3.
     for tail in [2, 9, 15] {
         let stale: Vec<Term> = std::iter::once(1).chain([2; 30]).take(1 + tail).collect();
         let mut cluster = Cluster::with_config(3, purging());
@@ -515,23 +513,23 @@ fn section_7_a_snapshot_that_contradicts_the_log_replaces_it() {
         cluster.heal();
         cluster.run(4 * ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.commands(3), (0..9).collect::<Vec<_>>(), "{tail} leftovers");
-        assert!(!cluster.terms(3).contains(&2), "none of them is left: {:?}", cluster.terms(3));
+        assert!(!cluster.terms(3).contains(&2), "stale entries remain: {:?}", cluster.terms(3));
         assert_eq!(cluster.metrics(3).last, cluster.metrics(1).last);
         cluster.crash(3);
         cluster.restart(3);
-        assert!(!cluster.terms(3).contains(&2), "nor on the disk");
+        assert!(!cluster.terms(3).contains(&2), "stale entries remain on disk");
         cluster.recover();
     }
 }
 
-/// Section 7: entries that conflict are gone from the disk before the snapshot becomes current, or they would come back
-/// after a crash between the two.
+/// Section 7: conflicting entries are durably truncated before the snapshot is installed. Otherwise they would reappear
+/// after a crash between the two steps.
 #[test]
-fn conflicting_entries_are_removed_before_the_snapshot_is_installed() {
+fn conflicting_entries_are_truncated_before_install() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 3, 3]), (2, &[1, 3, 3]), (3, &[1, 2, 2, 2])]);
     cluster.slow_disk(3);
     assert_eq!(offer(&mut cluster, 3, 1, 3, LogId::new(3, 3)), None);
-    assert!(cluster.node(3).installing.is_none(), "not before the truncation is durable");
+    assert!(cluster.node(3).installing.is_none(), "the install waits for the truncation to be durable");
     cluster.node_mut(3).is_installing_slow = true;
     while cluster.has_writes(3) {
         cluster.complete_write(3);
@@ -540,16 +538,16 @@ fn conflicting_entries_are_removed_before_the_snapshot_is_installed() {
     assert!(cluster.node(3).installing.is_some());
 }
 
-/// Section 7: a snapshot that describes a prefix of the log replaces that prefix; what follows is kept and stays valid.
+/// Section 7: a snapshot that matches a prefix of the log replaces only that prefix.
 #[test]
-fn section_7_entries_behind_a_snapshot_that_matches_are_kept() {
+fn section_7_matching_snapshot_keeps_log_suffix() {
     let mut cluster =
         Cluster::with_logs(3, &[(1, &[1, 2, 2, 2, 2]), (2, &[1, 2, 2, 2, 2]), (3, &[1, 2, 2, 2, 2])]);
     cluster.elect(1);
     cluster.isolate(&[3]);
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2, 2]), (2, &[1, 2, 2]), (3, &[1, 2, 2, 2, 2])]);
     let last = LogId::new(2, 3);
-    cluster.deliver(snapshot_letter(3, 2, last));
+    cluster.deliver(snapshot_message(3, 2, last));
     assert_eq!((cluster.metrics(3).purged, cluster.metrics(3).last), (last, LogId::new(2, 5)));
     assert_eq!((cluster.committed(3), cluster.metrics(3).applied), (3, last));
     cluster.crash(3);
@@ -557,8 +555,8 @@ fn section_7_entries_behind_a_snapshot_that_matches_are_kept() {
     assert_eq!(cluster.terms(3), [2, 2]);
 }
 
-/// A snapshot of node 1 with the commands that `log_of` has up to `last`, on its way to node `to` in `term`.
-fn snapshot_letter(to: u64, term: Term, last: LogId) -> Letter {
+/// A snapshot message from node 1 to node `to` in `term`, with the commands of `log_of` up to `last`.
+fn snapshot_message(to: u64, term: Term, last: LogId) -> Letter {
     let mut image = engines::Image::default();
     let meta = meta(last);
     image.applied.last_applied = last;
@@ -577,57 +575,58 @@ fn snapshot_letter(to: u64, term: Term, last: LogId) -> Letter {
     Letter { from: 1, to, what: What::Snapshot { id: SnapshotId(1), request, image: Box::new(image) } }
 }
 
-/// A snapshot that comes late, when the log has gone beyond it, takes nothing back: neither entries nor state.
+/// A delayed snapshot rolls back neither the log nor the state.
 #[test]
-fn a_snapshot_older_than_the_commit_index_changes_nothing() {
+fn snapshot_below_commit_index_is_ignored() {
     let mut cluster = with_commands(10, &[]);
     let before = (cluster.metrics(2).last, cluster.metrics(2).applied, cluster.terms(2));
     let term = cluster.term(1);
-    let response = offer(&mut cluster, 2, 1, term, LogId::new(term, 5)).expect("answered at once");
-    assert_eq!(response.installed, Some(before.0.index), "it says how far it is");
+    let response = offer(&mut cluster, 2, 1, term, LogId::new(term, 5)).expect("no immediate response");
+    assert_eq!(response.installed, Some(before.0.index), "the response reports the node's progress");
     assert_eq!((cluster.metrics(2).last, cluster.metrics(2).applied, cluster.terms(2)), before);
 }
 
-/// Section 7, 5.1: a snapshot of a leader of the past is refused, with the term that is current.
+/// Section 7, 5.1: a snapshot from a stale leader is rejected, and the response carries the current term.
 #[test]
-fn a_snapshot_of_a_stale_leader_is_refused() {
+fn snapshot_from_stale_leader_is_rejected() {
     let mut cluster = with_commands(3, &[]);
     let term = cluster.term(2);
-    let response = offer(&mut cluster, 2, 3, term - 1, LogId::new(term - 1, 50)).expect("answered at once");
+    let response =
+        offer(&mut cluster, 2, 3, term - 1, LogId::new(term - 1, 50)).expect("no immediate response");
     assert_eq!((response.term, response.installed), (term, None));
 }
 
-/// A node that has been restarted has nothing of a transfer that broke off. Whether the snapshot was installed before that, it knows.
+/// A restarted node has no partial data from an interrupted transfer, but can still report whether it has installed the
+/// snapshot.
 #[test]
-fn the_rest_of_a_snapshot_is_refused_where_its_beginning_is_not_known() {
+fn continuation_of_unknown_transfer_is_rejected() {
     let mut cluster = with_commands(3, &[]);
     let (term, last) = (cluster.term(2), cluster.metrics(2).last);
-    let rest = SnapshotPart { transfer: 7, start: 100, is_question: false };
-    let question = SnapshotPart { transfer: 7, start: 0, is_question: true };
-    for part in [rest, question] {
+    let continuation = SnapshotPart { transfer: 7, start: 100, is_question: false };
+    let offset_probe = SnapshotPart { transfer: 7, start: 0, is_question: true };
+    for part in [continuation, offset_probe] {
         for (last, installed) in [(LogId::new(term, 50), None), (last, Some(last.index))] {
-            let response = offer_part(&mut cluster, 2, (1, term), last, part).expect("answered at once");
+            let response = offer_part(&mut cluster, 2, (1, term), last, part).expect("no immediate response");
             assert_eq!((response.installed, response.received), (installed, None));
         }
     }
     assert!(!cluster.metrics(2).is_installing_snapshot);
 }
 
-/// A snapshot that no leader of this cluster can have is refused: its last entry is from a later term than its sender's.
+/// A snapshot whose last entry is from a later term than its sender's is impossible.
 #[test]
-fn an_impossible_snapshot_is_refused() {
+fn impossible_snapshot_is_rejected() {
     let mut cluster = with_commands(3, &[]);
     let term = cluster.term(2);
-    let response = offer(&mut cluster, 2, 1, term, LogId::new(term + 3, 50)).expect("answered at once");
+    let response = offer(&mut cluster, 2, 1, term, LogId::new(term + 3, 50)).expect("no immediate response");
     assert_eq!(response.installed, None);
-    let own = offer(&mut cluster, 2, 2, term + 1, LogId::new(term, 50)).expect("answered at once");
-    assert_eq!(own.installed, None, "nobody sends a snapshot to itself");
+    let own = offer(&mut cluster, 2, 2, term + 1, LogId::new(term, 50)).expect("no immediate response");
+    assert_eq!(own.installed, None, "a node never sends a snapshot to itself");
 }
 
-/// Section 7: the leader's snapshot is authoritative about who is what: a node that believes to be a voter and is a
-/// learner now takes it all the same.
+/// Section 7: the snapshot's membership is authoritative, so a voter installs a snapshot in which it is a learner.
 #[test]
-fn a_snapshot_that_makes_a_voter_a_learner_is_installed() {
+fn snapshot_that_demotes_receiver_is_installed() {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.elect(1);
     cluster.isolate(&[3]);
@@ -644,15 +643,15 @@ fn a_snapshot_that_makes_a_voter_a_learner_is_installed() {
     assert!(!cluster.metrics(3).is_voter());
 }
 
-/// Section 7: while a snapshot is installed nothing else is applied, and afterwards the state goes on from it: entries
-/// are applied once, whatever was under way.
+/// Section 7: installing and applying are serialized, so each entry is applied exactly once, even if applies were in
+/// flight.
 #[test]
-fn entries_that_were_being_applied_and_a_snapshot_do_not_mix() {
+fn install_waits_for_pending_applies() {
     let mut cluster = with_commands(5, &[]);
     cluster.node_mut(3).is_machine_slow = true;
     cluster.write(1, 5);
     cluster.settle();
-    assert_eq!(cluster.node(3).to_do.len(), 1, "on its way to the state machine");
+    assert_eq!(cluster.node(3).to_do.len(), 1, "the entry is queued for the state machine");
     cluster.isolate(&[3]);
     for command in 6..20 {
         cluster.write(1, command);
@@ -661,16 +660,16 @@ fn entries_that_were_being_applied_and_a_snapshot_do_not_mix() {
     cluster.build_snapshot(1);
     cluster.heal();
     cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.node(3).to_do.len(), 2, "a snapshot behind what is to be applied");
+    assert_eq!(cluster.node(3).to_do.len(), 2, "the snapshot is queued after the entry");
     cluster.speed_up(3);
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(3), (0..20).collect::<Vec<_>>());
     assert_eq!(cluster.metrics(3).counters.snapshots_installed, 1);
 }
 
-/// Section 7: a node that is replacing its state does not campaign; it has nothing to lead with.
+/// Section 7: a node does not campaign while its state is being replaced.
 #[test]
-fn a_node_that_is_installing_a_snapshot_does_not_campaign() {
+fn node_does_not_campaign_during_install() {
     let mut cluster = with_commands(10, &[3]);
     cluster.build_snapshot(1);
     cluster.node_mut(3).is_installing_slow = true;
@@ -684,9 +683,9 @@ fn a_node_that_is_installing_a_snapshot_does_not_campaign() {
     assert_eq!(cluster.term(3), term);
 }
 
-/// Section 7: a node may crash between installing a snapshot and resetting its log; it starts from the snapshot.
+/// Section 7: a node that crashes between installing a snapshot and resetting its log restarts from the snapshot.
 #[test]
-fn a_crash_between_snapshot_and_log_starts_from_the_snapshot() {
+fn crash_before_log_reset_restarts_from_snapshot() {
     let mut cluster = with_commands(10, &[3]);
     cluster.build_snapshot(1);
     cluster.node_mut(3).is_installing_slow = true;
@@ -705,9 +704,9 @@ fn a_crash_between_snapshot_and_log_starts_from_the_snapshot() {
     assert_eq!(cluster.commands(3), (0..10).collect::<Vec<_>>());
 }
 
-/// Nothing to take a snapshot of: the request says so, and one that comes while another is built gets the same one.
+/// A request fails if there is nothing to snapshot. Concurrent requests share one build.
 #[test]
-fn a_request_for_a_snapshot_is_answered_in_every_case() {
+fn every_snapshot_request_gets_a_reply() {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.add_fresh(4);
     let request = cluster.build_snapshot(4);

@@ -1,4 +1,4 @@
-//! Transfers that are asked for on any node, with messages that are lost, late or come twice: what the asker is told.
+//! Leadership transfers requested on any node, and their replies when messages are lost, delayed or duplicated.
 
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{Body, Config, Message, RoleName, TransferAnswer, TransferError, Tuning};
@@ -6,125 +6,129 @@ use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome
 
 use super::known_bugs::common::{purging, with_learners};
 
-fn is_request(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::TransferRequest { .. }))
+fn is_request(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::TransferRequest { .. }))
 }
 
-fn is_response(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::TransferResponse { .. }))
+fn is_response(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::TransferResponse { .. }))
 }
 
 fn error(cluster: &Cluster, request: RequestId) -> TransferError<openconsensus_tests::engines::Test> {
     match cluster.reply(request) {
         Some(Reply::TransferFailed(error)) => error.clone(),
-        other => panic!("not refused: {other:?}"),
+        other => panic!("not rejected: {other:?}"),
     }
 }
 
-fn begun(cluster: &Cluster, id: u64) -> u64 {
+fn transfers_started(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).counters.transfers_begun
 }
 
-/// How long an asker waits at most, as `Raft::transfer_leadership` promises.
-fn longest_ms(config: &Config) -> u64 {
+/// The longest wait for a reply that `Raft::transfer_leadership` documents.
+fn reply_deadline_ms(config: &Config) -> u64 {
     2 * (config.tuning.transfer_timeout_ms + config.election_timeout_ms_max())
 }
 
-/// Whatever single message is lost or comes twice, and whoever is asked to hand over to whomever: the asker is answered
-/// in time, and what it is told is true.
+/// For every requester and target, the reply is correct and on time, whichever single message is lost or duplicated.
 #[test]
-fn every_asker_is_answered_in_time_and_rightly_whatever_message_is_lost() {
-    for asker in 1..=4 {
+fn transfer_reply_is_correct_under_any_single_message_fault() {
+    for requester in 1..=4 {
         for target in [None, Some(1), Some(2), Some(3), Some(4)] {
             for lost in 0..14 {
-                for is_repeated in [false, true] {
-                    ask_and_lose(asker, target, lost, is_repeated);
+                for is_duplicated in [false, true] {
+                    check_transfer_with_fault(requester, target, lost, is_duplicated);
                 }
             }
         }
     }
 }
 
-fn ask_and_lose(asker: u64, target: Option<u64>, lost: usize, is_repeated: bool) {
+fn check_transfer_with_fault(requester: u64, target: Option<u64>, lost: usize, is_duplicated: bool) {
     let mut cluster = with_learners(3, [4]);
     let config = Config::default();
-    let request = cluster.transfer(asker, target);
-    let mut place = 0;
-    while let Some(letter) = cluster.take_oldest() {
-        match (place == lost, is_repeated) {
-            (true, false) => cluster.lose(letter),
+    let request = cluster.transfer(requester, target);
+    let mut position = 0;
+    while let Some(msg) = cluster.take_oldest() {
+        match (position == lost, is_duplicated) {
+            (true, false) => cluster.lose(msg),
             (true, true) => {
-                cluster.deliver(letter.clone());
-                cluster.deliver(letter);
+                cluster.deliver(msg.clone());
+                cluster.deliver(msg);
             }
-            (false, _) => cluster.deliver(letter),
+            (false, _) => cluster.deliver(msg),
         }
-        place += 1;
-        if 100 < place {
+        position += 1;
+        if 100 < position {
             break;
         }
     }
-    let deadline = cluster.now + std::time::Duration::from_millis(longest_ms(&config));
+    let deadline = cluster.now + std::time::Duration::from_millis(reply_deadline_ms(&config));
     while cluster.reply(request).is_none() && cluster.now < deadline {
         cluster.run(30);
     }
-    let leader = cluster.leader().expect("somebody leads");
-    let case = format!("asked of {asker} to {target:?}, letter {lost}, repeated: {is_repeated}");
+    let leader = cluster.leader().expect("no leader");
+    let case =
+        format!("requester {requester}, target {target:?}, message {lost}, duplicated: {is_duplicated}");
     match (target, cluster.reply(request)) {
         (Some(4), Some(Reply::TransferFailed(TransferError::NotAVoter { target: 4, .. }))) => {
-            assert_eq!((leader, begun(&cluster, 1)), (1, 0), "{case}");
+            assert_eq!((leader, transfers_started(&cluster, 1)), (1, 0), "{case}");
         }
-        (target, Some(Reply::Transferred { leader: told })) => {
-            assert!(target.is_none_or(|target| target == *told), "{case}: {told}");
-            assert_eq!(*told, leader, "{case}: nobody else has been elected since");
-            assert_eq!(begun(&cluster, 1), u64::from(target != Some(1)), "{case}: begun once");
+        (target, Some(Reply::Transferred { leader: reported })) => {
+            assert!(target.is_none_or(|target| target == *reported), "{case}: {reported}");
+            assert_eq!(*reported, leader, "{case}: the reply names the current leader");
+            assert_eq!(
+                transfers_started(&cluster, 1),
+                u64::from(target != Some(1)),
+                "{case}: at most one transfer starts"
+            );
         }
         (_, reply) => panic!("{case}: {reply:?}\n{}", cluster.describe()),
     }
 }
 
-/// A request that comes again when the transfer that it began has failed is told so, and begins no other.
+/// A duplicate of a request whose transfer has failed is rejected, and starts no new transfer.
 #[test]
-fn a_request_that_comes_late_begins_no_second_transfer() {
+fn duplicate_request_starts_no_second_transfer() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(1, 3);
     let request = cluster.transfer(2, Some(3));
-    let copies: Vec<Letter> = cluster.letters().filter(|letter| is_request(letter)).cloned().collect();
+    let copies: Vec<Letter> = cluster.letters().filter(|msg| is_request(msg)).cloned().collect();
     cluster.run(2 * Config::default().tuning.transfer_timeout_ms);
     assert_eq!(error(&cluster, request), TransferError::TimedOut { target: 3 });
-    assert_eq!(begun(&cluster, 1), 1);
-    // Now the target would take over.
+    assert_eq!(transfers_started(&cluster, 1), 1);
+    // A transfer would now succeed.
     cluster.heal();
     cluster.run(4 * Config::default().heartbeat_interval_ms());
     assert!(cluster.metrics(1).peers[&3].active);
-    for letter in copies.iter().cycle().take(3) {
-        cluster.deliver(letter.clone());
-        let answers = cluster.intercept(is_response);
+    for msg in copies.iter().cycle().take(3) {
+        cluster.deliver(msg.clone());
+        let responses = cluster.intercept(is_response);
         assert!(
             matches!(
-                answers.last().and_then(Letter::body),
+                responses.last().and_then(Letter::body),
                 Some(Body::TransferResponse { answer: TransferAnswer::Refused(_), .. })
             ),
-            "{answers:?}"
+            "{responses:?}"
         );
     }
-    assert_eq!((begun(&cluster, 1), cluster.is_leader(1)), (1, true));
-    // And in a later term nobody listens to it.
+    assert_eq!((transfers_started(&cluster, 1), cluster.is_leader(1)), (1, true));
+    // In a later term the request is ignored.
     cluster.elect(2);
     cluster.elect(1);
-    copies.into_iter().for_each(|letter| cluster.deliver(letter));
-    assert_eq!(begun(&cluster, 1), 1);
+    copies.into_iter().for_each(|msg| cluster.deliver(msg));
+    assert_eq!(transfers_started(&cluster, 1), 1);
 }
 
-/// An answer counts only for the request that it names, and only from the leader that was asked.
+/// A response must match the request's id and come from the leader that received it.
 #[test]
-fn an_answer_to_another_request_or_of_another_node_means_nothing() {
+fn mismatched_response_is_ignored() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.transfer(2, Some(3));
-    let asked = cluster.intercept(is_request);
-    let Some(Body::TransferRequest { transfer, .. }) = asked[0].body() else { panic!("{asked:?}") };
+    let requests = cluster.intercept(is_request);
+    let Some(Body::TransferRequest { transfer, .. }) = requests[0].body() else { panic!("{requests:?}") };
     let (transfer, term) = (*transfer, cluster.term(1));
     let leads = |transfer| {
         let answer = TransferAnswer::Leads { leader: 3 };
@@ -133,21 +137,21 @@ fn an_answer_to_another_request_or_of_another_node_means_nothing() {
     cluster.receive(2, 1, leads(transfer - 1));
     cluster.receive(2, 3, leads(transfer));
     assert!(cluster.reply(request).is_none());
-    asked.into_iter().for_each(|letter| cluster.deliver(letter));
+    requests.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 3 })));
 }
 
-/// What the target says counts only while a transfer to it is under way.
+/// `TimeoutNowDeclined` counts only from the target of a pending transfer.
 #[test]
-fn only_the_target_declines() {
+fn only_the_target_can_decline() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
     let declined = || Message::new(term, Body::TimeoutNowDeclined);
     cluster.receive(1, 2, declined());
     let request = cluster.transfer(1, Some(2));
-    let order = cluster.intercept(|letter| matches!(letter.body(), Some(Body::TimeoutNow)));
+    let timeout_now = cluster.intercept(|msg| matches!(msg.body(), Some(Body::TimeoutNow)));
     cluster.receive(1, 3, declined());
     assert!(cluster.reply(request).is_none());
     cluster.receive(1, 2, declined());
@@ -158,16 +162,16 @@ fn only_the_target_declines() {
     let write = cluster.write(1, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Applied);
-    // Late, it is obeyed all the same: the target has no way to know. Nothing is lost by that.
-    order.into_iter().for_each(|letter| cluster.deliver(letter));
+    // The target cannot know that the transfer was aborted, so it obeys the delayed `TimeoutNow`. No write is lost.
+    timeout_now.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     cluster.run(100);
-    assert_eq!(cluster.commands(cluster.leader().expect("somebody leads")), [7]);
+    assert_eq!(cluster.commands(cluster.leader().expect("no leader")), [7]);
 }
 
-/// A target that has everything, and whose disk hangs over something else, says so to the leader that hands over to it.
+/// An up-to-date target whose disk is stalled on another write declines the transfer.
 #[test]
-fn a_target_that_cannot_campaign_declines_at_once() {
+fn stalled_target_declines_immediately() {
     let mut cluster = Cluster::with_config(
         3,
         Config { tuning: Tuning { write_stall_timeout_ms: 50, ..purging().tuning }, ..purging() },
@@ -176,7 +180,7 @@ fn a_target_that_cannot_campaign_declines_at_once() {
     cluster.slow_disk(2);
     cluster.build_snapshot(2);
     cluster.run(60);
-    assert!(cluster.has_writes(2), "it purges its log");
+    assert!(cluster.has_writes(2), "the purge is in flight");
     let request = cluster.transfer(1, Some(2));
     cluster.settle();
     assert_eq!(error(&cluster, request), TransferError::Declined { target: 2 });
@@ -187,17 +191,17 @@ fn a_target_that_cannot_campaign_declines_at_once() {
     assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 })));
 }
 
-/// Writes are kept back until it is known who leads, so that their clients are told where to go. One that is stepped in
-/// nevertheless is told who was asked to take over.
+/// The driver holds writes until the new leader is known, so that clients get an accurate hint. A write that is stepped
+/// in anyway gets the transfer target as its hint.
 #[test]
-fn writes_wait_until_the_new_leader_is_known() {
+fn writes_are_held_until_new_leader_is_known() {
     let mut cluster = Cluster::with_config(3, Config { forward_writes: false, ..Config::default() });
     cluster.elect(1);
     cluster.transfer(1, Some(2));
     let holds = |cluster: &Cluster| cluster.node(1).engine().holds_writes();
     assert!(holds(&cluster));
     assert_eq!(cluster.metrics(1).transfer_to, Some(2));
-    // It has voted for the target and leads no more; the new leader has not been heard.
+    // Node 1 votes for the target and steps down, but has not heard from the new leader yet.
     while cluster.is_leader(1) {
         cluster.deliver_oldest();
     }
@@ -216,9 +220,9 @@ fn writes_wait_until_the_new_leader_is_known() {
     assert!(matches!(cluster.reply(write), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 2));
 }
 
-/// They do not wait for ever for a leader that is never heard.
+/// Writes are released even if no new leader is ever heard from.
 #[test]
-fn writes_wait_no_longer_than_a_transfer_may_take() {
+fn writes_are_held_no_longer_than_transfer_timeout() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.transfer(1, Some(2));
@@ -234,10 +238,10 @@ fn writes_wait_no_longer_than_a_transfer_may_take() {
     assert_eq!(cluster.metrics(1).counters.transfers_failed, 1);
 }
 
-/// With no target named: the voter that has most of the log, of those that answer and need no snapshot.
+/// Without an explicit target, the leader picks the most up-to-date active voter that needs no snapshot.
 #[test]
-fn the_best_of_those_that_answer_is_chosen() {
-    // Node 5 is dead and has everything that 3 and 4 have, node 2 lags, node 6 is a learner.
+fn default_target_is_most_up_to_date_active_voter() {
+    // Node 5 is as up to date as nodes 3 and 4, but down. Node 2 lags, and node 6 is a learner.
     let mut cluster = with_learners(5, [6]);
     cluster.cut(1, 2);
     cluster.write(1, 7);
@@ -255,14 +259,14 @@ fn the_best_of_those_that_answer_is_chosen() {
     );
 }
 
-/// A node that stops hands over what it has. The leadership of somebody else is not its own.
+/// A follower that shuts down must not transfer another node's leadership.
 #[test]
-fn a_node_that_does_not_lead_hands_nothing_over() {
+fn follower_rejects_hand_over() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let request = cluster.request();
     cluster.step(2, Input::HandOver { request });
     assert!(matches!(error(&cluster, request), TransferError::NotLeader { .. }));
     cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!((cluster.leader(), begun(&cluster, 1)), (Some(1), 0));
+    assert_eq!((cluster.leader(), transfers_started(&cluster, 1)), (Some(1), 0));
 }

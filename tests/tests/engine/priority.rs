@@ -1,11 +1,11 @@
-//! Election priority, rule by rule. The simulator covers sick voters and random faults.
+//! Election priority, rule by rule. The simulator covers unhealthy voters and random faults.
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Config, MembershipChange, Message, Tuning, VoteKind};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, Priorities};
 
 const PERIOD: u64 = 10 * TIMEOUT;
-/// The longest probation of the best voter, and a transfer.
+/// The longest probation of the highest-priority voter, plus one transfer.
 const PROBATION: u64 = 16 * TIMEOUT;
 const BACKOFF: u64 = 100 * TIMEOUT;
 
@@ -20,28 +20,28 @@ fn led_by_1(config: Config) -> Cluster {
     cluster
 }
 
-fn is_request(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::TransferRequest { .. }))
+fn is_request(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::TransferRequest { .. }))
 }
 
-/// Runs until a letter fits, and takes it from the network.
-fn next_letter(cluster: &mut Cluster, fits: impl Fn(&Letter) -> bool) -> Letter {
+/// Runs until a message satisfies `predicate`, and intercepts it.
+fn next_message(cluster: &mut Cluster, predicate: impl Fn(&Letter) -> bool) -> Letter {
     let found = std::cell::RefCell::new(None);
     for _ in 0..2 * PROBATION {
-        cluster.run_but(1, |letter| {
-            fits(letter) && {
-                found.replace(Some(letter.clone()));
+        cluster.run_but(1, |msg| {
+            predicate(msg) && {
+                found.replace(Some(msg.clone()));
                 true
             }
         });
-        if let Some(letter) = found.take() {
-            return letter;
+        if let Some(msg) = found.take() {
+            return msg;
         }
     }
-    panic!("no such letter is sent:\n{}", cluster.describe());
+    panic!("no matching message was sent:\n{}", cluster.describe());
 }
 
-/// Node `id` takes over after `ms`, within one probation.
+/// Asserts that node `id` takes over after `ms`, within one probation.
 #[track_caller]
 fn takes_over_after(cluster: &mut Cluster, id: u64, ms: u64) {
     let term = cluster.term(id);
@@ -74,7 +74,7 @@ fn equal_priorities_never_move_leadership() {
 }
 
 #[test]
-fn a_learner_takes_over_only_after_its_promotion() {
+fn learner_takes_over_only_after_its_promotion() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     cluster.change(1, MembershipChange::Demote([3].into()));
@@ -85,7 +85,7 @@ fn a_learner_takes_over_only_after_its_promotion() {
 }
 
 #[test]
-fn a_voter_with_paused_elections_does_not_ask() {
+fn voter_with_paused_elections_requests_no_transfer() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     cluster.step(3, Input::PauseElections { paused: true });
@@ -95,7 +95,7 @@ fn a_voter_with_paused_elections_does_not_ask() {
 }
 
 #[test]
-fn a_voter_that_keeps_losing_its_leader_does_not_ask() {
+fn flapping_voter_requests_no_transfer() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     for _ in 0..5 {
@@ -108,7 +108,7 @@ fn a_voter_that_keeps_losing_its_leader_does_not_ask() {
 }
 
 #[test]
-fn an_operators_transfer_lasts_for_a_backoff_and_is_never_refused_for_one() {
+fn operator_transfer_starts_backoff_and_ignores_it() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     transfer(&mut cluster, 1, 2);
@@ -119,10 +119,10 @@ fn an_operators_transfer_lasts_for_a_backoff_and_is_never_refused_for_one() {
 }
 
 #[test]
-fn a_request_does_not_redirect_an_operators_transfer() {
+fn priority_request_does_not_redirect_operator_transfer() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
-    let request = next_letter(&mut cluster, is_request);
+    let request = next_message(&mut cluster, is_request);
     cluster.write(1, 7);
     cluster.transfer(1, Some(2));
     cluster.deliver(request);
@@ -131,10 +131,10 @@ fn a_request_does_not_redirect_an_operators_transfer() {
 }
 
 #[test]
-fn a_stale_request_is_ignored_and_costs_no_lease() {
+fn stale_request_is_ignored_and_keeps_lease() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(Config { lease_clock_drift_ppm_max: Some(1_000), ..config() });
-    let request = next_letter(&mut cluster, is_request);
+    let request = next_message(&mut cluster, is_request);
     let _equal = Priorities::set(&[0, 1, 0, 1]);
     cluster.deliver(request);
     cluster.settle();
@@ -142,13 +142,13 @@ fn a_stale_request_is_ignored_and_costs_no_lease() {
 }
 
 #[test]
-fn a_failed_transfer_pauses_writes_for_one_timeout_and_starts_a_backoff() {
+fn failed_transfer_pauses_writes_once_and_starts_backoff() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
-    let is_order = |letter: &Letter| matches!(letter.body(), Some(Body::TimeoutNow));
-    next_letter(&mut cluster, is_order);
+    let is_timeout_now = |msg: &Letter| matches!(msg.body(), Some(Body::TimeoutNow));
+    next_message(&mut cluster, is_timeout_now);
     assert!(cluster.node(1).engine().holds_writes());
-    cluster.run_but(config().tuning.transfer_timeout_ms + config().heartbeat_interval_ms(), is_order);
+    cluster.run_but(config().tuning.transfer_timeout_ms + config().heartbeat_interval_ms(), is_timeout_now);
     let write = cluster.write(1, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Applied);
@@ -156,11 +156,11 @@ fn a_failed_transfer_pauses_writes_for_one_timeout_and_starts_a_backoff() {
 }
 
 #[test]
-fn a_later_term_in_a_rehearsal_deposes_no_leader() {
+fn later_term_in_probe_response_does_not_depose_leader() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     let term = cluster.term(1);
-    let probe = next_letter(&mut cluster, Letter::is_vote_request);
+    let probe = next_message(&mut cluster, Letter::is_vote_request);
     let Some(&Body::VoteRequest { campaign, .. }) = probe.body() else { panic!("{probe:?}") };
     let response = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: false };
     cluster.receive(3, 2, Message::new(term + 5, response));
@@ -169,7 +169,7 @@ fn a_later_term_in_a_rehearsal_deposes_no_leader() {
 }
 
 #[test]
-fn a_burst_of_lost_elections_counts_as_one_failure() {
+fn burst_of_lost_elections_counts_as_one_failure() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     for leader in [3, 1, 3, 2, 3, 1] {
@@ -181,7 +181,7 @@ fn a_burst_of_lost_elections_counts_as_one_failure() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn the_backoff_doubles_up_to_a_limit_and_ends_after_stable_leadership() {
+fn backoff_doubles_to_limit_and_resets_after_stable_leadership() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     takes_over_after(&mut cluster, 3, PERIOD);

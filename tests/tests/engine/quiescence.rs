@@ -1,4 +1,4 @@
-//! A quiesced group is as live as one that sends heartbeats.
+//! Quiescence: an idle group stops its heartbeats and relies on those between hosts, without losing liveness.
 
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{
@@ -26,12 +26,12 @@ fn reply(cluster: &mut Cluster, request: RequestId) -> Reply<Test> {
     cluster.reply(request).unwrap().clone()
 }
 
-fn is_offer(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::Rest(Rest::Offered { .. })))
+fn is_offer(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::Rest(Rest::Offered { .. })))
 }
 
 #[test]
-fn a_leader_that_quiesces_on_late_responses_still_confirms_reads() {
+fn leader_quiesced_by_late_responses_confirms_reads() {
     let mut cluster = quiesced(Config::default());
     cluster.step(1, Input::Wake);
     cluster.time_out(1);
@@ -47,11 +47,11 @@ fn a_leader_that_quiesces_on_late_responses_still_confirms_reads() {
 }
 
 #[test]
-fn an_acceptance_from_before_a_wake_does_not_quiesce_the_leader() {
+fn ack_from_before_wake_does_not_quiesce_leader() {
     let mut cluster = quiesced(Config::default());
     cluster.read(1);
     cluster.intercept(is_offer).into_iter().for_each(|offer| cluster.deliver(offer));
-    let stale = cluster.intercept(|letter| letter.to == 1);
+    let stale = cluster.intercept(|msg| msg.to == 1);
     stale.iter().for_each(|response| cluster.deliver(response.clone()));
     cluster.step(1, Input::Wake);
     stale.into_iter().for_each(|response| cluster.deliver(response));
@@ -59,25 +59,25 @@ fn an_acceptance_from_before_a_wake_does_not_quiesce_the_leader() {
 }
 
 #[test]
-fn a_membership_change_does_not_count_a_voter_that_failed_while_quiesced() {
-    for asked in [1, 2] {
+fn membership_change_detects_voter_that_failed_while_quiesced() {
+    for requester in [1, 2] {
         let mut cluster = quiesced(Config::default());
         cluster.crash_alone(3);
         cluster.run(10 * ELECTION_TIMEOUT_MS);
-        let change = cluster.change(asked, MembershipChange::Remove([2].into()));
+        let change = cluster.change(requester, MembershipChange::Remove([2].into()));
         let rejection = reply(&mut cluster, change);
         assert!(
             matches!(rejection, Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent { .. })),
             "{rejection:?}"
         );
         assert!(!cluster.metrics(1).peers[&3].active);
-        let change = cluster.change(asked, MembershipChange::Remove([3].into()));
+        let change = cluster.change(requester, MembershipChange::Remove([3].into()));
         assert!(matches!(reply(&mut cluster, change), Reply::MembershipChanged { .. }));
     }
 }
 
 #[test]
-fn a_quiesced_learner_is_promoted_only_if_it_responds() {
+fn quiesced_learner_is_promoted_only_if_it_responds() {
     for has_failed in [false, true] {
         let mut cluster = quiesced(Config::default());
         cluster.add_fresh(4);
@@ -104,13 +104,13 @@ fn writes_reveal_a_follower_that_failed_while_quiesced() {
 }
 
 #[test]
-fn a_follower_that_misses_purged_entries_while_quiesced_gets_a_snapshot() {
+fn follower_that_misses_purged_entries_gets_snapshot() {
     let tuning = Tuning { log_hold_entries_max: 0, ..Tuning::default() };
     let config = Config { snapshot_after_entries: Some(5), log_keep_entries: 0, tuning, ..Config::default() };
     let mut cluster = quiesced(config);
     for command in 0..20 {
         cluster.write(1, command);
-        cluster.run_but(5, |letter| letter.to == 3 && (letter.is_append() || letter.is_snapshot()));
+        cluster.run_but(5, |msg| msg.to == 3 && (msg.is_append() || msg.is_snapshot()));
     }
     cluster.run(3 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(3).len(), 20);
@@ -131,7 +131,7 @@ fn with_absent_learner() -> Cluster {
 }
 
 #[test]
-fn the_leader_finds_a_returning_learner_that_knows_no_members() {
+fn leader_finds_returning_learner_with_empty_log() {
     let mut cluster = with_absent_learner();
     cluster.restart(4);
     cluster.run(2 * ELECTION_TIMEOUT_MS);
@@ -139,7 +139,7 @@ fn the_leader_finds_a_returning_learner_that_knows_no_members() {
 }
 
 #[test]
-fn a_learner_that_was_removed_while_down_learns_it() {
+fn learner_removed_while_down_learns_of_removal() {
     for timeouts in [3, 20] {
         let mut cluster = quiesced(Config::default());
         cluster.add_fresh(4);
@@ -155,7 +155,7 @@ fn a_learner_that_was_removed_while_down_learns_it() {
 }
 
 #[test]
-fn a_follower_that_woke_for_a_write_stays_awake_however_late_its_leader_responds() {
+fn follower_woken_for_write_stays_awake_until_leader_responds() {
     let mut cluster = quiesced(Config::default());
     cluster.step(2, Input::Wake);
     cluster.skip(2 * HEARTBEAT_MS);
@@ -166,7 +166,7 @@ fn a_follower_that_woke_for_a_write_stays_awake_however_late_its_leader_responds
 }
 
 #[test]
-fn a_later_term_in_a_response_wakes_any_role() {
+fn later_term_in_response_wakes_any_role() {
     for id in [1, 2] {
         let mut cluster = quiesced(Config::default());
         let body = Body::AppendResponse { result: AppendResult::StaleTerm };
@@ -191,7 +191,7 @@ fn idle_time_does_not_count_as_a_commit_stall() {
 }
 
 #[test]
-fn a_leader_sleeps_while_the_host_of_an_absent_member_is_down() {
+fn leader_sleeps_while_host_of_absent_member_is_down() {
     let mut cluster = with_absent_learner();
     assert_eq!(cluster.node(1).engine().absent_peers(), [4]);
     cluster.step(1, Input::HostDown { host: 4 });
@@ -204,7 +204,7 @@ fn a_leader_sleeps_while_the_host_of_an_absent_member_is_down() {
 }
 
 #[test]
-fn steady_writes_do_not_starve_the_probes_of_an_absent_member() {
+fn steady_writes_do_not_starve_probes_of_absent_member() {
     let mut cluster = with_absent_learner();
     for command in 0..100 {
         if command == 50 {
@@ -218,12 +218,12 @@ fn steady_writes_do_not_starve_the_probes_of_an_absent_member() {
 }
 
 #[test]
-fn a_read_that_overlaps_a_write_wakes_no_node() {
+fn read_overlapping_write_wakes_no_node() {
     let mut cluster = quiesced(Config::default());
     let epochs = |cluster: &Cluster| [1, 2, 3].map(|id| cluster.node(id).engine().quiescence_epoch());
     let before = epochs(&cluster);
     cluster.write(1, 7);
-    cluster.settle_but(|letter| letter.to == 3);
+    cluster.settle_but(|msg| msg.to == 3);
     let read = cluster.read(1);
     assert!(matches!(reply(&mut cluster, read), Reply::ReadReady { .. }));
     cluster.run(10 * ELECTION_TIMEOUT_MS);
@@ -231,12 +231,12 @@ fn a_read_that_overlaps_a_write_wakes_no_node() {
 }
 
 #[test]
-fn a_node_on_a_host_caches_only_entries_that_are_still_needed() {
+fn hosted_node_caches_only_needed_entries() {
     let mut cluster = quiesced(Config::default());
     let before = cluster.metrics(1).log_bytes;
     for command in 0..100 {
         cluster.write(1, command);
-        cluster.settle_but(|letter| letter.to == 3);
+        cluster.settle_but(|msg| msg.to == 3);
     }
     let written = cluster.metrics(1).log_bytes - before;
     assert_eq!([1, 2].map(|id| cluster.metrics(id).tail_bytes), [written, 0]);

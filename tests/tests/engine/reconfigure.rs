@@ -1,10 +1,10 @@
-//! Other timeouts and limits for an engine that runs. What leases rest on is among the tests of leases.
+//! Changing timeouts and limits at runtime. `paper_leases` covers the settings that leases depend on.
 
 use openconsensus::Config;
 use openconsensus::engine::Input;
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
 
-/// As for nodes on different continents.
+/// Timeouts for a cluster that spans continents.
 fn long() -> Config {
     Config { election_timeout_ms: 60_000, ..Config::default() }
 }
@@ -14,9 +14,9 @@ fn shorten(cluster: &mut Cluster, id: u64) {
     cluster.step(id, Input::Reconfigure { config: Box::new(config) });
 }
 
-/// The heartbeats of the old pace look like silence by the new timeouts.
+/// Under the new timeouts, the gap since the last heartbeat looks like a failure.
 #[test]
-fn a_leader_stays_in_office_when_all_timeouts_become_shorter() {
+fn leader_survives_shorter_timeouts() {
     let mut cluster = Cluster::with_config(3, long());
     cluster.elect(1);
     cluster.run(10_000);
@@ -28,9 +28,9 @@ fn a_leader_stays_in_office_when_all_timeouts_become_shorter() {
     assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term), "{}", cluster.describe());
 }
 
-/// Otherwise the first election would come after the old timeout all the same.
+/// The running election timer must be shortened too.
 #[test]
-fn nodes_without_a_leader_elect_one_by_the_new_timeouts() {
+fn shorter_timeouts_apply_to_running_election_timer() {
     let mut cluster = Cluster::with_config(3, long());
     cluster.elect(1);
     cluster.crash(1);
@@ -43,9 +43,9 @@ fn nodes_without_a_leader_elect_one_by_the_new_timeouts() {
     assert!(cluster.leader().is_some(), "{}", cluster.describe());
 }
 
-/// Whoever only asked for the configuration of a node gave it the same one again, and so put off its election.
+/// Reconfiguring must not reset the election timer, or frequent calls would prevent elections.
 #[test]
-fn a_change_of_limits_puts_off_no_election() {
+fn changing_limits_does_not_delay_election() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(1);

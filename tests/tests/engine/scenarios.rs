@@ -1,15 +1,15 @@
-//! Plays the scripts in `tests/scenarios/`, each as a test of its own: `REWRITE=1` writes what came into the files.
+//! Runs each script in `tests/scenarios/` as a test. `REWRITE=1` replaces the expected output with the actual output.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use openconsensus_tests::scenario::{self, Scenario};
 
-fn folder() -> PathBuf {
+fn script_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
-/// A test for each script, and the list of them.
+/// Defines one test per script, and the list `SCRIPTS`.
 macro_rules! scripts {
     ($($name:ident)*) => {
         const SCRIPTS: &[&str] = &[$(stringify!($name)),*];
@@ -17,7 +17,7 @@ macro_rules! scripts {
         $(
             #[test]
             fn $name() {
-                let path = folder().join(concat!(stringify!($name), ".txt"));
+                let path = script_dir().join(concat!(stringify!($name), ".txt"));
                 if let Err(error) = scenario::check(&path) {
                     panic!("{error}");
                 }
@@ -203,20 +203,20 @@ scripts! {
     writes_what_is_committed_is_applied_when_it_is_durable
 }
 
-/// A script that nobody plays proves nothing.
+/// A script that is missing from `scripts!` would never run.
 #[test]
-fn every_script_is_played() {
-    let files = std::fs::read_dir(folder()).expect("the folder of scripts is there");
-    let names = files.map(|file| file.expect("the folder can be read").file_name().into_string().unwrap());
+fn every_script_is_listed() {
+    let files = std::fs::read_dir(script_dir()).expect("the scenario directory exists");
+    let names = files
+        .map(|file| file.expect("the scenario directory is readable").file_name().into_string().unwrap());
     let found: BTreeSet<String> = names.collect();
     let listed: BTreeSet<String> = SCRIPTS.iter().map(|name| format!("{name}.txt")).collect();
     assert_eq!(found, listed, "`scripts!` in {} lists each script once", file!());
 }
 
-/// What a script gets wrong is said with the place and with what would be right.
 #[test]
-fn a_mistake_in_a_script_is_told_with_its_place_and_what_would_be_right() {
-    let wrong = [
+fn script_error_reports_line_and_suggestion() {
+    let invalid = [
         ("campain 1", "`campain` is not a command: did you mean `campaign`?"),
         ("dance", "`dance` is not a command: commands are config, members, "),
         ("campaign", "a node is missing: write `campaign ID`"),
@@ -241,28 +241,27 @@ fn a_mistake_in_a_script_is_told_with_its_place_and_what_would_be_right() {
         ("cut 1→", "`1→` leaves a node open: write `cut ID ID"),
         ("log 4", "there is no node 4"),
     ];
-    for (command, expected) in wrong {
+    for (command, expected) in invalid {
         let text = format!("# A story.\nnodes 1..3\n{command}\n");
         let error = Scenario::parse("story.txt", &text).unwrap().play().unwrap_err().to_string();
         assert!(error.starts_with(&format!("story.txt:3: {expected}")), "{command}: {error}");
     }
 }
 
-/// A broken property is told with the command that broke it: here a message makes a second leader of term 1.
+/// The forged heartbeat creates a second leader in the same term.
 #[test]
-fn a_script_that_breaks_the_cluster_says_where() {
+fn invariant_violation_reports_line_and_command() {
     let text = "# A story.\nnodes 1..3\nelect 1\nforge 2→1 Heartbeat term 2 round 1 commit 1@1\ndeliver\n";
     let error = Scenario::parse("story.txt", text).unwrap().play().unwrap_err().to_string();
     assert!(error.starts_with("story.txt:5: `deliver` breaks: "), "{error}");
     assert!(error.contains("both lead in term 2"), "{error}");
 }
 
-/// The same script gives the same text, to the last character.
 #[test]
 #[ignore = "needs a long run"]
-fn a_script_gives_the_same_text_each_time() {
+fn script_output_is_deterministic() {
     for name in SCRIPTS {
-        let text = std::fs::read_to_string(folder().join(format!("{name}.txt"))).unwrap();
+        let text = std::fs::read_to_string(script_dir().join(format!("{name}.txt"))).unwrap();
         let play = || Scenario::parse(name, &text).unwrap().play().unwrap();
         assert_eq!(play(), play(), "{name}");
     }

@@ -1,11 +1,11 @@
-//! When snapshots are built, what becomes of those that cannot be built or read, and what is purged: beyond the paper.
+//! Snapshot policy beyond the paper: when snapshots are built, build and read failures, and log purging.
 
 use openconsensus::engine::{Input, Reply, SnapshotId};
 use openconsensus::{Config, Index, LogId, MembershipChange, PurgeError, SnapshotError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
-/// Only on request, and nothing is kept.
-fn by_hand() -> Config {
+/// Builds snapshots only on request, and purges the whole log up to them.
+fn manual() -> Config {
     Config {
         snapshot_after_entries: None,
         log_keep_entries: 0,
@@ -14,7 +14,7 @@ fn by_hand() -> Config {
     }
 }
 
-/// Voters of which node 1 leads, with `count` commands applied everywhere but on the isolated nodes.
+/// Voters led by node 1, with `count` commands applied on all but the `isolated` nodes.
 fn with_commands(voters: u64, config: Config, count: u64, isolated: &[u64]) -> Cluster {
     let mut cluster = Cluster::with_config(voters, config);
     cluster.elect(1);
@@ -23,7 +23,7 @@ fn with_commands(voters: u64, config: Config, count: u64, isolated: &[u64]) -> C
     cluster
 }
 
-/// One after the other.
+/// Writes `count` commands on node 1, settling after each.
 fn write(cluster: &mut Cluster, count: u64) {
     for command in 0..count {
         cluster.write(1, command);
@@ -35,54 +35,54 @@ fn built(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).counters.snapshots_built
 }
 
-/// All nodes of a cluster apply the same entries at about the same time. They wrote all snapshots at the same time too,
-/// and the whole cluster was slow while they did.
+/// All nodes apply the same entries at about the same time. Without jitter they would build their snapshots together
+/// and slow the whole cluster.
 #[test]
-fn nodes_do_not_all_build_at_the_same_entry_and_none_is_late() {
+fn jitter_staggers_snapshots_without_delaying_them() {
     let config = Config {
         snapshot_after_entries: Some(100),
-        tuning: Tuning { snapshot_jitter_percent: 50, ..by_hand().tuning },
-        ..by_hand()
+        tuning: Tuning { snapshot_jitter_percent: 50, ..manual().tuning },
+        ..manual()
     };
     let mut cluster = with_commands(5, config, 30, &[]);
-    let mut began: Vec<Vec<Index>> = vec![Vec::new(); 6];
+    let mut snapshot_indexes: Vec<Vec<Index>> = vec![Vec::new(); 6];
     for _ in 0..300 {
         let before: Vec<_> = (1..=5).map(|id| cluster.metrics(id).snapshot.index).collect();
         write(&mut cluster, 1);
         for id in 1..=5 {
             let last = cluster.metrics(id).snapshot.index;
             if before[id as usize - 1] != last {
-                began[id as usize].push(last);
+                snapshot_indexes[id as usize].push(last);
             }
         }
     }
-    let mut firsts: Vec<_> = began[1..].iter().map(|indexes| indexes[0]).collect();
+    let mut firsts: Vec<_> = snapshot_indexes[1..].iter().map(|indexes| indexes[0]).collect();
     firsts.sort();
     firsts.dedup();
     assert!(3 <= firsts.len(), "the first snapshots of five nodes end at {firsts:?}");
-    for indexes in &began[1..] {
+    for indexes in &snapshot_indexes[1..] {
         for pair in indexes.windows(2) {
-            assert!((50..=100).contains(&(pair[1] - pair[0])), "{began:?}");
+            assert!((50..=100).contains(&(pair[1] - pair[0])), "{snapshot_indexes:?}");
         }
-        // Drawn afresh for each.
+        // The jitter is redrawn for each snapshot.
         let distances: std::collections::BTreeSet<_> =
             indexes.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        assert!(1 < distances.len(), "{began:?}");
+        assert!(1 < distances.len(), "{snapshot_indexes:?}");
     }
 }
 
-/// Every node has the policy, whatever it is in the cluster.
+/// The policy applies in every role.
 #[test]
-fn snapshots_by_bytes_and_by_age_are_built_on_followers_and_learners_too() {
+fn size_and_age_triggers_apply_to_followers_and_learners() {
     let limits = [
         Config {
             snapshot_after_bytes: Some(56 * 10),
-            tuning: Tuning { snapshot_jitter_percent: 0, ..by_hand().tuning },
-            ..by_hand()
+            tuning: Tuning { snapshot_jitter_percent: 0, ..manual().tuning },
+            ..manual()
         },
         Config {
-            tuning: Tuning { snapshot_after_ms: Some(500), snapshot_jitter_percent: 0, ..by_hand().tuning },
-            ..by_hand()
+            tuning: Tuning { snapshot_after_ms: Some(500), snapshot_jitter_percent: 0, ..manual().tuning },
+            ..manual()
         },
     ];
     for config in limits {
@@ -95,21 +95,21 @@ fn snapshots_by_bytes_and_by_age_are_built_on_followers_and_learners_too() {
         write(&mut cluster, 12);
         cluster.run(1000);
         let after = counts(&cluster);
-        assert!((0..3).all(|place| before[place] < after[place]), "{before:?}, {after:?}");
-        // Nothing new, nothing built.
+        assert!((0..3).all(|position| before[position] < after[position]), "{before:?}, {after:?}");
+        // No snapshot is built without new entries.
         cluster.run(10_000);
         assert_eq!(counts(&cluster), after);
     }
 }
 
-/// The bytes of entries that were truncated count nothing, and those that a restart has forgotten count nothing either.
+/// Truncated entries do not count, nor do those whose sizes were lost in a restart.
 #[test]
-fn only_bytes_that_are_in_the_log_and_known_count() {
-    let config = Config { snapshot_after_bytes: Some(56 * 20), ..by_hand() };
+fn log_bytes_exclude_truncated_and_recovered_entries() {
+    let config = Config { snapshot_after_bytes: Some(56 * 20), ..manual() };
     let mut cluster = with_commands(3, config, 3, &[]);
     let before = cluster.metrics(3).log_bytes;
-    assert_eq!(before, 48 + 3 * 56, "the first entry was there at the start");
-    // What a leader alone has appended is cut off later.
+    assert_eq!(before, 48 + 3 * 56, "the first entry predates the start and is not counted");
+    // Entries that only the old leader has are truncated later.
     cluster.isolate(&[1]);
     cluster.write_many(1, &[7; 15]);
     assert_eq!(cluster.metrics(1).log_bytes, before + 15 * 56);
@@ -125,10 +125,10 @@ fn only_bytes_that_are_in_the_log_and_known_count() {
     assert_eq!(built(&cluster, 1), 0);
 }
 
-/// A script asked for a snapshot every minute, and an idle node wrote the same gigabytes every minute.
+/// Otherwise a periodic request would make an idle node rewrite the same gigabytes each time.
 #[test]
-fn a_snapshot_of_the_same_state_is_not_built_again_unless_it_is_damaged() {
-    let mut cluster = with_commands(3, by_hand(), 3, &[]);
+fn unchanged_state_reuses_snapshot() {
+    let mut cluster = with_commands(3, manual(), 3, &[]);
     let ask = |cluster: &mut Cluster| {
         let request = cluster.build_snapshot(2);
         match cluster.reply(request) {
@@ -142,7 +142,7 @@ fn a_snapshot_of_the_same_state_is_not_built_again_unless_it_is_damaged() {
     write(&mut cluster, 1);
     assert_eq!(ask(&mut cluster).last.index, first.last.index + 1);
     assert_eq!(built(&cluster, 2), 2);
-    // Installed rather than built: the same.
+    // An installed snapshot is reused too.
     cluster.isolate(&[3]);
     write(&mut cluster, 1);
     cluster.build_snapshot(1);
@@ -154,36 +154,35 @@ fn a_snapshot_of_the_same_state_is_not_built_again_unless_it_is_damaged() {
     assert_eq!(built(&cluster, 3), 0);
 }
 
-/// A disk that damages what is written to it is not written to without end.
+/// Backoff keeps a disk that corrupts every snapshot from being rewritten continuously.
 #[test]
-fn snapshots_that_are_damaged_again_and_again_are_replaced_more_and_more_slowly() {
-    let mut cluster = with_commands(3, by_hand(), 3, &[3]);
+fn corrupt_snapshots_are_rebuilt_with_backoff() {
+    let mut cluster = with_commands(3, manual(), 3, &[3]);
     cluster.build_snapshot(1);
     cluster.heal();
     let before = built(&cluster, 1);
     cluster.node_mut(1).is_snapshot_damaged = true;
     cluster.node_mut(1).damages_snapshots = true;
     cluster.run(120_000);
-    // At once, after 2 seconds, 4, 8, 16, 32, and then every 64.
+    // Rebuilds happen immediately, then after 2, 4, 8, 16 and 32 seconds, then every 64.
     let metrics = cluster.metrics(1);
     let count = metrics.counters.snapshots_built - before;
     assert!((6..=8).contains(&count), "{count} snapshots were built in two minutes");
-    let damaged = metrics.counters.snapshots_damaged;
-    assert!((count..=count + 1).contains(&damaged), "{damaged} of {count} were damaged");
+    let corrupt = metrics.counters.snapshots_damaged;
+    assert!((count..=count + 1).contains(&corrupt), "{corrupt} of {count} were corrupt");
     assert_eq!(cluster.metrics(3).counters.snapshots_installed, 0);
-    // It ends when the disk is sound.
+    // The follower catches up once the disk works again.
     cluster.node_mut(1).damages_snapshots = false;
     cluster.run(80_000);
     assert_eq!(cluster.commands(3), [0, 1, 2]);
 }
 
-/// The same for builds that fail, and for snapshots that a peer cannot install.
 #[test]
-fn what_fails_is_tried_again_more_and_more_slowly() {
+fn failed_builds_and_installs_are_retried_with_backoff() {
     let config = Config {
         snapshot_after_entries: Some(2),
-        tuning: Tuning { snapshot_jitter_percent: 0, ..by_hand().tuning },
-        ..by_hand()
+        tuning: Tuning { snapshot_jitter_percent: 0, ..manual().tuning },
+        ..manual()
     };
     let mut cluster = with_commands(1, config, 1, &[]);
     let before = built(&cluster, 1);
@@ -198,9 +197,9 @@ fn what_fails_is_tried_again_more_and_more_slowly() {
     let failed = cluster.metrics(1).counters.snapshots_failed;
     assert!((6..=8).contains(&failed), "{failed} builds failed in two minutes");
     assert_eq!(built(&cluster, 1), before);
-    assert_eq!(cluster.commands(1).len(), 6, "the node goes on");
+    assert_eq!(cluster.commands(1).len(), 6, "the node keeps applying commands");
 
-    let mut cluster = with_commands(3, by_hand(), 3, &[3]);
+    let mut cluster = with_commands(3, manual(), 3, &[3]);
     cluster.build_snapshot(1);
     cluster.heal();
     cluster.node_mut(3).is_installing_slow = true;
@@ -210,20 +209,20 @@ fn what_fails_is_tried_again_more_and_more_slowly() {
         }
         cluster.run(10);
     }
-    let (refused, unsent) =
+    let (rejected, unsent) =
         (cluster.metrics(3).counters.snapshots_refused, cluster.metrics(1).counters.snapshots_unsent);
-    assert!((24..=32).contains(&refused), "{refused} snapshots were refused in a minute");
-    assert_eq!(refused, unsent);
+    assert!((24..=32).contains(&rejected), "{rejected} snapshots were rejected in a minute");
+    assert_eq!(rejected, unsent);
     cluster.node_mut(3).is_installing_slow = false;
     cluster.run(12_000);
     assert_eq!(cluster.commands(3), [0, 1, 2]);
     assert_eq!(cluster.metrics(1).counters.snapshots_sent, 1);
 }
 
-/// The snapshot that was built while another one was found damaged is the current one, and is not damaged.
+/// A corruption report for an older snapshot does not apply to the current one.
 #[test]
-fn a_snapshot_that_was_replaced_before_it_was_found_damaged_is_of_no_interest() {
-    let mut cluster = with_commands(3, by_hand(), 3, &[3]);
+fn corruption_of_replaced_snapshot_is_ignored() {
+    let mut cluster = with_commands(3, manual(), 3, &[3]);
     cluster.build_snapshot(1);
     let old = cluster.metrics(1).snapshot;
     cluster.heal();
@@ -237,7 +236,7 @@ fn a_snapshot_that_was_replaced_before_it_was_found_damaged_is_of_no_interest() 
     assert_eq!((built(&cluster, 1), cluster.metrics(1).counters.snapshots_damaged), (count, 0));
 }
 
-// ---- purging
+// ---- purging ----
 
 fn purge(cluster: &mut Cluster, id: u64, upto: Index) -> Result<LogId, PurgeError> {
     let request = cluster.purge_log(id, upto);
@@ -248,15 +247,14 @@ fn purge(cluster: &mut Cluster, id: u64, upto: Index) -> Result<LogId, PurgeErro
     }
 }
 
-/// What is told to be gone is gone: the answer waits for the disk.
 #[test]
-fn a_purge_is_answered_when_it_is_durable() {
+fn purge_replies_once_durable() {
     let mut cluster = with_commands(
         3,
         Config {
             log_keep_entries: 100,
-            tuning: Tuning { log_hold_entries_max: 100, ..by_hand().tuning },
-            ..by_hand()
+            tuning: Tuning { log_hold_entries_max: 100, ..manual().tuning },
+            ..manual()
         },
         5,
         &[],
@@ -269,7 +267,7 @@ fn a_purge_is_answered_when_it_is_durable() {
     cluster.complete_write(2);
     assert!(matches!(cluster.reply(request), Some(Reply::LogPurged { upto }) if upto.index == 4));
     assert_eq!(cluster.node(2).disk.purged.index, 4);
-    // One that crashes before was never answered, and nothing is lost with it.
+    // A crash before the write completes sends no reply and loses nothing.
     let request = cluster.purge_log(2, 5);
     cluster.crash(2);
     assert!(cluster.reply(request).is_none());
@@ -279,10 +277,10 @@ fn a_purge_is_answered_when_it_is_durable() {
     assert_eq!(purge(&mut cluster, 2, 5).map(|upto| upto.index), Ok(5));
 }
 
-/// A purge beyond the snapshot would leave a hole that nothing fills.
+/// A purge beyond the snapshot would leave a gap.
 #[test]
-fn a_purge_never_goes_beyond_the_snapshot_nor_into_one_that_is_being_installed() {
-    let mut cluster = with_commands(3, by_hand(), 5, &[3]);
+fn purge_is_rejected_beyond_snapshot_or_during_install() {
+    let mut cluster = with_commands(3, manual(), 5, &[3]);
     let none = Err(PurgeError::NotInSnapshot { upto: 1, snapshot: LogId::ZERO });
     assert_eq!(purge(&mut cluster, 1, 1), none);
     cluster.build_snapshot(1);
@@ -300,28 +298,28 @@ fn a_purge_never_goes_beyond_the_snapshot_nor_into_one_that_is_being_installed()
     assert!(matches!(cluster.reply(request), Some(Reply::SnapshotFailed(SnapshotError::Installing))));
 }
 
-/// The log was purged behind a snapshot that was known to be damaged, by hand and by itself. Where the state is only in memory,
-/// a crash before the next snapshot left the node with neither state nor log.
+/// Neither manual nor automatic purges may rely on a corrupt snapshot. With an in-memory state machine, a crash before
+/// the next snapshot would lose both state and log.
 #[test]
-fn nothing_is_purged_behind_a_snapshot_that_cannot_be_read() {
+fn corrupt_snapshot_blocks_purging() {
     let tuning = Tuning { log_hold_entries_max: 1000, ..Tuning::default() };
-    let config = Config { log_keep_entries: 10, tuning, ..by_hand() };
+    let config = Config { log_keep_entries: 10, tuning, ..manual() };
     let mut cluster = with_commands(3, config, 20, &[]);
     cluster.isolate(&[3]);
     write(&mut cluster, 20);
     cluster.build_snapshot(1);
-    // Held for node 3, which may still answer.
+    // The log is retained for node 3, which is still active.
     let held = cluster.metrics(1).purged;
     cluster.node_mut(1).is_building_slow = true;
     let last = cluster.metrics(1).snapshot;
     cluster.step(1, Input::SnapshotUnreadable { id: SnapshotId(0), last: Some(last) });
-    // Nothing is held for it any more.
+    // Node 3 becomes inactive, which ends the retention.
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.metrics(1).purged, held);
-    let refused = PurgeError::NotInSnapshot { upto: last.index, snapshot: LogId::ZERO };
-    assert_eq!(purge(&mut cluster, 1, last.index), Err(refused));
-    assert_eq!(cluster.metrics(1).snapshot, LogId::ZERO, "it is as good as none");
-    // The next one is whole.
+    let rejected = PurgeError::NotInSnapshot { upto: last.index, snapshot: LogId::ZERO };
+    assert_eq!(purge(&mut cluster, 1, last.index), Err(rejected));
+    assert_eq!(cluster.metrics(1).snapshot, LogId::ZERO, "a corrupt snapshot counts as none");
+    // The next snapshot is intact.
     cluster.node_mut(1).is_building_slow = false;
     cluster.build_snapshot(1);
     cluster.run(ELECTION_TIMEOUT_MS);
@@ -329,16 +327,16 @@ fn nothing_is_purged_behind_a_snapshot_that_cannot_be_read() {
     assert_eq!(cluster.metrics(1).purged.index, last.index - 10);
 }
 
-/// The smaller of the two limits counts, and neither takes from a peer what it needs and answers for.
+/// The stricter limit applies, but neither purges entries that an active peer needs.
 #[test]
-fn the_log_behind_a_snapshot_keeps_the_limits_in_entries_and_in_bytes() {
+fn retained_log_respects_entry_and_byte_limits() {
     for (entries, bytes, kept) in
         [(10, u64::MAX, 10), (1000, 56 * 10, 10), (10, 56 * 5 + 55, 5), (0, 0, 0), (5, 0, 0)]
     {
         let config = Config {
             log_keep_entries: entries,
-            tuning: Tuning { log_keep_bytes: bytes, log_hold_entries_max: 1000, ..by_hand().tuning },
-            ..by_hand()
+            tuning: Tuning { log_keep_bytes: bytes, log_hold_entries_max: 1000, ..manual().tuning },
+            ..manual()
         };
         let mut cluster = with_commands(3, config, 40, &[]);
         for id in 1..=3 {
@@ -353,14 +351,14 @@ fn the_log_behind_a_snapshot_keeps_the_limits_in_entries_and_in_bytes() {
     }
     let config = Config {
         log_keep_entries: 1000,
-        tuning: Tuning { log_keep_bytes: 0, log_hold_entries_max: 1000, ..by_hand().tuning },
-        ..by_hand()
+        tuning: Tuning { log_keep_bytes: 0, log_hold_entries_max: 1000, ..manual().tuning },
+        ..manual()
     };
     let mut cluster = with_commands(3, config, 5, &[]);
-    // It answers heartbeats, and no append gets through.
+    // Node 3 responds to heartbeats but receives no appends.
     for command in 0..20 {
         cluster.write(1, command);
-        cluster.settle_but(|letter| letter.to == 3 && Letter::is_append(letter));
+        cluster.settle_but(|msg| msg.to == 3 && Letter::is_append(msg));
     }
     cluster.build_snapshot(1);
     let matched = cluster.metrics(1).peers[&3].matched;
