@@ -23,7 +23,6 @@ mod paper_transfers;
 mod priority;
 mod quiescence;
 mod reconfigure;
-mod rest;
 mod scenarios;
 mod simulation;
 mod snapshots;

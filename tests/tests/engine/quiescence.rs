@@ -1,12 +1,18 @@
 //! Quiescence: an idle group stops its heartbeats and relies on those between hosts, without losing liveness.
 
+use std::time::Duration;
+
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{
-    AppendResult, Body, ChangeMembershipError, Config, MembershipChange, Message, Rest, Standing, Tuning,
+    AppendResult, Body, ChangeMembershipError, Config, Entry, LogId, LogTime, Membership, MembershipChange,
+    Message, Payload, Rest, Standing, Tuning,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
 const HEARTBEAT_MS: u64 = 30;
+
+/// Longer than any quiesced node goes without checking its leader.
+const QUIESCENCE_MS_MAX: u64 = 20 * 60_000;
 
 /// Three quiesced voters. Node 1 leads.
 fn quiesced(config: Config) -> Cluster {
@@ -28,6 +34,289 @@ fn reply(cluster: &mut Cluster, request: RequestId) -> Reply<Test> {
 
 fn is_offer(msg: &Letter) -> bool {
     matches!(msg.body(), Some(Body::Rest(Rest::Offered { .. })))
+}
+
+/// Three quiesced voters with an arbitrary leader, and that leader's id.
+fn quiesced_with_any_leader() -> (Cluster, u64) {
+    let mut cluster = Cluster::of_hosts(3, Config::default());
+    let leader = cluster.elect_any();
+    quiesce_all(&mut cluster);
+    (cluster, leader)
+}
+
+fn quiesce_all(cluster: &mut Cluster) {
+    cluster.run_until(20 * ELECTION_TIMEOUT_MS, "quiescence of all nodes", all_quiesced);
+}
+
+fn all_quiesced(cluster: &Cluster) -> bool {
+    cluster.alive().all(|id| cluster.metrics(id).is_resting)
+}
+
+/// The number of messages sent so far, excluding host heartbeats.
+fn sent(cluster: &Cluster) -> u64 {
+    cluster.alive().map(|id| cluster.metrics(id).counters.sent.messages()).sum()
+}
+
+/// Writes on node `id`, retrying on `NotLeader`, and returns the elapsed milliseconds.
+fn timed_write(cluster: &mut Cluster, id: u64) -> u64 {
+    let started = cluster.now;
+    cluster.step(id, Input::Wake);
+    loop {
+        cluster.run_until(20 * ELECTION_TIMEOUT_MS, "the release of held writes", |cluster| {
+            !cluster.node(id).engine().holds_writes()
+        });
+        // Otherwise the driver would wake the node for the same client again, forever.
+        assert!(!cluster.metrics(id).is_resting, "the node quiesced with a client waiting");
+        let write = cluster.write(id, 7);
+        cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a reply", |cluster| {
+            cluster.outcome(write) != Outcome::Open
+        });
+        if cluster.outcome(write) == Outcome::Applied {
+            return (cluster.now - started).as_millis() as u64;
+        }
+        assert_eq!(cluster.outcome(write), Outcome::NotLeader);
+        cluster.run(1);
+    }
+}
+
+#[test]
+fn idle_group_sends_nothing() {
+    let (mut cluster, _) = quiesced_with_any_leader();
+    let before = sent(&cluster);
+    cluster.run(QUIESCENCE_MS_MAX / 3);
+    assert_eq!(sent(&cluster), before);
+    assert!(all_quiesced(&cluster));
+}
+
+#[test]
+fn any_node_accepts_write_and_group_quiesces_again() {
+    for id in 1..=3 {
+        let (mut cluster, leader) = quiesced_with_any_leader();
+        assert!(timed_write(&mut cluster, id) <= 5);
+        quiesce_all(&mut cluster);
+        assert_eq!(cluster.leader(), Some(leader));
+    }
+}
+
+/// Waking for each write is costly: with 1,000 groups written a few times per second, heartbeats and quiesce handshakes
+/// would be two thirds of all messages.
+#[test]
+fn write_on_quiesced_leader_wakes_no_node() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    let before = sent(&cluster);
+    for command in 0..10 {
+        let write = cluster.write(leader, command);
+        cluster.run(ELECTION_TIMEOUT_MS / 2);
+        assert_eq!(cluster.outcome(write), Outcome::Applied);
+        assert!(cluster.alive().all(|id| cluster.node(id).engine().is_resting()));
+    }
+    // Per write and follower: an append, its acknowledgement and a commit notification.
+    assert_eq!(sent(&cluster) - before, 10 * 2 * 3);
+    cluster.run(QUIESCENCE_MS_MAX / 4);
+    // Finally, one more quiesce request and acknowledgement per follower.
+    assert_eq!(sent(&cluster) - before, 10 * 2 * 3 + 2 * 2);
+    assert!(cluster.alive().all(|id| cluster.commands(id).len() == 10));
+}
+
+fn is_confirmed(cluster: &Cluster, read: RequestId) -> bool {
+    matches!(cluster.reply(read), Some(Reply::ReadReady { .. }))
+}
+
+/// Waking for a read would keep the group busy long after the read has completed.
+#[test]
+fn read_is_confirmed_without_waking() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    for id in 1..=3 {
+        let before = sent(&cluster);
+        let read = cluster.read(id);
+        cluster.run(ELECTION_TIMEOUT_MS);
+        assert!(is_confirmed(&cluster, read));
+        assert!(all_quiesced(&cluster), "read on node {id}, leader {leader}");
+        // One quiesce request and acknowledgement per follower, plus a read request and response if a follower serves
+        // the read.
+        assert_eq!(sent(&cluster) - before, if id == leader { 4 } else { 6 });
+    }
+}
+
+#[test]
+fn quiesced_read_survives_message_loss() {
+    for id in 1..=3 {
+        let (mut cluster, _) = quiesced_with_any_leader();
+        let read = cluster.read(id);
+        cluster.lose_all();
+        cluster.run_until(ELECTION_TIMEOUT_MS, "a reply", |cluster| is_confirmed(cluster, read));
+        quiesce_all(&mut cluster);
+    }
+}
+
+/// The node that receives the read probes the leader, and wakes the others if it gets no response.
+#[test]
+#[ignore = "needs a long run"]
+fn read_triggers_failover_when_only_leader_replica_fails() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    cluster.crash_alone(leader);
+    let read = cluster.read(leader % 3 + 1);
+    cluster.run_until(3 * ELECTION_TIMEOUT_MS, "a reply", |cluster| is_confirmed(cluster, read));
+}
+
+/// The leader has nothing left to send, so without a retry the followers would not apply the last command until the
+/// next write.
+#[test]
+fn lost_last_commit_is_resent_while_quiesced() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    let write = cluster.write(leader, 7);
+    cluster.run_until(ELECTION_TIMEOUT_MS, "a reply", |cluster| cluster.outcome(write) == Outcome::Applied);
+    cluster.lose_all();
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
+    assert!(cluster.alive().all(|id| cluster.commands(id) == [7]));
+    assert!(all_quiesced(&cluster));
+}
+
+#[test]
+fn lost_append_is_resent_while_quiesced() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    let write = cluster.write(leader, 7);
+    cluster.lose_all();
+    cluster
+        .run_until(2 * ELECTION_TIMEOUT_MS, "a reply", |cluster| cluster.outcome(write) == Outcome::Applied);
+    quiesce_all(&mut cluster);
+    assert!(cluster.alive().all(|id| cluster.commands(id) == [7]));
+}
+
+/// If the leader quiesced between reads, its lease would expire and each read would need a quorum round.
+#[test]
+fn leader_stays_awake_while_lease_is_used() {
+    let config = Config { lease_clock_drift_ppm_max: Some(1000), ..Config::default() };
+    let mut cluster = Cluster::of_hosts(3, config);
+    let leader = cluster.elect_any();
+    for _ in 0..50 {
+        cluster.read_by_lease(leader);
+        cluster.run(ELECTION_TIMEOUT_MS / 3);
+        assert!(!cluster.metrics(leader).is_resting);
+        assert!(cluster.metrics(leader).lease_ms.is_some());
+    }
+    quiesce_all(&mut cluster);
+}
+
+#[test]
+fn host_failure_triggers_failover() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    cluster.run(QUIESCENCE_MS_MAX / 4);
+    cluster.crash(leader);
+    cluster.run_until(2 * ELECTION_TIMEOUT_MS, "another leader", |cluster| cluster.leader().is_some());
+    quiesce_all(&mut cluster);
+}
+
+/// The leader's host is still up, so nothing wakes the followers. A client must still wait no longer than it would in
+/// an awake group.
+#[test]
+#[ignore = "needs a long run"]
+fn write_triggers_failover_when_only_leader_replica_fails() {
+    for offset in 1..=2 {
+        let (mut cluster, leader) = quiesced_with_any_leader();
+        cluster.run(QUIESCENCE_MS_MAX / 4);
+        cluster.crash_alone(leader);
+        cluster.run(QUIESCENCE_MS_MAX / 4);
+        assert_eq!(cluster.leader(), None);
+        let other = (leader + offset - 1) % 3 + 1;
+        let took = timed_write(&mut cluster, other);
+        assert!(took <= 2 * ELECTION_TIMEOUT_MS, "{took} ms");
+    }
+}
+
+/// The entry may remove the leader, whose replica is deleted once it commits while its host stays up. Followers that
+/// stayed quiesced would have no leader for ten minutes.
+#[test]
+fn membership_entry_wakes_follower() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    cluster.crash_alone(leader);
+    let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (term, last) = (cluster.term(followers[0]), cluster.metrics(followers[0]).last);
+    let remaining = Membership::of_voters(followers.iter().map(|id| (*id, ())).collect());
+    let removal = Entry {
+        log_id: LogId::new(term, last.index + 1),
+        time: LogTime::ZERO + Duration::from_secs(1 << 40),
+        payload: Payload::Membership(remaining),
+    };
+    for id in &followers {
+        let body = Body::Append { prev: last, entries: vec![removal.clone()].into(), commit: last.index };
+        cluster.receive(*id, leader, Message::new(term, body));
+    }
+    cluster.run_until(2 * ELECTION_TIMEOUT_MS, "another leader", |cluster| cluster.leader().is_some());
+    quiesce_all(&mut cluster);
+}
+
+#[test]
+fn idle_group_eventually_detects_failed_leader_replica() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    cluster.crash_alone(leader);
+    cluster.run(QUIESCENCE_MS_MAX + 10 * ELECTION_TIMEOUT_MS);
+    assert!(cluster.leader().is_some());
+    assert!(all_quiesced(&cluster));
+}
+
+#[test]
+fn group_quiesces_without_down_node_and_catches_it_up() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    let other = leader % 3 + 1;
+    cluster.crash(other);
+    timed_write(&mut cluster, leader);
+    quiesce_all(&mut cluster);
+    cluster.step(leader, Input::HostDown { host: other });
+    let before = sent(&cluster);
+    cluster.run(60_000);
+    assert_eq!(sent(&cluster), before);
+    cluster.restart(other);
+    cluster.run(10);
+    assert_eq!(cluster.commands(other), [7], "the node catches up immediately");
+    quiesce_all(&mut cluster);
+}
+
+/// An idle leader sends no appends or heartbeats that carry the match index. The quiesce request must carry it, or the
+/// lost replica would go unnoticed.
+#[test]
+fn idle_leader_detects_follower_data_loss() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    let other = leader % 3 + 1;
+    let before = cluster.node(other).copy_as(other);
+    timed_write(&mut cluster, leader);
+    quiesce_all(&mut cluster);
+    cluster.crash(other);
+    cluster.replace(before);
+    cluster.restart(other);
+    cluster.run(10 * ELECTION_TIMEOUT_MS);
+    assert!(cluster.metrics(leader).peers[&other].replaced);
+}
+
+/// A learner never campaigns, so the leader has to detect its return.
+#[test]
+fn partitioned_learner_catches_up() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    cluster.add_fresh(4);
+    cluster.change(leader, MembershipChange::AddLearners(nodes([4])));
+    quiesce_all(&mut cluster);
+    cluster.isolate(&[4]);
+    timed_write(&mut cluster, leader);
+    cluster.run(60_000);
+    assert!(cluster.metrics(leader).is_resting);
+    cluster.heal();
+    cluster.run(2 * ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.commands(4), [7]);
+}
+
+/// The others elect a new leader meanwhile. The old one must wake to learn of their writes.
+#[test]
+fn partitioned_leader_wakes_and_catches_up() {
+    let (mut cluster, leader) = quiesced_with_any_leader();
+    cluster.isolate(&[leader]);
+    cluster.run_until(4 * ELECTION_TIMEOUT_MS, "another leader", |cluster| cluster.leader() != Some(leader));
+    let next = cluster.leader().unwrap();
+    timed_write(&mut cluster, next);
+    cluster.run(60_000);
+    cluster.heal();
+    cluster.run(3 * ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.commands(leader), [7]);
+    quiesce_all(&mut cluster);
 }
 
 #[test]
