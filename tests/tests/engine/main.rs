@@ -1,9 +1,9 @@
 //! Tests of the sans-I/O engine: the rules of the Raft paper and thesis, this library's extensions, and random faults.
 
+mod commit_stall;
 mod driver_options;
 mod forwarded_changes;
 mod forwarded_writes;
-mod giving_way;
 mod guards;
 mod identity;
 mod impossible_messages;
