@@ -120,7 +120,7 @@ impl Layer {
                 (TESTS, "--test=engine", "impossible_messages::"),
                 (TESTS, "--test=engine", "two_clusters::"),
                 (TESTS, "--test=engine", "links::"),
-                (TESTS, "--test=engine", "giving_way::"),
+                (TESTS, "--test=engine", "commit_stall::"),
                 (TESTS, "--test=engine", "guards::"),
                 (TESTS, "--test=engine", "quiescence::"),
             ],
