@@ -210,7 +210,7 @@ async fn rejects_corrupt_or_truncated_snapshot() {
             "checksum",
         ),
         (
-            vec![snapshot_start(1), chunk(), Kind::End(SnapshotEnd { bytes: 11, crc32: crc32 })],
+            vec![snapshot_start(1), chunk(), Kind::End(SnapshotEnd { bytes: 11, crc32 })],
             Code::DataLoss,
             "has 10 bytes, the sender sent 11",
         ),

@@ -112,7 +112,7 @@ impl<C: SendConfig> Survivor<C> {
             survivors.iter().position(|survivor| survivor.log_lost.is_none() && survivor.log.last == last)
         };
         Ok(latest_log(&logs)
-            .map(|latest| LatestLog { location: with_log(latest.last).unwrap_or(latest.location), ..latest }))
+            .map(|latest| LatestLog { place: with_log(latest.last).unwrap_or(latest.place), ..latest }))
     }
 
     /// Whether both nodes may have been members of the same cluster.
