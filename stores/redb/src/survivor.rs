@@ -157,7 +157,7 @@ fn inspect_wal<C: SendConfig, K: EntryCodec<C>>(
         }) = item
             && !memberships.is_empty()
         {
-            // All live entries decode, so a frame that does not holds truncated or purged ones.
+            // All live entries decode, so an undecodable frame holds truncated or purged ones.
             let entries = Entries::<C>::decode::<K>(first.index, Bytes::copy_from_slice(records));
             cluster = entries.ok().and_then(|entries| last_cluster(&entries)).or(cluster);
         }

@@ -106,7 +106,7 @@ impl<S: State, C: SendConfig> Backend<C> for Store<S, C> {
         Ok(self.current.clone())
     }
 
-    /// A corrupt latest file uses up its number, but an older snapshot may replace it.
+    /// A corrupt latest file keeps its number but covers no entries, so the next snapshot may end at a lower index.
     fn latest(&self) -> io::Result<(u64, Index)> {
         Ok((self.number, self.covered))
     }

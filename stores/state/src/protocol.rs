@@ -8,7 +8,8 @@
 //! 3. The backend durably commits a record that names the file. The same commit swaps in the staged state.
 //! 4. Older files are removed.
 //!
-//! A crash before step 3 leaves a file that no record names, and opening the store removes it.
+//! A crash before step 3 leaves a file that no record names, and opening the store removes it. A backend that sets
+//! [`Backend::RENAME_COMMITS`] stores no record, so its commit point is step 2.
 
 use std::io::{self, Read, Write};
 
@@ -23,7 +24,8 @@ use crate::snapshot::{Built, Current, Folder, Header, Received, SnapshotFrames, 
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The state and the current snapshot are unchanged, and the store keeps working.
+    /// The state and the current snapshot are unchanged, and the store keeps working. After an install, the node still
+    /// stops unless the kind is `InvalidData` or `StorageFull`.
     Rejected(io::Error),
     /// The state is unknown, so the store must stop.
     Fatal(io::Error),
@@ -88,7 +90,7 @@ pub trait Backend<C: SendConfig> {
     /// The record of the current snapshot.
     fn current(&self) -> io::Result<Option<Current<C>>>;
 
-    /// The number of the latest snapshot and the index that the next one must reach. Zeros if there is none.
+    /// The number of the latest snapshot, and the lowest index at which the next one may end. Zeros if there is none.
     fn latest(&self) -> io::Result<(u64, Index)> {
         Ok(self.current()?.map_or((0, 0), |current| (current.number, current.last().index)))
     }
@@ -134,7 +136,8 @@ pub fn open_current<C: SendConfig>(
     })?)
 }
 
-/// Makes `built` the current snapshot, and `staged`, if any, the state. Discards a build that a later snapshot has overtaken.
+/// Makes `built` the current snapshot, and `staged`, if any, the state. If the current snapshot is later, a build is
+/// discarded without an error, and a staged state is rejected.
 pub fn publish<C: SendConfig, B: Backend<C>>(
     backend: &mut B,
     built: Built<C>,
@@ -218,7 +221,8 @@ fn escalate<C: SendConfig>(backend: &impl Backend<C>, failure: Failure) -> Failu
     backend.check_health().map_or_else(Failure::Fatal, |()| failure)
 }
 
-/// Erases the kind of a fatal error: from an install, the node takes some kinds to mean that the state is unchanged.
+/// Erases the kind of a fatal error. From an install, the node takes `InvalidData` and `StorageFull` to mean that the
+/// state is unchanged, and would keep running.
 fn for_install(failure: Failure) -> Failure {
     match failure {
         Failure::Fatal(error) => {

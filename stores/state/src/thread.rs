@@ -56,7 +56,8 @@ impl<B: Work> StateThread<B> {
     /// Calls `capture` on the backend, and runs the job that it returns on a new thread. The job's argument returns false once the
     /// future is dropped.
     ///
-    /// The backend's thread starts the job, so that a large capture is never freed on the executor.
+    /// The backend's thread starts the job, even if the future is never polled, so that a large capture is never freed
+    /// on the executor.
     pub fn run_job<R, J>(
         &self,
         task: &str,

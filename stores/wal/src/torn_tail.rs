@@ -7,8 +7,8 @@
 //! 1. Each frame header records `synced`, the last frame that was durable when it was written. The frames of a torn
 //!    write name the write before it, which replay has reached. A header with a higher `synced` proves that replay
 //!    stopped at a durable frame.
-//! 2. In a zero-filled segment, the unwritten parts of a torn frame read as zeros. If no sector of the invalid frame
-//!    starts or ends with a zero, all of it was written, so it was corrupted afterwards.
+//! 2. In a zero-filled segment, the unwritten parts of a torn frame read as zeros. If the invalid frame has an intact header, and
+//!    none of its sectors starts or ends with a zero, all of it was written, so it was corrupted afterwards.
 //!
 //! Corruption of the last write that passes both checks is indistinguishable from a torn write. Marks narrow that
 //! window: an idle or closed log appends a frame that puts the last write under check 1. `FORMAT.md` lists the

@@ -27,7 +27,8 @@ use crate::shared::{Call, Group, Request, Shared};
 use crate::write_buffer::WriteBuffer;
 use crate::writer::relocate::Relocation;
 
-/// The maximum size of a mark and its padding. All other writes leave this much free in a segment.
+/// The maximum size of a mark and its padding. Other writes leave this much free in a segment, unless a single frame
+/// almost fills it.
 const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * FRAME_HEADER_BYTES as u64;
 
 /// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin more.
@@ -157,8 +158,8 @@ impl Writer {
             fill_bytes += PAGE_BYTES;
         }
         if self.active.file.len_bytes()? < self.end + fill_bytes + FRAME_HEADER_BYTES as u64 {
-            // Repeated torn writes, each followed by a mark, have used up the reserve. This mark can be skipped: no
-            // data was written since the last.
+            // The reserve is gone: torn writes and the marks after them used it up, or a single frame almost fills the
+            // segment. Skipping the mark loses no data, but that single frame stays unproven.
             self.last_kind = kind;
             return Ok(());
         }
