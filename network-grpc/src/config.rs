@@ -50,8 +50,9 @@ pub struct GrpcConfig {
     pub backoff_ms_max: u64,
     /// The interval for pinging idle connections and probing unreachable peers. 10 to 3,600,000; default 2000.
     pub keepalive_interval_ms: u64,
-    /// Closes a connection that receives no byte for `keepalive_interval_ms` plus this, or that makes no first call within it. A
-    /// client gets up to a minute more to receive large responses. 10 to 3,600,000; default 5000.
+    /// Closes a connection that receives no byte for `keepalive_interval_ms` plus this timeout, or that makes no first
+    /// call within this timeout alone. A client gets up to a minute more to receive large responses. 10 to 3,600,000;
+    /// default 5000.
     pub keepalive_timeout_ms: u64,
     /// How long [`Serving::shutdown`](crate::Serving::shutdown) waits for calls in flight. 0 to 3,600,000;
     /// default 2000.

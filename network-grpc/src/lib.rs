@@ -35,8 +35,9 @@
 //!
 //! # Connections
 //!
-//! Each node is a client of each peer, with one connection for appends and one for all other messages. Each keeps its order. A lost
-//! packet or a slow follower therefore never delays votes and heartbeats. A snapshot transfer has its own connection.
+//! Each node is a client of each peer, with one connection for appends and one for all other messages. Each keeps its
+//! order. Packet loss or backpressure on appends therefore never delays votes and heartbeats. A snapshot transfer has
+//! its own connection.
 //!
 //! A connection stays open while it makes progress, however slowly. While DNS is slow or fails, the previous result is used.
 //! [`Dialer`] does the same for the application's clients. [`GrpcNetwork::with_resolver`] overrides the addresses in the membership.

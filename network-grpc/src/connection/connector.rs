@@ -16,8 +16,8 @@ use tonic::transport::Uri;
 /// socket. `Tls` (feature `tls`) implements it.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to node `id` at its [`Endpoint`](crate::Endpoint) address. The future is dropped after
-    /// [`connect_timeout_ms`](crate::GrpcConfig::connect_timeout_ms).
+    /// Connects to node `id` at its [`Endpoint`](crate::Endpoint) address. The future is dropped when the attempt times
+    /// out; see [`connect_timeout_ms`](crate::GrpcConfig::connect_timeout_ms).
     ///
     /// # Errors
     ///

@@ -1,8 +1,9 @@
 //! Tracks the inbound `Messages` calls. Only the latest call of each sender and lane is read. It waits for its
 //! predecessor to end, which keeps the lane in order across reconnections.
 //!
-//! A sender is identified by its process as well as its id. A node of another cluster may have a member's id, and must
-//! not displace that member's call. Responses that use the inbound route go to every process with the id.
+//! A sender is identified by its id and by the random `sender_process` of its `Hello`, which a lane keeps when it
+//! reconnects after a failure. A node of another cluster may have a member's id, and must not displace that member's
+//! call. Responses that use the inbound route go to every urgent call with the id.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,7 +26,7 @@ struct State<C: TypeConfig> {
     current: BTreeMap<Key<C>, Current<C>>,
 }
 
-/// The sender's id, its process, and the lane.
+/// The sender's id, its `sender_process`, and the lane.
 type Key<C> = (<C as TypeConfig>::NodeId, u64, Lane);
 
 #[derive(Debug)]

@@ -71,7 +71,7 @@ const CALLS_MAX: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
 const LOCAL_RESETS_MAX: usize = 10_000;
 
 impl GrpcServer {
-    /// Binds to `host:router`. Port 0 picks a free port, which [`local_addr`](Self::local_addr) returns.
+    /// Binds to `host:port`. Port 0 picks a free port, which [`local_addr`](Self::local_addr) returns.
     ///
     /// # Errors
     ///
@@ -196,7 +196,7 @@ fn incoming(
     })
 }
 
-/// A running server. It holds a handle, which keeps the node alive.
+/// A running server. It holds the node's handle, which keeps the node alive.
 ///
 /// Dropping it stops the server without waiting for calls in flight.
 #[must_use = "the server stops when this is dropped"]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::send::peer::{ErrorLog, PeerError, PeerErrorKind};
 
-/// The inbound calls that this node has rejected during the handshake: they came from another cluster, were meant for
-/// another node, or failed authentication. They indicate a wrong address, cluster name or certificate. A connection
-/// without a valid certificate counts as one call.
+/// The inbound calls that this node has rejected: they came from another cluster, were meant for another node, or
+/// failed authentication. They indicate a wrong address, cluster name or certificate. A connection without a valid
+/// certificate counts as one call, and so does each request from a leader whose entries this node cannot decode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "RejectedCalls")]

@@ -32,8 +32,8 @@ pub struct PeerError {
 pub enum PeerErrorKind {
     /// The address is invalid or does not respond. The network keeps retrying; start the peer or correct its address.
     Unreachable,
-    /// The peer rejected this node: the cluster, node id or version differs. Correct the
-    /// configuration that the text names.
+    /// One side rejected the other: the cluster, node id, codec or version differs, a certificate is not accepted, or
+    /// the peer cannot decode this node's entries. Correct what the text names.
     Refused,
     /// An established connection failed. The network reconnects.
     Broken,
@@ -68,7 +68,8 @@ pub struct PeerStatus {
     pub queued_messages: u64,
     /// The size of the queued messages.
     pub queued_bytes: u64,
-    /// The number of messages dropped, because the queue was full or the peer was unreachable.
+    /// The number of messages dropped, because the queue was full, the peer was unreachable, or they were
+    /// [unsendable](PeerErrorKind::Unsendable).
     pub dropped_messages: u64,
     /// The latest failure, unless a later success has cleared it.
     pub last_error: Option<PeerError>,

@@ -1,4 +1,4 @@
-//! Reports unreachable peers and their responses to the node, without keeping the node alive.
+//! Tells the node about unreachable peers, and delivers responses from outbound calls, without keeping the node alive.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 

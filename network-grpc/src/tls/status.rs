@@ -16,7 +16,8 @@ pub struct TlsStatus {
     /// Why new connections fail: the certificate or its CA is expired or revoked, for example, or the CA file is invalid. A node
     /// with this error is not ready.
     pub error: Option<String>,
-    /// Why a changed file was rejected. Its previous version stays in use until the process ends.
+    /// Why a changed file was rejected. Its previous version stays in use, but only in memory: fix the file before a
+    /// restart.
     pub reload_error: Option<String>,
 }
 

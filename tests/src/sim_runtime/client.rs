@@ -195,8 +195,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         (!running.is_empty()).then(|| running[index % running.len()])
     }
 
-    /// Returns the result of `request`, or `None` after `timeout`. The request keeps running either way, because the
-    /// oracle requires that every request eventually completes.
+    /// Returns the result of `request`, or `None` after `timeout`. The request keeps running either way, so that
+    /// [`converge`](Self::converge) can check that every request eventually completes.
     pub(super) async fn request_within<T: MaybeSend + 'static>(
         &self,
         timeout: Duration,

@@ -19,7 +19,7 @@ const MEMBERS_MIN: usize = 3;
 pub struct Disturbances {
     /// Hosts are killed, or shut down, and started again.
     pub stops: bool,
-    /// Hosts are paused or suspended for longer than an election timeout, and their wall clocks are changed.
+    /// Hosts are paused or suspended for 50 ms to 2 s, and their wall clocks are changed.
     pub pauses: bool,
     /// Hosts are partitioned, in one direction or both.
     pub cuts: bool,

@@ -87,7 +87,7 @@ impl Planner {
             _ => self.rng.u64(election_us / 4..5 * election_us / 4),
         };
         let suspended_us = self.schedule_trigger(trigger, &roles, at);
-        // From then on the leader is isolated, and only its lease tells it that it still leads.
+        // From `hidden` on the leader is isolated, and only its lease tells it that it still leads.
         let hidden = match trigger {
             Trigger::Transfer => at + self.rng.u64(0..election_us / 8),
             Trigger::LaterTerm => at + self.heartbeat_us() * 3 / 2,
@@ -152,7 +152,7 @@ impl Planner {
         }
     }
 
-    /// A delay that uses up most of a lease.
+    /// A delay of half to all of the minimum election timeout, which uses up most of a lease.
     pub(super) fn late(&mut self) -> u64 {
         self.rng.u64(self.plan.election_us / 4..self.plan.election_us / 2)
     }
@@ -189,8 +189,9 @@ impl Planner {
         0
     }
 
-    /// The voter loses the leader and requests votes from the partitioned voters. It then hears from the leader once
-    /// more, before their responses arrive with a higher term.
+    /// The partitioned voters campaign, which may raise their term. The voter loses contact with the leader and
+    /// requests their votes. It then hears from the leader once more, and renews its promise, before their responses
+    /// arrive with the higher term.
     fn deliver_higher_term(&mut self, roles: &Roles, at: u64) {
         let (leader, voter, election_us) = (roles.leader, roles.voter, self.plan.election_us);
         for node in &roles.partitioned {

@@ -333,7 +333,7 @@ impl Planner {
         if let Some((_, leader)) = self.seen_leader.filter(|_| fails) {
             let delay = 1 + self.rng.u64(0..4 * self.plan.net.delay_us + 1_000);
             self.push(delay, Due::FailLeader(leader));
-            // The leader must not start a membership change this early.
+            // Sometimes request a membership change, which the leader must not start this early.
             let change = if self.percent(40) { self.change(leader, world) } else { None };
             self.immediate.extend(change);
         }

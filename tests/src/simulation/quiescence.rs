@@ -45,8 +45,8 @@ impl World {
     }
 }
 
-/// Checks that all members of an idle group quiesce, and that they elect a new leader within two election timeouts
-/// after the leader's host dies.
+/// Checks that all members of an idle group quiesce, and that they elect a new leader within two and a half election
+/// timeouts after the leader's host dies.
 pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut World) {
     let Some(leader) = world.leader().filter(|_| plan.may_quiesce) else { return };
     advance(planner, world, world.now_us + 4 * plan.election_us);

@@ -8,7 +8,7 @@ use super::planner::{Load, Planner};
 use super::world::World;
 use crate::engines::Test;
 
-/// Clients only read from a node that has this many uncommitted entries.
+/// Once a node has this many uncommitted entries, clients send it reads instead of writes.
 const BACKLOG_MAX: u64 = 200;
 const VOTERS_MAX: usize = 7;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::ports::free_ports;
 use crate::process::{Process, tail};
 
-/// How often a cluster is tried, if other processes keep taking its ports before the nodes bind them.
+/// The maximum number of starts, if other processes keep taking the cluster's ports before the nodes bind them.
 const START_ATTEMPTS: usize = 5;
 
 /// An error quotes this many lines of each log.
@@ -140,8 +140,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Call this after a failed start. If a node found its port in use and attempts remain, returns the same nodes with new ports, data
-    /// directories and logs.
+    /// Call this after a failed start. If attempts remain and a log contains "in use" or is unreadable, returns the
+    /// same nodes, not yet started, with new ports, data directories and logs.
     ///
     /// # Errors
     ///
