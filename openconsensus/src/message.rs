@@ -214,9 +214,9 @@ pub enum Body<C: TypeConfig> {
         /// The identity.
         who: Introduction,
     },
-    /// Tells a campaigning node that a committed membership has removed it.
+    /// Tells a node that a committed membership has removed it, in response to its vote request or wake-up message.
     Removed {
-        /// As in the vote request. Ignored once that campaign has ended.
+        /// As in the vote request, and ignored once that campaign has ended. 0 in response to a wake-up message.
         campaign: u64,
         /// The entry of the membership.
         membership: LogId,
@@ -231,7 +231,7 @@ pub enum Body<C: TypeConfig> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum VoteKind {
-    /// A pre-vote, which changes nothing on the voter (thesis 9.6).
+    /// A pre-vote, which does not use up the voter's vote or reset its election timer (thesis 9.6).
     Pre,
     /// A vote, rejected while the voter hears from a leader (thesis 4.2.3).
     Normal,
@@ -245,7 +245,7 @@ pub enum VoteKind {
 pub enum AppendResult {
     /// The receiver's log durably matches the leader's up to `matched`.
     Matched {
-        /// The request's `prev.index` plus its number of entries.
+        /// The request's `prev.index` plus its number of entries, or the receiver's commit index if that is higher.
         matched: Index,
     },
     /// The receiver has no entry `prev`.

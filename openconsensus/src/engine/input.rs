@@ -132,8 +132,9 @@ pub enum Input<C: TypeConfig> {
         /// Whether to pause.
         paused: bool,
     },
-    /// Change timeouts and limits. Pending operations keep their deadlines. Derive the configuration from the current one with
-    /// [`ValidConfig::change`]: the engine panics on a change that it would reject, because that could cause stale lease reads.
+    /// Change timeouts and limits. Pending operations keep their deadlines. Derive the configuration from the current
+    /// one with [`ValidConfig::change`]. The engine panics on a change that this method rejects, which could cause
+    /// stale lease reads.
     Reconfigure {
         /// All values, not only those that change.
         config: Box<ValidConfig>,

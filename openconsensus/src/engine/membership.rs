@@ -366,7 +366,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Called at an election timeout without a campaign. The leader may be silent because it has removed this node, in
     /// which case a member responds to the wake-up message with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
-        // `wake_others` has sent the same message.
+        // On a host, `wake_others` has already sent the same message.
         let has_asked = self.activity.is_watched && self.log.membership().is_member(self.id);
         if self.never_campaigns() && !has_asked {
             let others: Vec<_> =

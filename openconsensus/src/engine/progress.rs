@@ -11,7 +11,7 @@ use crate::engine::{fingerprint, millis};
 use crate::metrics::ProgressName;
 use crate::types::{ClusterId, Index};
 
-/// The back-off before resending a snapshot or lost entries doubles at most this often.
+/// The back-off before resending a snapshot or lost entries doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The leader's view of one peer's log and liveness.
@@ -66,7 +66,7 @@ pub(super) struct Progress {
     /// Set while a store other than the member's responds under this node id.
     pub(super) wrong_store: Option<WrongStore>,
     pub(super) presence: Presence,
-    /// Until when host heartbeats counted as evidence of life, the last time that the peer was quiesced.
+    /// The last time at which host heartbeats showed the peer alive. Set when the leader stops relying on them.
     pub(super) host_alive_until: Option<Instant>,
     /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
     pub(super) removal_deadline: Option<Instant>,

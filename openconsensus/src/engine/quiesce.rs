@@ -4,8 +4,9 @@
 //! accepts it and stops expecting heartbeats. The leader quiesces once each peer has accepted or is unresponsive. The
 //! driver then monitors the hosts in [`Engine::relies_on`].
 //!
-//! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. Any other request wakes the node, as does
-//! a change of its term or role. A node that wakes for a local reason also wakes its peers, so that their election timers run together.
+//! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. With leases, a lease
+//! read wakes the node. So does any other request, and a change of its term or role. A node that wakes for a local
+//! reason also wakes its peers, so that their election timers run together.
 //!
 //! Quiescence affects only timers, so safety does not depend on it.
 
@@ -201,7 +202,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the log is not entirely committed and durable, or a request is pending.
+    /// Whether the log is not entirely committed and durable, a request or installation is pending, or an operator has
+    /// paused elections or heartbeats.
     fn has_local_work(&self) -> bool {
         self.log.committed() < self.log.last().index
             || !self.writes.is_done(self.writes.of_all(&self.log))

@@ -203,7 +203,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The leadership has ended. Another leader may truncate what this one has appended.
+    /// The leadership has ended. Another leader may truncate what this one has appended, so the version is reset until
+    /// the driver next reports the applied one.
     pub(super) fn reset_schema_gate(&mut self) {
         self.schemas.version = 1;
         for write in self.schemas.held.take().into_iter().flat_map(|held| held.writes) {

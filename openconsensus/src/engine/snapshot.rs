@@ -19,7 +19,7 @@ use install::Installing;
 
 /// The back-off after a failed build. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 1000;
-/// The back-off doubles at most this often.
+/// The back-off doubles at most this many times.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 /// While a lagging peer holds back compaction, each purge removes at least this many entries.
@@ -100,7 +100,7 @@ impl<C: TypeConfig> Snapshots<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// A cheap test for whether [`compact`](Self::tend_snapshots) may have work. It errs towards `true`.
+    /// A cheap test for whether [`compact`](Self::compact) may have work. It errs towards `true`.
     pub(super) fn may_compact(&self) -> bool {
         let (config, bytes) = (&*self.config, self.log.sizes().all());
         let (snapshot, purged) = (self.snapshots.last.index, self.log.purged().index);
@@ -183,8 +183,8 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.snapshots_built += 1;
         // A later one may have been installed meanwhile.
         if self.snapshots.last.index <= meta.last.index {
-            // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once it has been
-            // sent.
+            // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once a peer has
+            // installed the replacement.
             if self.snapshots.last != LogId::ZERO {
                 self.snapshots.failures = 0;
             }
@@ -300,7 +300,8 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = &self.role else { return Index::MAX };
         let needed = |progress: &Progress| match progress.state() {
             ProgressState::Snapshot { pending, .. } => *pending,
-            // The match index of a probed peer may be 0, since it may need any entry that is left.
+            // A probed peer's match index may still be 0. That retains the whole log, of which the peer may need any
+            // entry.
             ProgressState::Replicate | ProgressState::Probe if is_kept(progress) => progress.matched(),
             ProgressState::Replicate | ProgressState::Probe => Index::MAX,
         };

@@ -13,7 +13,7 @@ pub(super) enum Timer {
     Tick,
     /// Resend or expire reads.
     Read,
-    /// Expire forwarded requests, and waits for the outcome of a membership change.
+    /// Expire forwarded requests, and stop waiting for the outcome of a membership change.
     Write,
     /// Build a snapshot because the last one is old, or retry a failed build.
     Snapshot,

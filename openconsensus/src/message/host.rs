@@ -96,8 +96,8 @@ fn tag(deployment: DeploymentId) -> StoreId {
 }
 
 impl<C: TypeConfig> Message<C> {
-    /// Whether this is an invitation or its response, the only messages that a node accepts from any cluster. Nodes ignore their
-    /// recipient, so hosts put a deployment tag there.
+    /// Whether this is an invitation (an identity request) or its response, the only messages that a node accepts from
+    /// any cluster. Nodes ignore the `recipient` of these messages, so hosts put a deployment tag there.
     pub(crate) fn is_handshake(&self) -> bool {
         matches!(self.body, Body::IdentityRequest { .. } | Body::IdentityResponse { .. })
     }

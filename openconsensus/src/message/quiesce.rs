@@ -13,7 +13,8 @@ pub enum Rest {
     Offered {
         /// The heartbeat round, echoed in the response.
         round: u64,
-        /// The last entry of the log.
+        /// The leader's last committed entry or, for a quiesced follower that lags, the last entry that it has
+        /// acknowledged.
         last: LogId,
     },
     /// The sender has quiesced.

@@ -80,7 +80,8 @@ pub enum TransferRefusal<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> TransferError<C> {
-    /// Converts a leader's rejection into the caller's error. `membership` is the leader's effective membership.
+    /// Converts a leader's rejection into the caller's error. `membership` is the effective membership on the caller's
+    /// node.
     pub(crate) fn of(refusal: TransferRefusal<C>, membership: &Membership<C>) -> Self {
         match refusal {
             TransferRefusal::InProgress { target } => Self::InProgress { target },

@@ -1,4 +1,4 @@
-//! Write preconditions, and responses to forwarded writes.
+//! Responses to forwarded writes.
 
 use crate::types::{Index, LogId, Term};
 
@@ -27,6 +27,7 @@ pub enum WriteAnswer {
         /// The last entry of its log.
         last: Index,
     },
-    /// Rejected: leadership is being transferred.
+    /// Rejected: leadership is being transferred or has ended, the cluster is bootstrapping, or the schema version
+    /// cannot be used.
     NotLeader,
 }

@@ -189,6 +189,7 @@ impl<C: TypeConfig> Sessions<C> {
             self.evict(id, changes);
         }
         let id = write.session;
+        // A valid `after` precedes the entry. Evicting a session with a higher one would expire sessions that start later.
         if write.number == 0 || at.log_id.index <= id.after {
             return false;
         }

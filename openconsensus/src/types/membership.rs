@@ -412,7 +412,8 @@ impl<C: TypeConfig> Default for MembershipAt<C> {
     }
 }
 
-/// An atomic membership change. It takes one entry, or two with joint consensus.
+/// An atomic membership change. It takes one entry, or two with joint consensus. [`Set`](Self::Set) may first take
+/// another to add learners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(

@@ -22,10 +22,11 @@ use probation::Probation;
 /// mark treats the request as an operator's.
 const PROBATION_BIT: u64 = 1 << 63;
 
-/// The first back-off, in maximum election timeouts. A leader that was elected by a transfer keeps its leadership as long.
+/// The first back-off, in maximum election timeouts. A leader that was elected by a transfer does not yield for the
+/// same period.
 const BACKOFF_TIMEOUTS: u64 = 100;
 
-/// The back-off doubles at most this often: by default from 30 seconds to 16 minutes.
+/// The back-off doubles at most this many times: by default from 30 seconds to 16 minutes.
 const DOUBLINGS_MAX: u32 = 5;
 
 /// The state of a node that has a priority, or has seen a leader with one.

@@ -15,7 +15,7 @@ use super::{Context, Leader};
 /// The slowest assumed transfer rate, about 1 MiB/s. It extends the stall timeout for large entries.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
-/// The stall timeout doubles at most this often: by default from 5 to 320 seconds.
+/// The stall timeout doubles at most this many times: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// Measures how long the quorum's match index has not advanced while entries were uncommitted.

@@ -46,7 +46,7 @@ impl LogClock {
     ///
     /// For example, the last entry is stamped 12:00:05 and this clock reads 12:00:00. The next entry gets 12:00:05, and
     /// one a minute later 12:01:05. Waiting for the clock to catch up would instead freeze log time for 5 seconds.
-    /// After a predecessor whose clock was a year ahead, no lease would expire for a year.
+    /// After a predecessor whose clock was a year ahead, nothing in the state machine would expire for a year.
     pub(in crate::engine) fn catch_up(&mut self, time: LogTime) {
         self.observe(time);
         let time = time + self.now.saturating_duration_since(self.observed.1);

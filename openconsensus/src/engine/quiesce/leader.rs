@@ -8,8 +8,8 @@ use crate::engine::{Engine, Role, millis};
 use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether this leader sends quiesce requests instead of heartbeats. With leases it first stays awake for an
-    /// election timeout.
+    /// Whether this leader sends quiesce requests instead of heartbeats. With leases it stays awake for an election
+    /// timeout after the last request, which keeps its lease valid.
     fn may_quiesce(&self, now: Instant) -> bool {
         let keeps_lease_ms =
             self.config.lease_clock_drift_ppm_max.map_or(0, |_| self.config.election_timeout_ms);

@@ -59,7 +59,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Lets a leader wait up to `delay`, and at most half a heartbeat interval, for an append that carries its new commit index. That
     /// saves a third of the messages of consecutive writes, and followers apply that much later. The default is no delay.
     ///
-    /// The leader never delays the commit of a membership or of its first entry, or one that a forwarded write or read awaits.
+    /// The leader never delays the commit of its term's first entry or of a membership, nor one that a forwarded write
+    /// or read awaits.
     pub fn delay_commits(&mut self, delay: Duration) {
         self.commit_delay = delay;
     }
