@@ -27,8 +27,7 @@ use crate::shared::{Call, Group, Request, Shared};
 use crate::write_buffer::WriteBuffer;
 use crate::writer::relocate::Relocation;
 
-/// The maximum size of a mark and its padding. Other writes leave this much free in a segment, unless a single frame
-/// almost fills it.
+/// The maximum size of a mark and its padding. Other writes leave this much free in a segment.
 const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * FRAME_HEADER_BYTES as u64;
 
 /// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin more.
@@ -158,8 +157,7 @@ impl Writer {
             fill_bytes += PAGE_BYTES;
         }
         if self.active.file.len_bytes()? < self.end + fill_bytes + FRAME_HEADER_BYTES as u64 {
-            // The reserve is gone: torn writes and the marks after them used it up, or a single frame almost fills the
-            // segment. Skipping the mark loses no data, but that single frame stays unproven.
+            // Torn writes and the marks after them have used up the reserve. Skipping this mark loses no data.
             self.last_kind = kind;
             return Ok(());
         }
@@ -339,8 +337,8 @@ impl Writer {
         }
         self.reserve(padded(body_bytes))?;
         let offset = self.push_frame(frame, body_bytes);
-        if self.active.bytes < self.end + self.staged.buffer.bytes() {
-            // An oversized frame extends the file. Extend it further, to reserve space for a mark.
+        if self.active.bytes < self.end + self.staged.buffer.bytes() + MARK_BYTES_MAX {
+            // The frame alone (almost) fills a new segment. Extend the file, to reserve space for a mark.
             self.staged.buffer.pad_with_zeros(MARK_BYTES_MAX);
         }
         Ok(Location { segment: self.active.id.number, offset, bytes: padded(body_bytes) })

@@ -8,7 +8,8 @@ use std::ops::ControlFlow;
 
 use fastrand::Rng;
 use futures::executor::block_on;
-use openconsensus::{Entry, LogId, RaftLogStorage};
+use openconsensus::{Entry, LogId, Payload, RaftLogStorage};
+use openconsensus_memstore::kv::Command;
 use openconsensus_wal::inspect::{Item, verify, walk};
 
 use crate::disk::{SECTOR, SimDisk};
@@ -425,4 +426,23 @@ fn complete_last_frame_with_wrong_checksum_is_corrupt() {
     let sector = (last.start + 600).next_multiple_of(SECTOR);
     let torn = corrupted(sector..sector + SECTOR, |byte| *byte = 0).unwrap();
     assert_eq!((torn.found.last(), torn.torn_tail.unwrap().offset), (LogId::new(1, 1), last.start as u64));
+}
+
+/// Without a mark after it, a corrupt last write is dropped as torn.
+#[test]
+fn frame_that_almost_fills_a_segment_is_followed_by_a_mark() {
+    for value_bytes in (SEGMENT_BYTES - HEADER_BYTES - 2 * PAGE..SEGMENT_BYTES).step_by(248) {
+        let disk = SimDisk::default();
+        let mut opened = open(&disk, SEGMENT_BYTES).unwrap();
+        let log_id = LogId::new(1, 1);
+        let put = Command::Put { key: "k".into(), value: vec![1; value_bytes] };
+        block_on(opened.log.append(vec![Entry::new(log_id, Payload::Command(put))].into(), 0)).unwrap();
+        drop(opened);
+        let mut files = disk.all_bytes();
+        assert_eq!(open(&SimDisk::with(files.clone()), SEGMENT_BYTES).unwrap().found.last(), log_id);
+        let segment = files.values_mut().find(|bytes| bytes.get(4 * PAGE) == Some(&1)).unwrap();
+        segment[4 * PAGE..4 * PAGE + SECTOR].fill(0);
+        let reopened = open(&SimDisk::with(files), SEGMENT_BYTES);
+        assert!(reopened.is_err(), "a corrupt entry of {value_bytes} bytes was dropped as torn");
+    }
 }
