@@ -154,7 +154,7 @@ pub fn publish<C: SendConfig, B: Backend<C>>(
         }
         let current = Current::numbered(previous + 1, &built);
         // A failed attempt may have left a file with the same number, which the cleanup below could keep instead of this one.
-        backend.dir().folder.remove_old(Some(previous), usize::MAX)?;
+        backend.dir().folder.remove_numbered(current.number)?;
         let failure = if B::RENAME_COMMITS { Failure::Fatal } else { Failure::Rejected };
         built.unfinished.finish(&current.name).map_err(failure)?;
         let committed = backend.commit(current, staged).map_err(|failure| escalate(backend, failure));

@@ -122,6 +122,12 @@ impl Folder {
         self.remove_old(current, kept)
     }
 
+    /// Removes the snapshots that have this number.
+    pub(crate) fn remove_numbered(&self, number: u64) -> io::Result<()> {
+        let mut numbered = self.finished()?.into_iter().filter(|(own, _)| *own == Some(number));
+        numbered.try_for_each(|(_, path)| fs::remove_file(path))
+    }
+
     /// Removes all snapshots but the `kept` latest up to the number `current`. Open files stay readable.
     pub fn remove_old(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         // A snapshot with a higher number was renamed but never committed.
