@@ -26,7 +26,7 @@ const TELLERS: u64 = 8;
 const IMPORTERS: u64 = 8;
 const PAIRS_AT_ONCE: u64 = 500;
 
-/// How long the demo waits for each condition.
+/// How long the demo waits for each condition and request.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -102,7 +102,7 @@ fn start(hosts: &mut Cluster, id: u64, args: &DemoArgs) -> Result<()> {
 async fn show(args: &DemoArgs, hosts: &mut Cluster) -> Result<Exit> {
     let (begun, mut report) = (Instant::now(), Report::default());
     start(hosts, 1, args)?;
-    let client = Grpc::default().client(hosts.addresses()[..HOSTS].to_vec());
+    let client = Grpc::default().client(hosts.addresses()[..HOSTS].to_vec()).with_timeout(TIMEOUT);
     until("the first host", async || Ok(client.get(b"").await.is_ok())).await?;
     (2..=HOSTS as u64).try_for_each(|id| start(hosts, id, args))?;
     until("all hosts to join", async || Ok(status(&client).await?.hosts.len() == HOSTS)).await?;
