@@ -79,7 +79,7 @@ impl Node {
         let mut process = Command::new(std::env::current_exe()?)
             .args(["node", "--id", &id.to_string(), "--limits", limits.get_name(), "--log", log.get_name()])
             .arg("--folder")
-            .arg(arguments.data.join(id.to_string()))
+            .arg(node_directories(arguments).join(id.to_string()))
             .args(extra_args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -99,10 +99,15 @@ impl Node {
     }
 }
 
+/// A subdirectory, because it is deleted and `--data` may hold other files.
+fn node_directories(arguments: &Arguments) -> std::path::PathBuf {
+    arguments.data.join("memory-nodes")
+}
+
 /// Runs one scenario and returns its samples.
 pub(crate) async fn run(scenario: Scenario, arguments: &Arguments) -> Result<Vec<Sample>, Failure> {
-    if arguments.data.exists() {
-        std::fs::remove_dir_all(&arguments.data)?;
+    if node_directories(arguments).exists() {
+        std::fs::remove_dir_all(node_directories(arguments))?;
     }
     let healthy = Node::start(2, arguments, &[]).await?;
     let mut faulty = Node::start(3, arguments, &[]).await?;
@@ -152,6 +157,6 @@ pub(crate) async fn run(scenario: Scenario, arguments: &Arguments) -> Result<Vec
         return Err(format!("the leader exited with {ended} after {} samples", samples.len()).into());
     }
     drop((healthy, faulty));
-    std::fs::remove_dir_all(&arguments.data)?;
+    std::fs::remove_dir_all(node_directories(arguments))?;
     Ok(samples)
 }
