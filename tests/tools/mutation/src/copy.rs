@@ -25,7 +25,17 @@ impl Copy {
             );
         }
         let copy = Self { root: root.to_path_buf(), target: target.to_path_buf() };
-        for file in String::from_utf8(list.stdout)?.split_terminator('\0') {
+        let list = String::from_utf8(list.stdout)?;
+        // A module that has moved would otherwise exist twice in the copy.
+        let previous_list = root.join(".copied");
+        for file in fs::read_to_string(&previous_list).unwrap_or_default().split_terminator('\0') {
+            if !workspace.join(file).is_file() && root.join(file).is_file() {
+                fs::remove_file(root.join(file))?;
+            }
+        }
+        fs::create_dir_all(root)?;
+        fs::write(previous_list, &list)?;
+        for file in list.split_terminator('\0') {
             let from = workspace.join(file);
             // git still lists a file whose deletion is not yet staged.
             if !from.is_file() {
