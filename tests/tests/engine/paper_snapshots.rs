@@ -541,10 +541,6 @@ fn conflicting_entries_are_truncated_before_install() {
 /// Section 7: a snapshot that matches a prefix of the log replaces only that prefix.
 #[test]
 fn section_7_matching_snapshot_keeps_log_suffix() {
-    let mut cluster =
-        Cluster::with_logs(3, &[(1, &[1, 2, 2, 2, 2]), (2, &[1, 2, 2, 2, 2]), (3, &[1, 2, 2, 2, 2])]);
-    cluster.elect(1);
-    cluster.isolate(&[3]);
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2, 2]), (2, &[1, 2, 2]), (3, &[1, 2, 2, 2, 2])]);
     let last = LogId::new(2, 3);
     cluster.deliver(snapshot_message(3, 2, last));
