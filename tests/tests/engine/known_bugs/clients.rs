@@ -4,7 +4,7 @@ use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Config, LogId, MembershipChange, Message, RoleName, VoteKind};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
-use super::post::each_way;
+use super::network::each_way;
 
 // ---- what clients are told ----
 

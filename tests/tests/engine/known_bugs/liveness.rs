@@ -6,7 +6,7 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
-use super::post::each_way;
+use super::network::each_way;
 
 /// Starts a crashed node that asks before it campaigns, or not.
 fn start_with_pre_vote(cluster: &mut Cluster, id: u64, pre_vote: bool) {

@@ -4,7 +4,7 @@ use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{Body, Config, Index, LogId, MembershipChange, Message, VoteKind};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
-use super::post::{Post, each_way};
+use super::network::{Post, each_way};
 
 fn read_index(cluster: &Cluster, request: RequestId) -> Option<Index> {
     match cluster.reply(request) {

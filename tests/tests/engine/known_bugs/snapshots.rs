@@ -11,8 +11,8 @@ use openconsensus_tests::engines::{
     Cluster, Disk, ELECTION_TIMEOUT_MS, Image, Letter, Outcome, Test, What, command_at, log_of, nodes,
 };
 
-use super::lone::Lone;
-use super::post::{Post, each_way};
+use super::network::{Post, each_way};
+use super::standalone::Lone;
 
 /// Nothing is kept behind a snapshot, so that whoever is late needs one.
 fn purging() -> Config {

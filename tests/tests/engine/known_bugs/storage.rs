@@ -7,8 +7,8 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, log_of};
 
-use super::lone::Lone;
-use super::post::{Post, each_way};
+use super::network::{Post, each_way};
+use super::standalone::Lone;
 
 fn matched(letter: &Letter) -> Option<Index> {
     match letter.body() {

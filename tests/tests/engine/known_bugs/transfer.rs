@@ -4,7 +4,7 @@ use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Config, Message, TransferError, Tuning, VoteKind};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
-use super::post::each_way;
+use super::network::each_way;
 
 fn is_timeout_now(letter: &Letter) -> bool {
     matches!(letter.body(), Some(Body::TimeoutNow))
