@@ -1,5 +1,6 @@
-//! Mistakes that other implementations of Raft have made and published, each as a test of the engine with its story. Every
-//! one of them names the public report, and the rule of this library that rules the mistake out.
+//! Engine regression tests for published bugs of other Raft implementations.
+//!
+//! Each test cites the reports, describes the bug, and states the rule that prevents it in this library.
 
 mod clients;
 mod commit;

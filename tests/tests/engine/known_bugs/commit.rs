@@ -1,4 +1,4 @@
-//! Commit: entries that were counted on too few disks, by the wrong members, or in the wrong term.
+//! Known commit bugs: entries counted on too few disks, on the wrong members, or in the wrong term.
 
 use openconsensus::engine::{Engine, Input, Recovered, Reply};
 use openconsensus::{
@@ -7,69 +7,75 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, What, nodes};
 
-use super::common::{answer, append, ask, heartbeats, ids, is_changed, matched, with_learners};
+use super::common::{
+    append, append_response, heartbeats, ids, is_changed, matched, request_vote, with_learners,
+};
 use super::variations::in_all_variations;
 
-/// Figure 8 of the Raft paper, with messages only. An entry of term 2 reaches a majority in term 4 and was committed by
-/// counting its copies; then a leader with an entry of term 3 in its place was elected and overwrote it. Here only
-/// entries of the leader's own term are counted, and those before them are committed with them.
+/// Figure 8 of the Raft paper, driven by messages alone. An entry of term 2 reached a majority in term 4 and was
+/// committed by counting replicas. A node with a term 3 entry at that index was then elected and overwrote it. Here a
+/// leader counts only entries of its own term, which commit the earlier ones.
 ///
 /// `logcabin/logcabin#44`, `canonical/raft#220`, `nats-io/nats-server#6944`, async-raft (its changelog, 106); Raft paper
 /// 5.4.2.
 #[test]
-fn copies_of_an_entry_of_an_earlier_term_commit_nothing() {
-    // The leader of term 4 gets nothing of its own term through: its appends arrive without what is of that term.
-    let without_own_entries = |mut letter: Letter| {
-        if let What::Message(Message { term, body: Body::Append { entries, .. }, .. }) = &mut letter.what {
+fn earlier_term_entry_is_not_committed_by_counting_replicas() {
+    // Strips the entries of the leader's own term from its appends.
+    let without_own_entries = |mut msg: Letter| {
+        if let What::Message(Message { term, body: Body::Append { entries, .. }, .. }) = &mut msg.what {
             let old = entries.iter().filter(|entry| entry.log_id.term < *term).count() as u64;
             let start = entries.range().start;
             *entries = entries.slice(start..start + old);
         }
-        letter
+        msg
     };
     in_all_variations(
         || Cluster::of(5),
-        |stage| {
-            let only_to_2 = |letter: &Letter| letter.is_append() && letter.to != 2;
-            stage.campaign_but(1, only_to_2);
-            stage.crash(1);
-            stage.campaign_but(5, Letter::is_append);
-            stage.plainly(|cluster| {
+        |sim| {
+            let only_to_2 = |msg: &Letter| msg.is_append() && msg.to != 2;
+            sim.campaign_but(1, only_to_2);
+            sim.crash(1);
+            sim.campaign_but(5, Letter::is_append);
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(5));
                 assert_eq!((cluster.terms(2), cluster.terms(5)), (vec![1, 2], vec![1, 3]));
             });
-            stage.crash(5);
-            stage.restart(1);
+            sim.crash(5);
+            sim.restart(1);
             for _ in 0..2 {
-                stage.skip(ELECTION_TIMEOUT_MS);
-                stage.step(1, Input::ForceCampaign);
-                stage.settle_as(|_| false, without_own_entries);
+                sim.skip(ELECTION_TIMEOUT_MS);
+                sim.step(1, Input::ForceCampaign);
+                sim.settle_as(|_| false, without_own_entries);
             }
-            stage.plainly(|cluster| {
+            sim.check_baseline(|cluster| {
                 assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, 4));
                 let copies = cluster.metrics(1).peers.values().filter(|peer| peer.matched == 2).count();
-                assert!(2 <= copies, "with its own that is a majority of five: {}", cluster.describe());
+                assert!(
+                    2 <= copies,
+                    "two followers and the leader are a majority of five: {}",
+                    cluster.describe()
+                );
                 assert_eq!(cluster.committed(1), 1);
             });
-            stage.crash(1);
-            stage.restart(5);
+            sim.crash(1);
+            sim.restart(5);
             for _ in 0..2 {
-                stage.campaign(5);
+                sim.campaign(5);
             }
-            stage.plainly(|cluster| {
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(5));
-                assert_eq!(cluster.terms(3)[..2], [1, 3], "what was never committed may go");
+                assert_eq!(cluster.terms(3)[..2], [1, 3], "an uncommitted entry may be overwritten");
             });
         },
     );
 }
 
-/// A follower acknowledged what it had in memory. The power failed at the leader and there, and what had been committed was
-/// gone. Here an acknowledgement waits for the write that has the entry.
+/// A follower acknowledged entries that it held only in memory. When it and the leader lost power, committed entries
+/// were gone. Here an acknowledgement waits until the entry is durable.
 ///
 /// `etcd-io/etcd#12589`, `nats-io/nats-server#7564`, `hashicorp/raft#163`, `vesoft-inc/nebula#568`; thesis 3.8.
 #[test]
-fn an_entry_that_a_power_failure_takes_back_was_not_committed() {
+fn entry_lost_in_power_failure_was_not_committed() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[3]);
@@ -90,12 +96,12 @@ fn an_entry_that_a_power_failure_takes_back_was_not_committed() {
     assert_eq!(cluster.outcome(request), Outcome::Dropped);
 }
 
-/// The same where the write fails: the error was logged, and the acknowledgement left all the same. Here nothing leaves
-/// that waited for a write that has failed, nor for one behind it.
+/// A follower logged a write error and still sent the acknowledgement. Here no message is sent that depends on a failed
+/// write or on a later one.
 ///
 /// `etcd-io/etcd#12589`, `vesoft-inc/nebula#568`
 #[test]
-fn nothing_that_waited_for_a_failed_write_is_ever_acknowledged() {
+fn failed_write_is_never_acknowledged() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(&[3]);
@@ -107,46 +113,45 @@ fn nothing_that_waited_for_a_failed_write_is_ever_acknowledged() {
     });
     assert_eq!(cluster.node(2).writes.len(), 2);
     cluster.step(2, Input::StorageFailed);
-    // A driver that is late tells of a later write.
+    // The driver still reports a later write as complete.
     let later = cluster.node(2).writes[1].id;
     cluster.step(2, Input::Persisted { write: later });
     cluster.run(heartbeats());
     assert_eq!(requests.map(|request| cluster.outcome(request)), [Outcome::Open; 2]);
 }
 
-/// The match index of every follower began at the end of the leader's log instead of at nothing: the first entry was
-/// committed before anybody had it, and the next leader wrote another in its place. Here nothing is known of a follower
-/// at the beginning of each term.
+/// Match indexes started at the end of the leader's log instead of at zero. The first entry was committed before any
+/// follower had it, and the next leader overwrote it. Here they start at zero in every term.
 ///
 /// `apache/ratis#805`, `async-raft/async-raft#113`; Raft paper, figure 2.
 #[test]
-fn a_new_leader_knows_nothing_of_anybodys_log() {
+fn new_leader_starts_match_indexes_at_zero() {
     in_all_variations(
         || Cluster::of(3),
-        |stage| {
+        |sim| {
             for leader in [1, 2] {
-                stage.campaign_but(leader, Letter::is_append);
-                let request = stage.write(leader, leader);
-                stage.settle_but(Letter::is_append);
-                stage.plainly(|cluster| {
+                sim.campaign_but(leader, Letter::is_append);
+                let request = sim.write(leader, leader);
+                sim.settle_but(Letter::is_append);
+                sim.check_baseline(|cluster| {
                     let peers = cluster.metrics(leader).peers;
                     assert!(peers.values().all(|peer| peer.matched == 0));
                     assert_eq!((cluster.outcome(request), cluster.committed(leader)), (Outcome::Open, 1));
                 });
-                stage.skip(ELECTION_TIMEOUT_MS);
-                stage.step(leader, Input::Timeout);
+                sim.skip(ELECTION_TIMEOUT_MS);
+                sim.step(leader, Input::Timeout);
             }
-            stage.campaign(2);
+            sim.campaign(2);
         },
     );
 }
 
-/// A leader alone with two learners made them voters. No voter had a stream yet, so the change was committed at once,
-/// with one copy. Here learners count from the moment that the change is in the log, and not before.
+/// A single voter promoted two learners. No voter had a replication stream yet, so the change committed immediately
+/// with one replica. Here promoted learners count from the moment the change is appended, and not before.
 ///
 /// openraft, commits `beb0302b`, `d882e743` and `a10d9906`
 #[test]
-fn a_change_that_makes_learners_voters_needs_their_copies() {
+fn promotion_needs_acks_from_new_voters() {
     let mut cluster = with_learners(1, [2, 3]);
     let before = cluster.committed(1);
     let request = cluster.change(1, MembershipChange::SetVoters(ids([1, 2, 3])));
@@ -159,11 +164,11 @@ fn a_change_that_makes_learners_voters_needs_their_copies() {
     cluster.recover();
 }
 
-/// The acknowledgements of learners were counted: a leader and two learners committed for three voters.
+/// Acknowledgements from learners were counted, so a leader and two learners committed on behalf of three voters.
 ///
 /// openraft, commits `beb0302b` and `d882e743`; thesis 4.2.1.
 #[test]
-fn acknowledgements_of_learners_commit_nothing() {
+fn learner_acks_do_not_commit() {
     let mut cluster = with_learners(3, [4, 5]);
     cluster.isolate(&[2]);
     cluster.crash(3);
@@ -173,29 +178,29 @@ fn acknowledgements_of_learners_commit_nothing() {
     assert_eq!(cluster.outcome(request), Outcome::Open);
 }
 
-/// The quorum of a read was one short of a majority. Here there is one function for every quorum: for reads as for
-/// entries and votes, with any number of voters.
+/// The read quorum was one short of a majority. Here reads, commits and votes share one quorum function, for any number
+/// of voters.
 ///
 /// openraft, commit `d60f1e85`; thesis 6.4.
 #[test]
-fn a_read_is_confirmed_by_a_majority_and_by_nothing_less() {
+fn read_needs_a_full_majority() {
     for voters in 1..=7_u64 {
-        for answering in 0..voters {
+        for responding in 0..voters {
             let mut cluster = Cluster::of(voters);
             cluster.elect(1);
             let read = cluster.read(1);
-            cluster.settle_but(|letter| letter.to > 1 + answering);
+            cluster.settle_but(|msg| msg.to > 1 + responding);
             let is_confirmed = matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
-            assert_eq!(is_confirmed, 2 * (answering + 1) > voters, "{} of {voters}", answering + 1);
+            assert_eq!(is_confirmed, 2 * (responding + 1) > voters, "{} of {voters}", responding + 1);
         }
     }
 }
 
-/// The quorum of nobody was satisfied by nobody.
+/// An empty voter set was considered to have a quorum.
 ///
 /// openraft, commit `a10d9906`
 #[test]
-fn a_quorum_is_more_than_half_and_of_nobody_there_is_none() {
+fn quorum_is_a_strict_majority_of_a_nonempty_set() {
     for voters in 0..=9_u64 {
         let membership = Membership::<Test>::of_voters(nodes(1..=voters));
         for agreeing in 0..=voters {
@@ -207,19 +212,19 @@ fn a_quorum_is_more_than_half_and_of_nobody_there_is_none() {
     assert!(!learners.is_quorum(|_| true));
 }
 
-/// While three voters were replaced by three others, only one of the two sets was asked: entries were committed by the old
-/// one alone, or by the new one alone. Here every decision needs a majority of each.
+/// While three voters were being replaced, either the old or the new set alone could commit entries. Here every
+/// decision needs a majority of both.
 ///
 /// openraft, commit `6c0ccaf3`; `microsoft/CCF#3948`; Raft paper, section 6.
 #[test]
-fn half_of_a_joint_membership_commits_nothing() {
+fn one_half_of_joint_membership_cannot_commit() {
     for reachable in [&[2, 3][..], &[4, 5], &[2, 4]] {
         let mut cluster = with_learners(3, [4, 5]);
         let before = cluster.committed(1);
         let request = cluster.change(1, MembershipChange::SetVoters(ids([3, 4, 5])));
         let write = cluster.write(1, 7);
-        // Node 3 is in both sets; it is never among those that hear.
-        cluster.settle_but(|letter| letter.to != 1 && (letter.to == 3 || !reachable.contains(&letter.to)));
+        // Node 3, which is in both sets, never receives the entries.
+        cluster.settle_but(|msg| msg.to != 1 && (msg.to == 3 || !reachable.contains(&msg.to)));
         assert_eq!((cluster.committed(1), cluster.outcome(write)), (before, Outcome::Open), "{reachable:?}");
         cluster.run(ELECTION_TIMEOUT_MS);
         cluster.recover();
@@ -227,34 +232,34 @@ fn half_of_a_joint_membership_commits_nothing() {
     }
 }
 
-/// The votes of 1, 2 and 4 are a majority of the five together, and not one of 3, 4 and 5: with that, two leaders could
-/// be elected side by side.
+/// Nodes 1, 2 and 4 are a majority of the union of both sets, but not of {3, 4, 5}. Counting the union could elect two
+/// leaders at once.
 ///
 /// `microsoft/CCF#3948`; Raft paper, section 6.
 #[test]
-fn a_majority_of_both_sets_together_elects_nobody() {
+fn majority_of_joint_union_does_not_elect() {
     in_all_variations(
         || with_learners(3, [4, 5]),
-        |stage| {
-            stage.change(1, MembershipChange::SetVoters(ids([3, 4, 5])));
-            stage.settle_but(Letter::is_append_response);
-            stage.plainly(|cluster| assert!((1..=5).all(|id| cluster.membership(id).is_joint())));
-            stage.crash(1);
-            stage.restart(1);
+        |sim| {
+            sim.change(1, MembershipChange::SetVoters(ids([3, 4, 5])));
+            sim.settle_but(Letter::is_append_response);
+            sim.check_baseline(|cluster| assert!((1..=5).all(|id| cluster.membership(id).is_joint())));
+            sim.crash(1);
+            sim.restart(1);
             for _ in 0..2 {
-                stage.campaign_but(2, |letter| ![1, 2, 4].contains(&letter.to));
-                stage.plainly(|cluster| assert_ne!(cluster.role(2), RoleName::Leader));
+                sim.campaign_but(2, |msg| ![1, 2, 4].contains(&msg.to));
+                sim.check_baseline(|cluster| assert_ne!(cluster.role(2), RoleName::Leader));
             }
         },
     );
 }
 
-/// A node that was restarted in a joint membership looked at one of the sets to find out whether it was alone, and led
-/// the cluster by itself. Both directions: from three voters to one, and from one to three.
+/// A node restarted in a joint membership checked only one set, concluded that it was the sole voter, and led on its
+/// own. Covers both directions: three voters to one, and one to three.
 ///
 /// openraft, commit `6c0ccaf3`
 #[test]
-fn a_restarted_node_is_not_alone_while_either_set_has_others() {
+fn restarted_node_in_joint_membership_is_not_sole_voter() {
     for (voters, learners, target) in [(3, vec![], ids([1])), (1, vec![2, 3], ids([1, 2, 3]))] {
         let mut cluster = with_learners(voters, learners);
         cluster.isolate(&[1]);
@@ -271,72 +276,71 @@ fn a_restarted_node_is_not_alone_while_either_set_has_others() {
     }
 }
 
-/// A voter that was on its way out was not sent the rounds that confirm reads, although the old set still needed it: with
-/// another one slow, reads hung. Here rounds go to every member, and each voter of either set is counted.
+/// Read confirmation rounds skipped an outgoing voter that the old set still needed, so reads hung if another voter was
+/// slow. Here rounds go to every member, and the voters of both sets count.
 ///
 /// `scylladb/scylladb#29226`
 #[test]
-fn a_voter_on_its_way_out_is_asked_to_confirm_reads() {
+fn outgoing_voter_confirms_reads() {
     let mut cluster = with_learners(3, [4]);
     cluster.crash(2);
     cluster.change(1, MembershipChange::SetVoters(ids([1, 2, 4])));
     // The joint membership stays uncommitted.
-    let is_append_to_3 = |letter: &Letter| letter.to == 3 && letter.is_append();
+    let is_append_to_3 = |msg: &Letter| msg.to == 3 && msg.is_append();
     cluster.settle_but(is_append_to_3);
     assert!(cluster.membership(1).is_joint());
     let read = cluster.read(1);
-    let asked: Vec<u64> =
-        cluster.letters().filter(|letter| letter.is_heartbeat()).map(|letter| letter.to).collect();
+    let asked: Vec<u64> = cluster.letters().filter(|msg| msg.is_heartbeat()).map(|msg| msg.to).collect();
     assert_eq!(asked, [2, 3, 4]);
     cluster.settle_but(is_append_to_3);
     assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })));
 }
 
-/// A leader that had removed itself went on counting its own copy: an entry on it and on one of the two voters that were
-/// left was committed, and lost with the two of them. Here a node counts itself only as a voter of the membership in
-/// force.
+/// A leader that had removed itself still counted its own replica. An entry on it and one of the two remaining voters
+/// was committed, then lost with those two nodes. Here a node counts itself only if it is a voter of the effective
+/// membership.
 ///
 /// `databendlabs/openraft#923`, `databendlabs/openraft#920`; thesis 4.2.2.
 #[test]
-fn a_leader_that_has_removed_itself_does_not_count_its_own_copy() {
+fn removed_leader_does_not_count_itself() {
     in_all_variations(
         || Cluster::of(3),
-        |stage| {
-            stage.campaign(1);
-            stage.settle();
-            let removal = stage.change(1, MembershipChange::Remove(ids([1])));
-            let write = stage.write(1, 8);
-            let removed_at = stage.metrics(1).last.index - 1;
-            // Node 3 gets the removal and not what follows it; node 2 gets both.
-            stage.settle_but(|letter| match letter.body() {
+        |sim| {
+            sim.campaign(1);
+            sim.settle();
+            let removal = sim.change(1, MembershipChange::Remove(ids([1])));
+            let write = sim.write(1, 8);
+            let removed_at = sim.metrics(1).last.index - 1;
+            // Node 3 receives only the removal; node 2 also receives the write.
+            sim.settle_but(|msg| match msg.body() {
                 Some(Body::Append { entries, .. }) => {
-                    letter.to == 3 && entries.last().is_some_and(|last| removed_at < last.index)
+                    msg.to == 3 && entries.last().is_some_and(|last| removed_at < last.index)
                 }
                 _ => false,
             });
-            stage.plainly(|cluster| {
+            sim.check_baseline(|cluster| {
                 assert!(!cluster.membership(1).is_voter(1));
                 assert_eq!(cluster.outcome(write), Outcome::Open, "{}", cluster.describe());
                 assert!(cluster.reply(removal).is_none() || is_changed(cluster, removal));
             });
-            stage.crash(1);
-            stage.campaign(3);
-            stage.campaign(2);
+            sim.crash(1);
+            sim.campaign(3);
+            sim.campaign(2);
         },
     );
 }
 
-/// A commit index from the leader was taken over by a follower whose log did not reach so far, or had other entries there:
-/// it committed those, or panicked. Here heartbeats name the committed entry with its term, and appends commit what
-/// they prove.
+/// A follower adopted the leader's commit index although its log was shorter or diverged, and then panicked or
+/// committed the wrong entries. Here heartbeats carry the term of the committed entry, and an append commits only the
+/// prefix that it proves to match.
 ///
 /// `etcd-io/raft#138`, `etcd-io/raft#139`, `talent-plan/tinykv#191`, `lni/dragonboat#393`, `etcd-io/etcd#5664`,
 /// `etcd-io/raft#18`, `bakwc/PySyncObj#166`
 #[test]
-fn a_commit_index_beyond_what_is_proved_commits_nothing_and_panics_nobody() {
+fn follower_ignores_commit_index_beyond_matched_prefix() {
     let ours: Vec<Term> = [&[1; 7][..], &[2; 8]].concat();
     let mut cluster = Cluster::with_logs(3, &[(1, &ours), (2, &ours), (3, &[1; 10])]);
-    answer(&mut cluster, 3, 1, append(2, 6, &ours[..7], 7));
+    append_response(&mut cluster, 3, 1, append(2, 6, &ours[..7], 7));
     assert_eq!(cluster.committed(3), 7);
     for commit in [8, 10, 15, 90] {
         let commit = LogId::new(2, commit);
@@ -352,13 +356,13 @@ fn a_commit_index_beyond_what_is_proved_commits_nothing_and_panics_nobody() {
     assert_eq!(cluster.terms(3), [1; 10]);
 }
 
-/// A follower was restarted with a commit index that its log no longer reached, because the end of the log had not been
-/// synced, and it crashed over that each time. Here the index is a hint. A state that is ahead of the log is another
-/// matter: something acknowledged is lost, and the node says so and does not start.
+/// A follower lost its unsynced log tail, restarted with a commit index beyond its log, and crashed on every start.
+/// Here the stored commit index is only a hint. A state machine ahead of the log, however, means that acknowledged data
+/// is lost, so the node fails to start.
 ///
 /// `lni/dragonboat#393`, `matrixorigin/matrixone#25029`
 #[test]
-fn a_commit_index_ahead_of_the_log_is_cut_and_a_state_ahead_of_it_is_refused() {
+fn restart_clamps_commit_index_and_rejects_state_ahead_of_log() {
     let log: &[Term] = &[1; 11];
     let mut cluster = Cluster::with_logs(3, &[(1, log), (2, log), (3, log)]);
     cluster.crash(3);
@@ -376,30 +380,30 @@ fn a_commit_index_ahead_of_the_log_is_cut_and_a_state_ahead_of_it_is_refused() {
         MembershipAt { log_id: LogId::new(1, 1), membership: Membership::of_voters(nodes([1, 2, 3])) };
     recovered.applied =
         AppliedState { last_applied: LogId::new(1, 12), time: Default::default(), membership };
-    let refused = Engine::new(config, recovered, cluster.now).expect_err("entry 12 is lost");
-    assert!(refused.contains("1.12") || refused.contains("12"), "{refused}");
+    let rejected = Engine::new(config, recovered, cluster.now).expect_err("entry 12 is lost");
+    assert!(rejected.contains("1.12") || rejected.contains("12"), "{rejected}");
 }
 
-/// A follower that knew more of what is committed than a new leader took over the smaller index. Here it only grows.
+/// A follower adopted a new leader's lower commit index. Here the commit index only grows.
 ///
 /// `etcd-io/etcd#1740`
 #[test]
-fn a_leader_that_knows_less_takes_no_commit_back() {
+fn commit_index_never_decreases() {
     in_all_variations(
         || Cluster::of(3),
-        |stage| {
-            stage.campaign(1);
-            let request = stage.write(1, 7);
-            // Node 2 has the entry and does not learn that it is committed.
-            stage.settle_but(|letter| letter.from == 1 && !letter.is_append());
-            stage.plainly(|cluster| {
+        |sim| {
+            sim.campaign(1);
+            let request = sim.write(1, 7);
+            // Node 2 has the entry but does not learn that it is committed.
+            sim.settle_but(|msg| msg.from == 1 && !msg.is_append());
+            sim.check_baseline(|cluster| {
                 assert_eq!((cluster.committed(1), cluster.committed(2)), (3, 2));
                 assert_eq!(cluster.outcome(request), Outcome::Applied);
             });
-            stage.skip(ELECTION_TIMEOUT_MS);
-            stage.step(1, Input::Timeout);
-            stage.campaign_but(2, |letter| letter.is_append_response());
-            stage.plainly(|cluster| {
+            sim.skip(ELECTION_TIMEOUT_MS);
+            sim.step(1, Input::Timeout);
+            sim.campaign_but(2, |msg| msg.is_append_response());
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(2));
                 assert_eq!((cluster.committed(1), cluster.committed(2)), (3, 2));
             });
@@ -407,60 +411,60 @@ fn a_leader_that_knows_less_takes_no_commit_back() {
     );
 }
 
-/// A node that was asked for its vote, or that changed its role, first "cleaned up" what it did not know to be committed.
-/// The entry was committed, and only the leader knew it; the vote then elected somebody without it. Here a log is cut by
-/// the entries or the snapshot of a leader, where they conflict, and by nothing else.
+/// On a vote request or role change, a node discarded the entries that it did not know to be committed. One of them was
+/// committed, and the node's vote then elected a candidate that lacked it. Here only a leader's conflicting entries or
+/// snapshot truncate a log.
 ///
 /// `vesoft-inc/nebula#1303`, `vesoft-inc/nebula#2419`, `microsoft/CCF#5674`; Raft paper 5.4.3.
 #[test]
-fn what_a_voter_does_not_know_to_be_committed_stays_in_its_log() {
+fn voting_does_not_truncate_uncommitted_entries() {
     in_all_variations(
         || Cluster::of(3),
-        |stage| {
-            stage.campaign(1);
-            let request = stage.write(1, 7);
-            stage.settle_but(|letter| letter.to == 3 || letter.to == 2 && !letter.is_append());
-            stage.plainly(|cluster| {
+        |sim| {
+            sim.campaign(1);
+            let request = sim.write(1, 7);
+            sim.settle_but(|msg| msg.to == 3 || msg.to == 2 && !msg.is_append());
+            sim.check_baseline(|cluster| {
                 assert_eq!((cluster.outcome(request), cluster.committed(2)), (Outcome::Applied, 2));
             });
-            stage.crash(1);
-            // Pre-votes and votes, asked and given, and a role for each.
-            stage.time_out(3);
-            stage.settle();
-            stage.campaign(3);
-            stage.time_out(2);
-            stage.lose_all();
-            stage.campaign_but(2, Letter::is_vote_response);
-            stage.campaign(3);
-            stage.plainly(|cluster| {
+            sim.crash(1);
+            // Take node 2 through every role, requesting and responding to pre-votes and votes.
+            sim.time_out(3);
+            sim.settle();
+            sim.campaign(3);
+            sim.time_out(2);
+            sim.lose_all();
+            sim.campaign_but(2, Letter::is_vote_response);
+            sim.campaign(3);
+            sim.check_baseline(|cluster| {
                 assert!(!cluster.is_leader(3));
                 assert_eq!(cluster.metrics(2).last, LogId::new(2, 3));
             });
             for _ in 0..3 {
-                stage.campaign(2);
+                sim.campaign(2);
             }
-            stage.plainly(|cluster| {
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(2));
                 assert_eq!(cluster.commands(2), [7]);
             });
         },
     );
-    // Also the vote itself, of each kind.
+    // No kind of vote request truncates the log either.
     for kind in [VoteKind::Pre, VoteKind::Normal, VoteKind::Transfer] {
         let mut cluster = Cluster::with_logs(3, &[(1, &[1]), (2, &[1, 1, 1]), (3, &[1, 1])]);
-        assert_eq!(ask(&mut cluster, 2, 3, 5, kind, LogId::new(1, 2)), Some(false));
-        assert_eq!(ask(&mut cluster, 2, 1, 5, kind, LogId::new(4, 2)), Some(true));
+        assert_eq!(request_vote(&mut cluster, 2, 3, 5, kind, LogId::new(1, 2)), Some(false));
+        assert_eq!(request_vote(&mut cluster, 2, 1, 5, kind, LogId::new(4, 2)), Some(true));
         assert_eq!(cluster.terms(2), [1, 1, 1], "{kind:?}");
     }
 }
 
-/// Of four voters two were dead. The membership shrank until the two others were enough for what they had long
-/// acknowledged, but nobody looked again: commit moved only with an acknowledgement. Here it is looked at whenever
-/// anything has happened.
+/// Two of four voters were down. The membership shrank until the other two were a quorum for entries that they had
+/// already acknowledged, but the commit index advanced only on a new acknowledgement. Here it is recomputed after every
+/// input.
 ///
 /// `camunda/camunda#8324`, `rabbitmq/ra#516`, `databendlabs/openraft#1246`
 #[test]
-fn what_a_smaller_membership_has_already_is_committed_without_another_answer() {
+fn shrinking_membership_commits_without_another_ack() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     cluster.crash(3);
@@ -469,19 +473,19 @@ fn what_a_smaller_membership_has_already_is_committed_without_another_answer() {
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Open, "two of four");
     cluster.change(1, MembershipChange::Remove(ids([4])));
-    assert_eq!(cluster.outcome(write), Outcome::Applied, "two of three, and nobody has said anything");
+    assert_eq!(cluster.outcome(write), Outcome::Applied, "two of three, without a new acknowledgement");
     cluster.settle();
     let second = cluster.change(1, MembershipChange::Remove(ids([3])));
     cluster.settle();
     assert!(is_changed(&cluster, second));
 }
 
-/// The followers had acknowledged before the leader's own disk was done; when it was, nobody counted again. And a single
-/// voter, which nobody ever answers, never committed anything after a restart.
+/// The followers acknowledged before the leader's own write completed, and the completion did not recompute the commit
+/// index. Likewise, a single voter, which gets no acknowledgements, never committed after a restart.
 ///
 /// `camunda/camunda#8324`, `databendlabs/openraft#1246`
 #[test]
-fn the_leaders_own_disk_commits_what_waited_for_it() {
+fn leader_write_completion_advances_commit() {
     for voters in [1, 2, 3] {
         let mut cluster = Cluster::of(voters);
         cluster.elect(1);
@@ -506,29 +510,29 @@ fn the_leaders_own_disk_commits_what_waited_for_it() {
     }
 }
 
-/// The leader's own write failed after the entry had been sent. It took the entry back, stayed leader, and gave its index
-/// to another command of the same term: two entries with one name, which no check of Raft can ever tell apart. Here a
-/// write that fails ends leadership and silences the node.
+/// A leader's write failed after it had sent the entry. It rolled the entry back, stayed leader, and reused the index
+/// in the same term. Raft cannot distinguish two entries with the same log id. Here a failed write ends leadership and
+/// silences the node.
 ///
 /// `tarantool/tarantool#12292`, `vesoft-inc/nebula#568`, `vesoft-inc/nebula#3415`
 #[test]
-fn an_index_that_was_sent_is_never_given_to_another_command_of_the_term() {
+fn sent_index_is_never_reused_within_a_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.slow_disk(1);
     let lost = cluster.write(1, 7);
     let sent = cluster.metrics(1).last;
-    cluster.settle_but(|letter| letter.to != 2 || !letter.is_append());
+    cluster.settle_but(|msg| msg.to != 2 || !msg.is_append());
     assert_eq!(cluster.metrics(2).last, sent);
     cluster.step(1, Input::StorageFailed);
     let again = cluster.write(1, 8);
     assert_eq!(cluster.outcome(again), Outcome::NotLeader);
     cluster.step(1, Input::Timeout);
     cluster.step(1, Input::ForceCampaign);
-    let is_hand_over = |letter: &Letter| matches!(letter.body(), Some(Body::TimeoutNow));
-    assert!(cluster.letters().all(is_hand_over), "it says nothing any more, but that another may lead");
+    let is_timeout_now = |msg: &Letter| matches!(msg.body(), Some(Body::TimeoutNow));
+    assert!(cluster.letters().all(is_timeout_now), "a failed leader may send only TimeoutNow");
     cluster.lose_all();
-    // The process is started again. It has lost the entry, and node 2 has not.
+    // After the restart, node 1 has lost the entry but node 2 still has it.
     cluster.crash(1);
     cluster.restart(1);
     cluster.speed_up(1);
@@ -539,46 +543,49 @@ fn an_index_that_was_sent_is_never_given_to_another_command_of_the_term() {
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [[7]; 3]);
 }
 
-/// Ours is the case between the two: the disk of a leader is not done when it is deposed, and the entry that it never had
-/// durably comes back to it, or another does in its place. What completes late is counted for neither.
+/// A related case in this library: a leader is deposed while its write is pending, and the next leader resends or
+/// replaces the entry. The late completion counts for neither entry.
 ///
 /// `tarantool/tarantool#12292`
 #[test]
-fn a_write_that_is_done_after_its_entries_were_replaced_counts_for_nothing() {
+fn completion_of_overwritten_write_is_not_counted() {
     in_all_variations(
         || Cluster::of(3),
-        |stage| {
-            stage.campaign(1);
-            stage.slow_disk(1);
-            stage.write_many(1, &[7, 8]);
-            stage.lose_all();
-            stage.skip(ELECTION_TIMEOUT_MS);
-            stage.step(1, Input::Timeout);
-            // Node 3 is not heard: only node 1 can make a quorum with the leader.
-            stage.campaign(2);
-            stage.isolate(&[3]);
-            stage.settle();
-            let write = stage.write(2, 9);
-            stage.settle();
-            stage.plainly(|cluster| {
+        |sim| {
+            sim.campaign(1);
+            sim.slow_disk(1);
+            sim.write_many(1, &[7, 8]);
+            sim.lose_all();
+            sim.skip(ELECTION_TIMEOUT_MS);
+            sim.step(1, Input::Timeout);
+            // Isolate node 3, so that the new leader needs node 1 for a quorum.
+            sim.campaign(2);
+            sim.isolate(&[3]);
+            sim.settle();
+            let write = sim.write(2, 9);
+            sim.settle();
+            sim.check_baseline(|cluster| {
                 assert_eq!(cluster.terms(1), [1, 2, 3]);
                 assert!(cluster.node(1).writes.iter().any(|write| write.truncate.is_some()));
                 assert_eq!(cluster.outcome(write), Outcome::Open);
             });
-            while stage.has_writes(1) {
-                stage.complete_write(1);
-                let is_done = !stage.has_writes(1);
-                stage.plainly(|cluster| {
+            while sim.has_writes(1) {
+                sim.complete_write(1);
+                let is_done = !sim.has_writes(1);
+                sim.check_baseline(|cluster| {
                     let promised = cluster.letters().filter_map(matched).max();
-                    assert!(is_done || promised.is_none(), "{promised:?} while the old entries are there");
+                    assert!(
+                        is_done || promised.is_none(),
+                        "acknowledged {promised:?} while the old entries are on disk"
+                    );
                 });
             }
-            stage.speed_up(1);
-            stage.settle();
-            stage.plainly(|cluster| assert_eq!(cluster.outcome(write), Outcome::Applied));
+            sim.speed_up(1);
+            sim.settle();
+            sim.check_baseline(|cluster| assert_eq!(cluster.outcome(write), Outcome::Applied));
             let result = AppendResult::Matched { matched: 4 };
-            let term = stage.term(2) - 1;
-            stage.receive(2, 1, Message::new(term, Body::AppendResponse { result }));
+            let term = sim.term(2) - 1;
+            sim.receive(2, 1, Message::new(term, Body::AppendResponse { result }));
         },
     );
 }

@@ -1,4 +1,4 @@
-//! What several of these tests need: messages as a leader or a candidate might send them, and what is answered to them.
+//! Shared helpers that inject leader and candidate messages and inspect the responses.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ pub(crate) fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
     ids.into_iter().collect()
 }
 
-/// An append as the leader of `term` might send it: the entries behind `prev` of a log with these terms.
+/// An append from the leader of `term`, with the entries after `prev` of a log that has these `terms`.
 pub(crate) fn append(term: Term, prev: u64, terms: &[Term], commit: u64) -> Message<Test> {
     let log: Entries<Test> = log_of(3, terms).into();
     let entries = log.slice(prev + 1..u64::MAX);
@@ -21,32 +21,37 @@ pub(crate) fn append(term: Term, prev: u64, terms: &[Term], commit: u64) -> Mess
     Message::new(term, Body::Append { prev, entries, commit })
 }
 
-/// What node `id` answers to an append of `leader`, when its disk is done.
-pub(crate) fn answer(cluster: &mut Cluster, id: u64, leader: u64, message: Message<Test>) -> AppendResult {
+/// Delivers an append from `leader` to node `id` and returns the result. The node's disk must not be stalled.
+pub(crate) fn append_response(
+    cluster: &mut Cluster,
+    id: u64,
+    leader: u64,
+    message: Message<Test>,
+) -> AppendResult {
     cluster.receive(id, leader, message);
-    let answers = cluster.intercept(|letter| letter.from == id);
-    match answers.last().and_then(Letter::body) {
+    let responses = cluster.intercept(|msg| msg.from == id);
+    match responses.last().and_then(Letter::body) {
         Some(Body::AppendResponse { result }) => *result,
-        other => panic!("no answer to an append, but {other:?}"),
+        other => panic!("expected an append response, got {other:?}"),
     }
 }
 
-pub(crate) fn matched(letter: &Letter) -> Option<u64> {
-    match letter.body() {
+pub(crate) fn matched(msg: &Letter) -> Option<u64> {
+    match msg.body() {
         Some(Body::AppendResponse { result: AppendResult::Matched { matched } }) => Some(*matched),
         _ => None,
     }
 }
 
-pub(crate) fn granted(letter: &Letter) -> Option<bool> {
-    match letter.body() {
+pub(crate) fn granted(msg: &Letter) -> Option<bool> {
+    match msg.body() {
         Some(Body::VoteResponse { granted, .. }) => Some(*granted),
         _ => None,
     }
 }
 
-/// Whether `voter` gives its vote to `candidate`, whose log ends with `last`; `None` when it says nothing yet.
-pub(crate) fn ask(
+/// Whether `voter` grants its vote to `candidate`, whose log ends at `last`. `None` if it has not responded yet.
+pub(crate) fn request_vote(
     cluster: &mut Cluster,
     voter: u64,
     candidate: u64,
@@ -56,21 +61,21 @@ pub(crate) fn ask(
 ) -> Option<bool> {
     let body = Body::VoteRequest { kind, campaign: 77, last };
     cluster.receive(voter, candidate, Message::new(term, body));
-    let answers = cluster.intercept(|letter| letter.from == voter && letter.is_vote_response());
-    answers.last().and_then(granted)
+    let responses = cluster.intercept(|msg| msg.from == voter && msg.is_vote_response());
+    responses.last().and_then(granted)
 }
 
-/// Node `id` campaigns, and everything is delivered but what `is_lost`. A leader that lives is not heard meanwhile.
+/// Skips an election timeout without heartbeats, makes node `id` campaign, and delivers all but the `is_lost` messages.
 pub(crate) fn campaign_but(cluster: &mut Cluster, id: u64, is_lost: impl Fn(&Letter) -> bool) {
     cluster.skip(openconsensus_tests::engines::ELECTION_TIMEOUT_MS);
     cluster.step(id, openconsensus::engine::Input::ForceCampaign);
     cluster.settle_but(is_lost);
 }
 
-pub(crate) fn refusal(cluster: &Cluster, request: RequestId) -> &ChangeMembershipError<Test> {
+pub(crate) fn change_error(cluster: &Cluster, request: RequestId) -> &ChangeMembershipError<Test> {
     match cluster.reply(request) {
         Some(Reply::ChangeMembershipFailed(error)) => error,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected a failed membership change, got {other:?}"),
     }
 }
 
@@ -78,16 +83,16 @@ pub(crate) fn is_changed(cluster: &Cluster, request: RequestId) -> bool {
     matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }))
 }
 
-pub(crate) fn is_commit(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::Commit { .. }))
+pub(crate) fn is_commit(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::Commit { .. }))
 }
 
-/// Long enough for everybody to have answered a heartbeat.
+/// Two heartbeat intervals, in milliseconds: long enough for every peer to respond to a heartbeat.
 pub(crate) fn heartbeats() -> u64 {
     2 * Config::default().heartbeat_interval_ms()
 }
 
-/// Keeps nothing in the log behind a snapshot.
+/// A configuration that purges the log all the way up to each snapshot.
 pub(crate) fn purging() -> Config {
     Config {
         log_keep_entries: 0,
@@ -97,7 +102,7 @@ pub(crate) fn purging() -> Config {
     }
 }
 
-/// Voters 1 to `voters` with node 1 leading, and learners behind them that have caught up.
+/// A cluster of voters 1 to `voters` and caught-up `learners`, led by node 1.
 pub(crate) fn with_learners(voters: u64, learners: impl IntoIterator<Item = u64>) -> Cluster {
     let mut cluster = Cluster::of(voters);
     let learners = nodes(learners);

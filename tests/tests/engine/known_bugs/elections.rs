@@ -1,4 +1,4 @@
-//! Elections: votes that are given twice, counted wrongly, or given to the wrong node.
+//! Known election bugs: votes that are cast twice, miscounted, or granted to the wrong node.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +9,18 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
-use super::common::{append, ask, campaign_but, granted, ids, is_changed, purging, with_learners};
+use super::common::{append, campaign_but, granted, ids, is_changed, purging, request_vote, with_learners};
 use super::variations::in_all_variations;
 
 const KINDS: [VoteKind; 3] = [VoteKind::Pre, VoteKind::Normal, VoteKind::Transfer];
 
-/// A voter answered from memory and wrote its vote later, or never. Restarted in between, it voted a second time in the
-/// same term, and both candidates led it. Here a granted vote waits for the write that makes it durable, so the first
-/// one was never given.
+/// A voter responded from memory and persisted its vote later, or never. After a restart it voted again in the same
+/// term, and both candidates won. Here a grant is sent only once the vote is durable.
 ///
 /// `bakwc/PySyncObj#202`, `bakwc/PySyncObj#201`, `bakwc/PySyncObj#98`, `ongardie/raft.tla#5`,
 /// `camunda/camunda#19290`; Raft paper, figure 2 (persistent state).
 #[test]
-fn a_vote_that_a_crash_has_lost_was_never_given() {
+fn vote_is_not_sent_before_it_is_durable() {
     let mut cluster = Cluster::of(3);
     cluster.cut(1, 2);
     cluster.slow_disk(3);
@@ -38,13 +37,13 @@ fn a_vote_that_a_crash_has_lost_was_never_given() {
     cluster.recover();
 }
 
-/// Nodes lost the file with their term and kept their logs. They began again in term 0 with entries of term 5; a leader of
-/// term 1 committed what the next candidate, whose last entry was of term 5, overwrote. Here a node whose term is below
-/// that of its last entry does not start.
+/// Nodes lost their term file but kept their logs, and restarted in term 0 with entries of term 5. A leader of term 1
+/// committed entries that the next candidate, whose log ended in term 5, overwrote. Here a node whose term is lower
+/// than its last entry's does not start.
 ///
 /// `bakwc/PySyncObj#98`, `NodeDB-Lab/nodedb#165`
 #[test]
-fn a_node_that_has_lost_its_term_and_kept_its_log_does_not_start() {
+fn node_with_term_below_last_entry_fails_to_start() {
     let log: &[Term] = &[1, 5, 5];
     for term in 0..=5 {
         let mut cluster = Cluster::with_logs(3, &[(1, log), (2, log), (3, log)]);
@@ -60,71 +59,74 @@ fn a_node_that_has_lost_its_term_and_kept_its_log_does_not_start() {
     }
 }
 
-/// Becoming a follower cleared the vote, also when the term stayed the same: voters that had helped to elect a leader
-/// helped a second candidate of the same term as soon as they heard from the first. Here the vote goes only together
-/// with the term.
+/// Becoming a follower cleared the vote even if the term did not change. Voters that heard from the leader they had
+/// elected then voted for a second candidate of that term. Here only a term change clears the vote.
 ///
 /// `ktoso/akka-raft#56`; Raft paper 5.2.
 #[test]
-fn hearing_the_leader_of_a_term_does_not_free_the_vote_of_that_term() {
+fn becoming_follower_keeps_vote_of_same_term() {
     let begin = || Cluster::of(5);
-    in_all_variations(begin, |stage| {
+    in_all_variations(begin, |sim| {
         for id in [1, 2, 3] {
-            stage.step(id, Input::ForceCampaign);
+            sim.step(id, Input::ForceCampaign);
         }
-        let of_3 = stage.intercept(|letter| letter.from == 3);
-        stage.settle_but(|letter| letter.from == 2 && letter.is_vote_request());
-        stage.plainly(|cluster| {
+        let of_3 = sim.intercept(|msg| msg.from == 3);
+        sim.settle_but(|msg| msg.from == 2 && msg.is_vote_request());
+        sim.check_baseline(|cluster| {
             assert!(cluster.is_leader(1));
             assert!((2..=5).all(|id| cluster.metrics(id).leader == Some(1)));
         });
-        // Late enough that nobody refuses only because the leader was heard just now.
-        stage.skip(ELECTION_TIMEOUT_MS);
-        for letter in of_3 {
-            stage.hand_over(letter);
+        // Wait, so that leader stickiness is not the reason for the rejections.
+        sim.skip(ELECTION_TIMEOUT_MS);
+        for msg in of_3 {
+            sim.deliver_varied(msg);
         }
-        stage.plainly(|cluster| {
+        sim.check_baseline(|cluster| {
             assert!(cluster.letters().filter_map(granted).all(|is_granted| !is_granted));
         });
-        stage.settle();
+        sim.settle();
     });
 }
 
-/// Entering a pre-vote cleared the vote that had been given in the current term. The next request of that term got a second
-/// one. Here a pre-vote touches neither term nor vote, of the one who asks or of the one who answers.
+/// Starting a pre-vote cleared the vote of the current term, so the node voted twice. Here a pre-vote changes neither
+/// term nor vote, on either side.
 ///
 /// `canonical/raft#196`; thesis 9.6.
 #[test]
-fn asking_for_pre_votes_does_not_free_the_vote_of_the_term() {
+fn pre_vote_keeps_vote_of_current_term() {
     let mut cluster = Cluster::of(3);
     let (term, last) = (cluster.term(2) + 1, cluster.metrics(2).last);
-    assert_eq!(ask(&mut cluster, 2, 1, term, VoteKind::Normal, last), Some(true));
+    assert_eq!(request_vote(&mut cluster, 2, 1, term, VoteKind::Normal, last), Some(true));
     cluster.time_out(2);
     assert_eq!(cluster.role(2), RoleName::PreCandidate);
-    assert_eq!(ask(&mut cluster, 2, 3, term, VoteKind::Normal, last), Some(false));
-    assert_eq!(ask(&mut cluster, 2, 3, term, VoteKind::Pre, last), Some(true), "which promises nothing");
-    assert_eq!(ask(&mut cluster, 2, 3, term, VoteKind::Normal, last), Some(false));
+    assert_eq!(request_vote(&mut cluster, 2, 3, term, VoteKind::Normal, last), Some(false));
+    assert_eq!(
+        request_vote(&mut cluster, 2, 3, term, VoteKind::Pre, last),
+        Some(true),
+        "a pre-vote is not binding"
+    );
+    assert_eq!(request_vote(&mut cluster, 2, 3, term, VoteKind::Normal, last), Some(false));
     assert_eq!(cluster.metrics(2).voted_for, Some(1));
 }
 
-/// A candidate counted its own vote without noting it, so it gave the same vote to another candidate of its term, and both
-/// won. Here the vote for oneself is a vote like any other.
+/// A candidate counted its own vote without recording it, then voted for a rival in the same term, and both won. Here a
+/// self-vote is recorded like any other.
 ///
 /// `vesoft-inc/nebula#3415`; Raft paper 5.2.
 #[test]
-fn a_candidate_has_no_second_vote_for_another_candidate_of_its_term() {
+fn candidate_does_not_vote_for_rival_of_same_term() {
     let mut cluster = Cluster::of(5);
     cluster.step(1, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.is_vote_request() && 4 <= letter.to || letter.is_vote_response());
+    cluster.settle_but(|msg| msg.is_vote_request() && 4 <= msg.to || msg.is_vote_response());
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
     cluster.step(5, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.is_vote_request() && ![1, 4].contains(&letter.to));
+    cluster.settle_but(|msg| msg.is_vote_request() && ![1, 4].contains(&msg.to));
     assert_eq!(
         (cluster.term(5), cluster.role(5)),
         (term, RoleName::Candidate),
         "with its own vote and that of 4"
     );
-    // What nodes 2 and 3 have granted arrives at last.
+    // The grants of nodes 2 and 3 finally arrive.
     for id in [2, 3] {
         let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
         cluster.receive(1, id, Message::new(term, body));
@@ -134,12 +136,12 @@ fn a_candidate_has_no_second_vote_for_another_candidate_of_its_term() {
     cluster.recover();
 }
 
-/// The same with a restart: a candidate asked others before its own vote was on the disk, came back without it, and gave
-/// it away. Here nobody is asked before.
+/// A candidate requested votes before its own was durable, restarted without it, and voted for a rival. Here vote
+/// requests wait until the self-vote is durable.
 ///
 /// `vesoft-inc/nebula#3415`; thesis 3.8.
 #[test]
-fn a_candidate_that_has_asked_anybody_remembers_its_own_vote_after_a_restart() {
+fn candidate_persists_own_vote_before_requesting_votes() {
     for write_is_done in [false, true] {
         let mut cluster = Cluster::of(5);
         cluster.slow_disk(1);
@@ -153,36 +155,36 @@ fn a_candidate_that_has_asked_anybody_remembers_its_own_vote_after_a_restart() {
         cluster.crash(1);
         cluster.restart(1);
         cluster.speed_up(1);
-        let is_granted = ask(&mut cluster, 1, 5, term, VoteKind::Normal, last);
+        let is_granted = request_vote(&mut cluster, 1, 5, term, VoteKind::Normal, last);
         assert_eq!(is_granted, Some(!has_asked));
     }
 }
 
-/// "At least as up to date" was asked of term and index separately. Of two survivors, one with a later term and one
-/// with a longer log, neither could win: no leader for ever. Here last entries are compared as a whole, term first.
+/// The up-to-date check compared term and index separately. Of two survivors, one with a higher last term and one with
+/// a longer log, neither could ever win. Here last log ids are compared by term, then by index.
 ///
 /// openraft, commit `a48a3282`; Raft paper 5.4.1.
 #[test]
-fn of_a_later_term_and_a_longer_log_the_later_term_wins() {
+fn higher_last_term_beats_longer_log() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2]), (2, &[1, 1, 1]), (3, &[1])]);
     cluster.crash(3);
     let (short, long) = (cluster.metrics(1).last, cluster.metrics(2).last);
     for kind in KINDS {
-        assert_eq!(ask(&mut cluster, 1, 2, 3, kind, long), Some(false), "{kind:?}");
+        assert_eq!(request_vote(&mut cluster, 1, 2, 3, kind, long), Some(false), "{kind:?}");
     }
     for kind in KINDS {
-        assert_eq!(ask(&mut cluster, 2, 1, 4, kind, short), Some(true), "{kind:?}");
+        assert_eq!(request_vote(&mut cluster, 2, 1, 4, kind, short), Some(true), "{kind:?}");
     }
     cluster.lose_all();
     cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |cluster| cluster.is_leader(1));
 }
 
-/// Only lengths were compared, so a long log of an old term won and erased what a shorter one had committed in a later
-/// term. That holds also where the entries are in a snapshot and the log behind it is empty.
+/// Only log lengths were compared, so a long log of an old term won and erased entries committed in a later term. The
+/// comparison must also hold when the voter's log is fully compacted.
 ///
 /// `hydro-project/hydro#3082`; Raft paper 5.4.1.
 #[test]
-fn a_long_log_of_an_old_term_does_not_win_also_against_a_snapshot() {
+fn longer_log_of_older_term_loses_against_snapshot() {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.elect(2);
     cluster.isolate(&[2]);
@@ -198,21 +200,20 @@ fn a_long_log_of_an_old_term_does_not_win_also_against_a_snapshot() {
     cluster.skip(ELECTION_TIMEOUT_MS);
     let term = cluster.term(3) + 1;
     for (voter, kind) in KINDS.iter().flat_map(|kind| [(1, kind), (3, kind)]) {
-        let is_granted = ask(&mut cluster, voter, 2, term, *kind, long);
+        let is_granted = request_vote(&mut cluster, voter, 2, term, *kind, long);
         assert_eq!(is_granted, Some(false), "{kind:?} of {voter}");
     }
-    assert_eq!(ask(&mut cluster, 3, 1, term, VoteKind::Normal, committed), Some(true));
+    assert_eq!(request_vote(&mut cluster, 3, 1, term, VoteKind::Normal, committed), Some(true));
     cluster.lose_all();
     cluster.recover();
 }
 
-/// Two requests were handled beside each other: both found the vote free, and both were granted. Here one step decides
-/// and notes the vote, the next one sees it, and neither answer leaves before the disk is done. Also in the middle of a
-/// change of role.
+/// Two concurrent requests both found the vote unused and were both granted. Here one step decides and records the
+/// vote, the next step sees it, and no grant is sent before it is durable. This also holds during a role change.
 ///
 /// `camunda/camunda#5356`, `camunda/camunda#1068`; Raft paper 5.2.
 #[test]
-fn two_requests_that_are_handled_before_the_disk_is_done_get_one_vote() {
+fn only_one_vote_is_granted_while_write_is_pending() {
     for was_candidate in [false, true] {
         let mut cluster = Cluster::of(5);
         if was_candidate {
@@ -228,88 +229,87 @@ fn two_requests_that_are_handled_before_the_disk_is_done_get_one_vote() {
         cluster.step_all(3, [request(1), request(2), request(1)]);
         cluster.step(3, request(2));
         cluster.step(3, request(4));
-        let is_granted = |letter: &Letter| granted(letter) == Some(true);
-        assert_eq!(cluster.letters().filter(|letter| is_granted(letter)).count(), 0);
+        let is_granted = |msg: &Letter| granted(msg) == Some(true);
+        assert_eq!(cluster.letters().filter(|msg| is_granted(msg)).count(), 0);
         cluster.speed_up(3);
-        let to: BTreeSet<u64> =
-            cluster.letters().filter(|letter| is_granted(letter)).map(|letter| letter.to).collect();
+        let to: BTreeSet<u64> = cluster.letters().filter(|msg| is_granted(msg)).map(|msg| msg.to).collect();
         assert_eq!(to, ids([1]));
     }
 }
 
-/// The mirror image: the term was raised and the vote of the old one was kept. The voter had "already voted" in a term
-/// that nobody had campaigned in, and refused everyone. Here a later term begins without a vote, whatever brings it.
+/// The opposite bug: the term advanced but the old vote was kept, so the voter rejected every candidate of the new
+/// term. Here a higher term clears the vote, whichever message carries it.
 ///
 /// `camunda/camunda#5356`
 #[test]
-fn a_later_term_begins_with_a_free_vote_whatever_brings_it() {
-    let bring: [fn(Term) -> Body<openconsensus_tests::engines::Test>; 4] = [
+fn higher_term_always_clears_vote() {
+    let carriers: [fn(Term) -> Body<openconsensus_tests::engines::Test>; 4] = [
         |_| Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO },
         |_| Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 },
         |_| Body::AppendResponse { result: AppendResult::StaleTerm },
         |_| Body::VoteRequest { kind: VoteKind::Normal, campaign: 3, last: LogId::ZERO },
     ];
-    for body in bring {
+    for body in carriers {
         let mut cluster = Cluster::of(3);
         let last = cluster.metrics(3).last;
-        assert_eq!(ask(&mut cluster, 3, 1, 9, VoteKind::Normal, last), Some(true));
+        assert_eq!(request_vote(&mut cluster, 3, 1, 9, VoteKind::Normal, last), Some(true));
         cluster.receive(3, 2, Message::new(10, body(10)));
         cluster.lose_all();
         assert_eq!((cluster.term(3), cluster.metrics(3).voted_for), (10, None));
         cluster.skip(ELECTION_TIMEOUT_MS);
-        assert_eq!(ask(&mut cluster, 3, 2, 10, VoteKind::Normal, last), Some(true));
+        assert_eq!(request_vote(&mut cluster, 3, 2, 10, VoteKind::Normal, last), Some(true));
     }
 }
 
-/// A pre-candidate began another round with the answers of the one before still in its list: it won without a single new
-/// vote. Here each campaign has a number, and answers to another one are dropped.
+/// A pre-candidate kept the previous round's responses and won the next round without a new vote. Here campaigns are
+/// numbered, and responses to another campaign are dropped.
 ///
 /// `tikv/raft-rs#83`; thesis 9.6.
 #[test]
-fn answers_to_an_earlier_pre_vote_do_not_win_the_next() {
+fn stale_pre_vote_responses_are_ignored() {
     let mut cluster = Cluster::of(5);
     let term = cluster.term(1);
     cluster.time_out(1);
-    cluster.settle_but(|letter| letter.is_vote_request() && 3 < letter.to || letter.is_vote_response());
+    cluster.settle_but(|msg| msg.is_vote_request() && 3 < msg.to || msg.is_vote_response());
     let campaign = cluster.campaign_of(1);
-    let answer = |cluster: &mut Cluster, from| {
+    let grant = |cluster: &mut Cluster, from| {
         let body = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: true };
         cluster.receive(1, from, Message::new(term, body));
     };
-    answer(&mut cluster, 2);
+    grant(&mut cluster, 2);
     cluster.time_out(1);
     cluster.lose_all();
-    answer(&mut cluster, 2);
-    answer(&mut cluster, 3);
+    grant(&mut cluster, 2);
+    grant(&mut cluster, 3);
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::PreCandidate, term));
 }
 
-/// Votes were counted as a number: an answer that the network had doubled was two votes, one that came late was counted in
-/// the next term, and an answer to a pre-vote passed for a vote. Here the votes of a campaign are a set of nodes.
+/// Votes were tallied in a counter: a duplicated response counted twice, a late one counted in the next term, and a
+/// pre-vote counted as a vote. Here each campaign tracks a set of nodes.
 ///
 /// `ktoso/akka-raft#47`; Raft paper 5.2.
 #[test]
-fn a_vote_counts_once_in_its_own_campaign_and_for_what_was_asked() {
+fn duplicate_stale_and_pre_vote_grants_are_not_counted() {
     let mut cluster = Cluster::of(5);
     cluster.step(1, Input::ForceCampaign);
-    cluster.settle_but(|letter| letter.is_vote_request() && letter.to != 2);
+    cluster.settle_but(|msg| msg.is_vote_request() && msg.to != 2);
     assert_eq!(cluster.role(1), RoleName::Candidate, "two of five");
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
-    let answer = |cluster: &mut Cluster, from, term, kind, campaign| {
+    let grant = |cluster: &mut Cluster, from, term, kind, campaign| {
         let body = Body::VoteResponse { kind, campaign, granted: true };
         cluster.receive(1, from, Message::new(term, body));
     };
-    answer(&mut cluster, 2, term, VoteKind::Normal, campaign);
-    assert_eq!(cluster.role(1), RoleName::Candidate, "the same again");
+    grant(&mut cluster, 2, term, VoteKind::Normal, campaign);
+    assert_eq!(cluster.role(1), RoleName::Candidate, "a duplicate grant");
     for from in [3, 4, 5] {
-        answer(&mut cluster, from, term, VoteKind::Pre, campaign);
-        answer(&mut cluster, from, term, VoteKind::Normal, campaign - 1);
+        grant(&mut cluster, from, term, VoteKind::Pre, campaign);
+        grant(&mut cluster, from, term, VoteKind::Normal, campaign - 1);
     }
-    assert_eq!(cluster.role(1), RoleName::Candidate, "what nobody was asked for");
+    assert_eq!(cluster.role(1), RoleName::Candidate, "grants of another kind or campaign");
     cluster.step(1, Input::ForceCampaign);
     for from in [2, 3, 4, 5] {
-        answer(&mut cluster, from, term, VoteKind::Normal, campaign);
-        answer(&mut cluster, from, term + 1, VoteKind::Normal, campaign);
+        grant(&mut cluster, from, term, VoteKind::Normal, campaign);
+        grant(&mut cluster, from, term + 1, VoteKind::Normal, campaign);
     }
     assert_eq!(
         (cluster.role(1), cluster.term(1)),
@@ -318,12 +318,12 @@ fn a_vote_counts_once_in_its_own_campaign_and_for_what_was_asked() {
     );
 }
 
-/// Learners were asked and counted: with three voters and two learners, one voter and two learners elected a leader. Here
-/// the candidate counts by the voters of the membership in force.
+/// Learners' votes were counted, so one of three voters and two learners elected a leader. Here a candidate counts only
+/// the voters of the effective membership.
 ///
 /// `eBay/HomeStore#764`; thesis 4.2.1.
 #[test]
-fn learners_and_strangers_elect_nobody() {
+fn votes_of_learners_and_non_members_are_not_counted() {
     let mut cluster = with_learners(3, [4, 5]);
     cluster.isolate(&[1, 3]);
     campaign_but(&mut cluster, 2, |_| false);
@@ -335,12 +335,12 @@ fn learners_and_strangers_elect_nobody() {
     assert_eq!(cluster.role(2), RoleName::Candidate);
 }
 
-/// A learner that was restarted began as a follower like any other, and campaigned when the leader fell silent. Here a
-/// node knows what it is from the membership in its log and snapshot, each time that it wants to know.
+/// A restarted learner came up as an ordinary follower and campaigned when the leader went silent. Here a node always
+/// derives its status from the membership in its log and snapshot.
 ///
 /// openraft, commit `39690593`; `eBay/HomeStore#764`
 #[test]
-fn a_learner_is_a_learner_after_a_restart_too() {
+fn restarted_learner_does_not_campaign() {
     let mut cluster = with_learners(3, [4]);
     for has_snapshot in [false, true] {
         if has_snapshot {
@@ -358,12 +358,11 @@ fn a_learner_is_a_learner_after_a_restart_too() {
     }
 }
 
-/// The same with a voter that was made a learner: its snapshot is older than the change and still names it a voter. The
-/// log behind the snapshot counts.
+/// The same bug for a demoted voter whose snapshot predates the demotion. The log after the snapshot takes precedence.
 ///
 /// openraft, commit `39690593`
 #[test]
-fn a_voter_that_was_demoted_after_its_snapshot_does_not_campaign() {
+fn voter_demoted_after_snapshot_does_not_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.build_snapshot(3);
@@ -375,8 +374,8 @@ fn a_voter_that_was_demoted_after_its_snapshot_does_not_campaign() {
     cluster.node_mut(3).disk.hard_state.commit = 0;
     cluster.restart(3);
     assert!(!cluster.membership(3).is_voter(3));
-    // Only what its snapshot contains is known to be committed, so a vote may still be asked of it and by it; but it
-    // wins nothing without the voters of the membership in its log, and they hear their leader.
+    // Node 3 knows only its snapshot to be committed, so it may still request votes. It cannot win without the voters
+    // of its latest membership, and they still hear from their leader.
     cluster.run(10 * ELECTION_TIMEOUT_MS);
     assert!(cluster.is_leader(1));
     assert_eq!(cluster.role(3), RoleName::Follower);
@@ -386,13 +385,13 @@ fn a_voter_that_was_demoted_after_its_snapshot_does_not_campaign() {
     assert_eq!((cluster.role(3), cluster.term(3)), (RoleName::Follower, term));
 }
 
-/// A leader's disk went back to an older state. It asked for votes after the restart, and the refusal carried what the
-/// voter remembered: that this very node leads the term. It took that for an election and gave away indexes a second
-/// time. Here an answer says whether the vote is given and in which term, and only counted votes make a leader.
+/// A leader's disk was rolled back. When it campaigned after the restart, a rejection named this same node as the
+/// term's leader. It took that for a win and reused indexes. Here a response carries only a term and a verdict, and
+/// only counted votes elect a leader.
 ///
 /// `databendlabs/openraft#1385`; Raft paper 5.2.
 #[test]
-fn a_refusal_by_who_took_it_for_the_leader_does_not_make_a_leader() {
+fn vote_rejection_does_not_restore_leadership() {
     for pre_vote in [false, true] {
         let mut cluster = Cluster::with_config(
             3,
@@ -417,19 +416,19 @@ fn a_refusal_by_who_took_it_for_the_leader_does_not_make_a_leader() {
             campaign_but(&mut cluster, 1, |_| false);
             assert_ne!(cluster.role(1), RoleName::Leader);
         }
-        cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a leader that has it all", |c| c.is_leader(2));
+        cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a leader with the full log", |c| c.is_leader(2));
         cluster.run(ELECTION_TIMEOUT_MS);
         assert!(committed < cluster.committed(1));
     }
 }
 
-/// A node lost its disk and came back empty under its old name. The leader's commit index was far beyond its log, and it
-/// crashed over that, again and again. Here it takes what the messages prove and nothing else. The leader tells it what it had
-/// acknowledged, so it learns that it has lost data and counts for nothing. A new node takes its place, under a new id.
+/// A node lost its disk, rejoined empty under its old id, and crashed repeatedly on a commit index far beyond its log.
+/// Here it commits only what messages prove. The leader reports what the node had acknowledged, so it detects the data
+/// loss and stops participating. A node with a new id replaces it.
 ///
 /// `lni/dragonboat#256`, `matrixorigin/matrixone#25029`, `nats-io/nats-server#7567`
 #[test]
-fn an_empty_node_under_a_known_name_survives_the_leaders_commit_index_and_can_be_replaced() {
+fn wiped_node_survives_leader_commit_index_and_is_replaced() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write_many(1, &[1; 10]);
@@ -439,7 +438,7 @@ fn an_empty_node_under_a_known_name_survives_the_leaders_commit_index_and_can_be
     cluster.add_fresh(2);
     cluster.write(1, 2);
     cluster.run(ELECTION_TIMEOUT_MS);
-    assert!(cluster.metrics(1).peers[&2].replaced, "which an operator can see");
+    assert!(cluster.metrics(1).peers[&2].replaced, "the metrics report the data loss");
     cluster.add_fresh(4);
     for change in [
         MembershipChange::AddLearners(nodes([4])),
@@ -455,12 +454,12 @@ fn an_empty_node_under_a_known_name_survives_the_leaders_commit_index_and_can_be
     cluster.recover();
 }
 
-/// One term was kept for votes and another for replication. A node that had asked for votes in term 195 followed a
-/// leader of term 185, and cut its log for it. Here there is one term, and every kind of message is held against it.
+/// Elections and replication tracked separate terms. A node that had campaigned in term 195 followed a leader of term
+/// 185 and truncated its log. Here every kind of message is checked against a single term.
 ///
 /// `vesoft-inc/nebula#685`; Raft paper 5.1.
 #[test]
-fn whoever_has_voted_in_a_later_term_follows_no_leader_of_an_earlier_one() {
+fn voter_in_higher_term_rejects_stale_leader() {
     for is_candidate in [false, true] {
         let mut cluster = Cluster::with_logs(3, &[(1, &[1, 179, 179]), (2, &[1, 179]), (3, &[1])]);
         if is_candidate {
@@ -470,7 +469,7 @@ fn whoever_has_voted_in_a_later_term_follows_no_leader_of_an_earlier_one() {
             cluster.lose_all();
         } else {
             let last = cluster.metrics(1).last;
-            assert_eq!(ask(&mut cluster, 1, 3, 195, VoteKind::Normal, last), Some(true));
+            assert_eq!(request_vote(&mut cluster, 1, 3, 195, VoteKind::Normal, last), Some(true));
         }
         let before = cluster.metrics(1);
         assert_eq!(before.term, 195);
@@ -487,24 +486,21 @@ fn whoever_has_voted_in_a_later_term_follows_no_leader_of_an_earlier_one() {
         let after = cluster.metrics(1);
         assert_eq!((after.term, after.voted_for, after.role), (195, before.voted_for, before.role));
         assert_eq!((after.last, after.committed, after.leader), (before.last, before.committed, None));
-        let answers = cluster.intercept(|letter| letter.from == 1);
-        assert!(!answers.is_empty() && answers.iter().all(|letter| letter.term() == Some(195)));
+        let responses = cluster.intercept(|msg| msg.from == 1);
+        assert!(!responses.is_empty() && responses.iter().all(|msg| msg.term() == Some(195)));
         assert!(
-            answers
-                .iter()
-                .all(|letter| letter.is_append_response() && super::common::matched(letter).is_none())
+            responses.iter().all(|msg| msg.is_append_response() && super::common::matched(msg).is_none())
         );
     }
 }
 
-/// The membership came in force when it was applied. Two voters had been added; a node that had both entries in its log
-/// and had applied neither won with two of the three voters that it knew, beside the leader of the five. Here a
-/// membership is in force from the moment that it is in the log, so it makes no difference who has applied what, nor
-/// what makes the node campaign.
+/// Memberships took effect when applied. After two voters were added, a node that had applied neither entry won with
+/// two of the three old voters, while the five had another leader. Here a membership takes effect when appended,
+/// regardless of what is applied or what triggers the campaign.
 ///
 /// `etcd-io/etcd#7280`, `etcd-io/etcd#12133`, `etcd-io/etcd#11284`, `etcd-io/raft#456`, `etcd-io/raft#469`; thesis 4.1.
 #[test]
-fn a_candidate_that_has_not_applied_the_latest_members_still_needs_their_votes() {
+fn candidate_needs_quorum_of_unapplied_membership() {
     let triggers: [fn(&mut Cluster); 3] = [
         |cluster| cluster.time_out(3),
         |cluster| cluster.step(3, Input::ForceCampaign),
@@ -526,16 +522,16 @@ fn a_candidate_that_has_not_applied_the_latest_members_still_needs_their_votes()
         cluster
     };
     for campaign in triggers {
-        in_all_variations(begin, |stage| {
-            stage.skip(ELECTION_TIMEOUT_MS);
-            stage.step(1, Input::Timeout);
-            campaign(stage);
-            stage.settle_but(|letter| ![1, 3].contains(&letter.to));
-            stage.plainly(|cluster| assert_ne!(cluster.role(3), RoleName::Leader, "two of five"));
+        in_all_variations(begin, |sim| {
+            sim.skip(ELECTION_TIMEOUT_MS);
+            sim.step(1, Input::Timeout);
+            campaign(sim);
+            sim.settle_but(|msg| ![1, 3].contains(&msg.to));
+            sim.check_baseline(|cluster| assert_ne!(cluster.role(3), RoleName::Leader, "two of five"));
             for _ in 0..2 {
-                stage.campaign_but(2, |letter| ![2, 4, 5].contains(&letter.to));
+                sim.campaign_but(2, |msg| ![2, 4, 5].contains(&msg.to));
             }
-            stage.plainly(|cluster| assert!(cluster.is_leader(2), "three of five"));
+            sim.check_baseline(|cluster| assert!(cluster.is_leader(2), "three of five"));
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Known bugs that let a cluster stand still or lose its leader for nothing.
+//! Known bugs that stall a cluster or depose its leader needlessly.
 
 use openconsensus::engine::Input;
 use openconsensus::{
@@ -6,28 +6,28 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
-use super::network::each_way;
+use super::network::in_all_delivery_modes;
 
-/// Starts a crashed node that asks before it campaigns, or not.
+/// Restarts a crashed node with pre-vote on or off.
 fn start_with_pre_vote(cluster: &mut Cluster, id: u64, pre_vote: bool) {
     let config = Config { tuning: Tuning { pre_vote, ..Tuning::default() }, ..Config::default() }
         .validate()
-        .expect("it is valid");
+        .expect("the configuration is valid");
     let now = cluster.now;
-    cluster.node_mut(id).start(&config, now).expect("its disk is whole");
+    cluster.node_mut(id).start(&config, now).expect("the stored state is valid");
     cluster.oracle.restarted(&cluster.nodes[&id]);
     cluster.step(id, Input::Timeout);
 }
 
-/// What node `to` says when `from` asks for its vote.
-fn ask(cluster: &mut Cluster, to: u64, from: u64, kind: VoteKind, term: Term, last: LogId) -> bool {
+/// Whether node `to` grants a vote request from `from`.
+fn request_vote(cluster: &mut Cluster, to: u64, from: u64, kind: VoteKind, term: Term, last: LogId) -> bool {
     let others = cluster.intercept(|_| true);
     cluster.receive(to, from, Message::new(term, Body::VoteRequest { kind, campaign: 4_711, last }));
-    let answers = cluster.intercept(|letter| letter.is_vote_response() && letter.to == from);
-    others.into_iter().for_each(|letter| cluster.put_back(letter));
-    match answers.first().and_then(Letter::body) {
+    let responses = cluster.intercept(|msg| msg.is_vote_response() && msg.to == from);
+    others.into_iter().for_each(|msg| cluster.put_back(msg));
+    match responses.first().and_then(Letter::body) {
         Some(Body::VoteResponse { granted, .. }) => *granted,
-        other => panic!("not answered: {other:?}"),
+        other => panic!("expected a vote response, got {other:?}"),
     }
 }
 
@@ -35,33 +35,33 @@ fn ask(cluster: &mut Cluster, to: u64, from: u64, kind: VoteKind, term: Term, la
 
 /// etcd-io/etcd#8243 and #8501, canonical/raft#279 and #280, tikv/raft-rs#42.
 ///
-/// A node that had been away came back in an old term just as the leader of a much later one died. Its pre-votes were
-/// dropped as old, so it never learnt of the later term; and the only other node had the shorter log. Nobody could be
-/// elected. With nodes of which some asked first and others did not it was the same. Here every refusal is sent and
-/// carries the term of its sender, and who gets it takes the term over.
+/// A node returned in an old term just as the leader of a much later term died. Its pre-votes were dropped as stale, so
+/// it never learned the new term, and the only other node had a shorter log. Neither could win. Clusters with mixed
+/// pre-vote settings deadlocked the same way. Here every rejection is sent and carries its sender's term, which the
+/// receiver adopts.
 #[test]
-fn a_node_that_returns_in_an_old_term_can_elect_and_be_elected() {
-    each_way(|post| {
-        for (returning_has_more, asks) in [(true, false), (false, true), (true, true), (false, false)]
+fn node_returning_in_old_term_can_vote_and_win() {
+    in_all_delivery_modes(|network| {
+        for (returning_has_more, pre_votes) in [(true, false), (false, true), (true, true), (false, false)]
             .into_iter()
-            .flat_map(|(more, ask)| [(more, [ask, true]), (more, [ask, false])])
+            .flat_map(|(more, pre_vote)| [(more, [pre_vote, true]), (more, [pre_vote, false])])
         {
             // Node 2, which led in term 5, is gone.
             let (one, three): (&[Term], &[Term]) =
                 if returning_has_more { (&[1], &[1, 1, 1]) } else { (&[1, 1, 5], &[1]) };
             let mut cluster = Cluster::with_logs(3, &[(1, one), (3, three)]);
-            for (id, pre_vote) in [(1, asks[0]), (3, asks[1])] {
+            for (id, pre_vote) in [(1, pre_votes[0]), (3, pre_votes[1])] {
                 cluster.crash(id);
                 let state = &mut cluster.node_mut(id).disk.hard_state;
                 state.term = if id == 1 { 5 } else { 1 };
                 start_with_pre_vote(&mut cluster, id, pre_vote);
             }
-            // The one that is to be elected must get there by the answers to its own questions.
+            // The expected winner must learn the term from the responses to its own requests.
             let expected = if returning_has_more { 3 } else { 1 };
-            post.run_but(&mut cluster, 20 * ELECTION_TIMEOUT_MS, |letter| {
-                letter.is_vote_request() && letter.from != expected
+            network.run_but(&mut cluster, 20 * ELECTION_TIMEOUT_MS, |msg| {
+                msg.is_vote_request() && msg.from != expected
             });
-            assert_eq!(cluster.leader(), Some(expected), "{asks:?}:\n{}", cluster.describe());
+            assert_eq!(cluster.leader(), Some(expected), "{pre_votes:?}:\n{}", cluster.describe());
             assert!(cluster.term(expected) < 20, "{}", cluster.describe());
         }
     });
@@ -69,64 +69,63 @@ fn a_node_that_returns_in_an_old_term_can_elect_and_be_elected() {
 
 /// hashicorp/raft#605 and #606, etcd-io/etcd#8334, tikv/raft-rs#84, rabbitmq/ra#439 and #442.
 ///
-/// Of three nodes one was dead, and the leader had given up its leadership by itself. The other node refused it its vote,
-/// because "a leader is known": that very node. Or a node that was asking itself still named its old leader and refused
-/// everybody. Here a known leader stands in nobody's way but in that of others, and who asks knows no leader.
+/// With one of three nodes down, the leader stepped down. The other node rejected its vote request because it knew a
+/// leader: that very node. In a variant, a pre-candidate still remembered its old leader and rejected every request.
+/// Here a known leader blocks only other candidates, and a campaigning node forgets its leader.
 #[test]
-fn the_known_leader_itself_and_nodes_that_ask_themselves_are_answered() {
+fn stickiness_exempts_former_leader_and_ends_on_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
     let (term, last) = (cluster.term(1), cluster.metrics(1).last);
     cluster.time_out(1);
     cluster.settle();
-    assert!(!ask(&mut cluster, 2, 3, VoteKind::Pre, term, last), "node 2 hears node 1");
-    assert!(ask(&mut cluster, 2, 1, VoteKind::Pre, term, last), "which may ask itself");
-    // Node 2 hears nothing more, and asks: it knows no leader from then on.
+    assert!(!request_vote(&mut cluster, 2, 3, VoteKind::Pre, term, last), "node 2 still follows node 1");
+    assert!(request_vote(&mut cluster, 2, 1, VoteKind::Pre, term, last), "the leader itself is exempt");
+    // Node 2 times out, starts a pre-vote, and forgets its leader.
     cluster.lose_all();
     cluster.time_out(2);
     assert_eq!(cluster.role(2), RoleName::PreCandidate);
     cluster.lose_all();
     for asking in [1, 3] {
-        assert!(ask(&mut cluster, 2, asking, VoteKind::Pre, term, last));
+        assert!(request_vote(&mut cluster, 2, asking, VoteKind::Pre, term, last));
     }
-    // A candidate answers one of its own term too, by its log.
+    // A candidate also judges a pre-vote of its own term by the log alone.
     cluster.step(2, Input::ForceCampaign);
     assert_eq!(cluster.role(2), RoleName::Candidate);
     let term = cluster.term(2);
     let longer = LogId { index: last.index + 1, ..last };
-    assert!(ask(&mut cluster, 2, 1, VoteKind::Pre, term, longer));
-    assert!(!ask(&mut cluster, 2, 1, VoteKind::Pre, term, LogId::new(1, 1)));
+    assert!(request_vote(&mut cluster, 2, 1, VoteKind::Pre, term, longer));
+    assert!(!request_vote(&mut cluster, 2, 1, VoteKind::Pre, term, LogId::new(1, 1)));
 }
 
-/// hashicorp/raft#605, rabbitmq/ra#439: the whole story, with a node that is dead and a leader that gives up.
+/// hashicorp/raft#605, rabbitmq/ra#439: the same bug end to end, with one node down and a leader that steps down.
 #[test]
-fn two_of_three_nodes_elect_a_leader_again_when_theirs_has_given_up() {
-    each_way(|post| {
+fn two_of_three_elect_after_leader_steps_down() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         cluster.crash(3);
-        // Node 1 is heard, and hears nothing.
+        // Node 1 can send but not receive.
         cluster.cut_one_way(2, 1);
         let mut waited = 0;
         while cluster.is_leader(1) {
-            post.run(&mut cluster, 10);
+            network.run(&mut cluster, 10);
             waited += 10;
-            assert!(waited <= 2 * ELECTION_TIMEOUT_MS, "it gives up in time");
+            assert!(waited <= 2 * ELECTION_TIMEOUT_MS, "the leader did not step down in time");
         }
         cluster.heal();
-        post.run(&mut cluster, 4 * ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, 4 * ELECTION_TIMEOUT_MS);
         assert!(cluster.leader().is_some(), "{}", cluster.describe());
     });
 }
 
 /// hashicorp/raft#609.
 ///
-/// Saying yes to a pre-vote set the voter's own timer anew. A node with an old log and a short timeout asked all the time,
-/// lost every time, and nobody else ever ran out of patience. Here a pre-vote changes nothing at all at the voter (thesis
-/// 9.6).
+/// Granting a pre-vote reset the voter's election timer. A node with a stale log and a short timeout kept campaigning
+/// and losing, and no other node ever timed out. Here a pre-vote changes no state on the voter (thesis 9.6).
 #[test]
-fn a_node_that_asks_in_vain_all_the_time_keeps_nobody_else_from_an_election() {
+fn pre_vote_does_not_reset_election_timer() {
     for last in [LogId::new(1, 1), LogId::new(9, 9)] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
@@ -140,7 +139,7 @@ fn a_node_that_asks_in_vain_all_the_time_keeps_nobody_else_from_an_election() {
             cluster.lose_all();
             cluster.run(20);
             waited += 20;
-            assert!(waited <= Config::default().election_timeout_ms_max() + 20, "node 2 still waits");
+            assert!(waited <= Config::default().election_timeout_ms_max() + 20, "node 2 did not time out");
         }
         assert_eq!((cluster.metrics(2).voted_for, cluster.term(2)), (Some(1), term));
     }
@@ -148,16 +147,16 @@ fn a_node_that_asks_in_vain_all_the_time_keeps_nobody_else_from_an_election() {
 
 /// ClickHouse/NuRaft#134.
 ///
-/// A pre-vote was granted by whoever heard no leader, whatever the log of who asked. A node with no hope of being elected
-/// won every pre-vote and deposed one new leader after the other. Here the rule for the log is that of votes.
+/// Any node without a leader granted pre-votes, regardless of the candidate's log. An unelectable node won every
+/// pre-vote and deposed each new leader. Here pre-votes use the same log check as votes.
 #[test]
-fn a_node_that_cannot_be_elected_wins_no_pre_vote() {
-    each_way(|post| {
+fn pre_vote_requires_up_to_date_log() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         cluster.isolate(&[3]);
         cluster.write_many(1, &[1, 2, 3]);
-        post.settle(&mut cluster);
+        network.settle(&mut cluster);
         cluster.crash(1);
         cluster.heal();
         let term = cluster.term(2);
@@ -165,11 +164,11 @@ fn a_node_that_cannot_be_elected_wins_no_pre_vote() {
             cluster.skip(ELECTION_TIMEOUT_MS);
             cluster.step(3, Input::Timeout);
             assert_eq!(cluster.role(3), RoleName::PreCandidate);
-            // Appends and their answers are what would help it; it gets none.
-            post.settle(&mut cluster);
-            assert_eq!((cluster.term(2), cluster.term(3)), (term, term), "neither of them has moved");
+            // Without a leader, node 3 gets no appends and cannot catch up.
+            network.settle(&mut cluster);
+            assert_eq!((cluster.term(2), cluster.term(3)), (term, term), "no term may change");
         }
-        post.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.leader(), Some(2));
         assert!(cluster.term(2) <= term + 2);
     });
@@ -177,123 +176,122 @@ fn a_node_that_cannot_be_elected_wins_no_pre_vote() {
 
 /// canonical/raft#196, redpanda-data/redpanda#2048.
 ///
-/// A candidate was cut off right after it had won its pre-vote. From then on it raised its term with every timeout, and
-/// deposed everybody with it when it came back. Here every timeout begins with a pre-vote, also that of a candidate.
+/// A candidate was partitioned right after winning its pre-vote. It raised its term on every timeout and disrupted the
+/// cluster on its return. Here every timeout starts with a pre-vote, even for a candidate.
 #[test]
-fn a_candidate_that_is_cut_off_raises_its_term_once() {
-    each_way(|post| {
+fn partitioned_candidate_raises_term_once() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 2);
+        network.elect(&mut cluster, 2);
         let term = cluster.term(1);
         cluster.isolate(&[2]);
         cluster.skip(ELECTION_TIMEOUT_MS);
         cluster.time_out(1);
         for _ in 0..10 {
-            // The answers to its pre-vote arrive, and its requests for votes do not leave.
-            let votes = |letter: &Letter| {
-                matches!(letter.body(), Some(Body::VoteRequest { kind: VoteKind::Normal, .. }))
-            };
-            post.settle_but(&mut cluster, votes);
+            // Let the pre-vote succeed, but drop the vote requests.
+            let votes =
+                |msg: &Letter| matches!(msg.body(), Some(Body::VoteRequest { kind: VoteKind::Normal, .. }));
+            network.settle_but(&mut cluster, votes);
         }
         assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Candidate, term + 1));
         cluster.heal();
         cluster.isolate(&[1]);
-        post.run(&mut cluster, 30 * ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, 30 * ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.term(1), term + 1);
-        let leader = cluster.leader().expect("the others go on");
+        let leader = cluster.leader().expect("the majority has a leader");
         cluster.heal();
-        post.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
         assert!(cluster.term(leader) <= term + 3, "{}", cluster.describe());
     });
 }
 
-// ---- links that work one way ----
+// ---- one-way links ----
 
 /// Hoverbear/old-raft-rs#27, cockroachdb/cockroach#79699 and #49220.
 ///
-/// A node was heard and heard nobody: it raised its term again and again, and each time the leader fell. Here it asks first,
-/// and nobody who hears the leader says yes.
+/// A node that could send but not receive kept raising its term, deposing the leader each time. Here it must win a
+/// pre-vote first, which nodes that hear from the leader reject.
 #[test]
-fn a_node_that_is_heard_and_hears_nobody_deposes_no_leader() {
-    each_way(|post| {
+fn send_only_node_does_not_depose_leader() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         let term = cluster.term(1);
         cluster.cut_one_way(1, 3);
         cluster.cut_one_way(2, 3);
         for command in 0..20 {
             let write = cluster.write(1, command);
-            post.run(&mut cluster, ELECTION_TIMEOUT_MS);
+            network.run(&mut cluster, ELECTION_TIMEOUT_MS);
             assert_eq!(cluster.outcome(write), Outcome::Applied);
         }
         assert_eq!([1, 2, 3].map(|id| cluster.term(id)), [term; 3]);
         cluster.heal();
-        post.run(&mut cluster, ELECTION_TIMEOUT_MS);
-        assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term), "and it comes back quietly");
+        network.run(&mut cluster, ELECTION_TIMEOUT_MS);
+        assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term), "rejoining causes no election");
     });
 }
 
 /// RedisLabs/raft#24, neo4j/neo4j#8236, cockroachdb/cockroach#49220.
 ///
-/// A leader was heard and heard nobody: its heartbeats kept the others calm, and nothing was committed any more. Here a
-/// leader that hears no quorum for an election timeout steps down, and the others go on without it.
+/// A leader could send but not receive. Its heartbeats suppressed elections while nothing committed. Here a leader
+/// steps down after an election timeout without a quorum, and the others continue without it.
 #[test]
-fn a_leader_that_is_heard_and_hears_nobody_makes_room() {
-    each_way(|post| {
+fn send_only_leader_steps_down() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         cluster.cut_one_way(2, 1);
         cluster.cut_one_way(3, 1);
-        post.run(&mut cluster, 6 * ELECTION_TIMEOUT_MS);
-        let leader = cluster.leader().expect("somebody leads");
+        network.run(&mut cluster, 6 * ELECTION_TIMEOUT_MS);
+        let leader = cluster.leader().expect("there is a leader");
         assert_ne!(leader, 1);
         let write = cluster.write(leader, 7);
-        post.run(&mut cluster, ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.outcome(write), Outcome::Applied);
         let term = cluster.term(leader);
-        post.run(&mut cluster, 20 * ELECTION_TIMEOUT_MS);
-        assert_eq!((cluster.leader(), cluster.term(leader)), (Some(leader), term), "for good");
+        network.run(&mut cluster, 20 * ELECTION_TIMEOUT_MS);
+        assert_eq!((cluster.leader(), cluster.term(leader)), (Some(leader), term), "leadership is stable");
         cluster.recover();
     });
 }
 
 /// neo4j/neo4j#8236.
 ///
-/// Three nodes in a ring, each of which hears only the one before it. No two of them can talk, so no rule can help: what is
-/// shown is that nothing breaks, that no term grows meanwhile, and that all is well when the ring is mended.
+/// Three nodes form a ring of one-way links. No pair can exchange messages, so there can be no leader. Safety must
+/// hold, terms must not keep growing, and the cluster must recover once the links heal.
 #[test]
-fn a_ring_of_one_way_links_elects_nobody_and_breaks_nothing() {
-    each_way(|post| {
+fn one_way_ring_is_safe_and_recovers() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         let term = cluster.term(1);
         for (from, to) in [(2, 1), (3, 2), (1, 3)] {
             cluster.cut_one_way(from, to);
         }
-        post.run(&mut cluster, 30 * ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, 30 * ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.leader(), None);
         assert!([1, 2, 3].iter().all(|id| cluster.term(*id) <= term + 1), "{}", cluster.describe());
         cluster.recover();
     });
 }
 
-// ---- terms that grow ----
+// ---- term inflation ----
 
 /// hashicorp/raft#524 and #525, redpanda-data/redpanda#2048 and #2071.
 ///
-/// A node was restarted while the leader's connection to it was waiting before its next attempt. It heard no heartbeat for
-/// three election timeouts, raised its term three times, and its first answer deposed the leader. Here it raises nothing,
-/// because nobody says yes to it.
+/// A node restarted while the leader's connection to it was in backoff. It missed heartbeats for three election
+/// timeouts, raised its term three times, and deposed the leader with its first response. Here its pre-votes fail, so
+/// its term stays.
 #[test]
-fn a_restarted_node_that_is_not_reached_for_a_while_raises_no_term() {
-    each_way(|post| {
+fn restarted_node_keeps_term_while_leader_reconnects() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         let term = cluster.term(1);
         cluster.crash(3);
         cluster.restart(3);
-        post.run_but(&mut cluster, 3 * ELECTION_TIMEOUT_MS, |letter| letter.from == 1 && letter.to == 3);
-        post.run(&mut cluster, 2 * ELECTION_TIMEOUT_MS);
+        network.run_but(&mut cluster, 3 * ELECTION_TIMEOUT_MS, |msg| msg.from == 1 && msg.to == 3);
+        network.run(&mut cluster, 2 * ELECTION_TIMEOUT_MS);
         assert_eq!([1, 2, 3].map(|id| cluster.term(id)), [term; 3]);
         assert_eq!((cluster.leader(), cluster.metrics(3).leader), (Some(1), Some(1)));
     });
@@ -301,21 +299,21 @@ fn a_restarted_node_that_is_not_reached_for_a_while_raises_no_term() {
 
 /// RATIS-980, databendlabs/openraft (fix 228077a6).
 ///
-/// A node that was no voter any more stood in a later term than the leader, and deposed it with every answer; when the leader
-/// had been elected again the same began anew. Here a node that is no voter never raises its term, what a stranger says
-/// of terms is not believed, and a member that is ahead costs one election at most.
+/// A former voter with a higher term deposed the leader with every response, after every re-election. Here a non-voter
+/// never raises its term, the terms of non-members are ignored, and a member with a higher term costs at most one
+/// election.
 #[test]
-fn a_node_that_is_no_voter_does_not_depose_one_leader_after_the_other() {
-    each_way(|post| {
+fn former_voter_does_not_keep_deposing_leaders() {
+    in_all_delivery_modes(|network| {
         for demoted in [true, false] {
             let mut cluster = Cluster::of(4);
-            post.elect(&mut cluster, 1);
-            // Node 4 has campaigned on its own before it is told that it is no voter any more.
+            network.elect(&mut cluster, 1);
+            // Node 4 campaigns before it learns that it is no longer a voter.
             cluster.isolate(&[4]);
             let ids = [4].into();
             let change = if demoted { MembershipChange::Demote(ids) } else { MembershipChange::Remove(ids) };
             cluster.change(1, change);
-            post.settle(&mut cluster);
+            network.settle(&mut cluster);
             for _ in 0..3 {
                 cluster.step(4, Input::ForceCampaign);
                 cluster.skip(1);
@@ -324,35 +322,40 @@ fn a_node_that_is_no_voter_does_not_depose_one_leader_after_the_other() {
             let (led, ahead) = (cluster.term(1), cluster.term(4));
             assert!(led + 3 <= ahead);
             cluster.heal();
-            post.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
-            let leader = cluster.leader().expect("somebody leads");
+            network.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
+            let leader = cluster.leader().expect("there is a leader");
             let term = cluster.term(leader);
             assert!(term <= ahead + 2, "{}", cluster.describe());
-            post.run(&mut cluster, 20 * ELECTION_TIMEOUT_MS);
-            assert_eq!((cluster.leader(), cluster.term(leader)), (Some(leader), term), "it is quiet then");
+            network.run(&mut cluster, 20 * ELECTION_TIMEOUT_MS);
+            assert_eq!(
+                (cluster.leader(), cluster.term(leader)),
+                (Some(leader), term),
+                "leadership is stable"
+            );
             assert_ne!(leader, 4);
-            assert!(demoted || (leader, term) == (1, led), "a stranger has deposed the leader");
+            assert!(demoted || (leader, term) == (1, led), "a non-member deposed the leader");
         }
     });
 }
 
-/// databendlabs/openraft (fix 228077a6): what a voter waits for once it has voted.
+/// databendlabs/openraft (fix 228077a6).
 ///
-/// Its vote is on its way, and so is the first word of whoever has got it. Here it is given the time of a whole timeout.
+/// A voter waits a full election timeout after voting, so that the vote and the winner's first message have time to
+/// arrive.
 #[test]
-fn a_voter_gives_the_time_of_a_whole_timeout_to_who_got_its_vote() {
+fn granting_vote_resets_election_timer() {
     let mut cluster = Cluster::of(3);
     cluster.crash(2);
-    // Its own timer has run out, and was not looked at yet.
+    // Node 3's timer has expired but not yet fired.
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(1, Input::ForceCampaign);
-    let asked = cluster.intercept(|letter| letter.is_vote_request() && letter.to == 3);
-    asked.into_iter().for_each(|letter| cluster.deliver(letter));
+    let asked = cluster.intercept(|msg| msg.is_vote_request() && msg.to == 3);
+    asked.into_iter().for_each(|msg| cluster.deliver(msg));
     let vote = cluster.intercept(Letter::is_vote_response);
     assert_eq!(vote.len(), 1);
     cluster.run(Config::default().election_timeout_ms - 10);
     assert_eq!(cluster.role(3), RoleName::Follower);
-    vote.into_iter().for_each(|letter| cluster.deliver(letter));
+    vote.into_iter().for_each(|msg| cluster.deliver(msg));
     let term = cluster.term(1);
     cluster.run(10 * ELECTION_TIMEOUT_MS);
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term));
@@ -360,54 +363,54 @@ fn a_voter_gives_the_time_of_a_whole_timeout_to_who_got_its_vote() {
 
 /// databendlabs/openraft (fix 228077a6), etcd-io/etcd#9892.
 ///
-/// A voter's timer ran while its vote was being written, which took as long as an election timeout: it lost its patience right
-/// after the new leader had won. Here the timer begins again with the vote and with the first word of the new leader, and
-/// until then it only asks.
+/// A voter's timer kept running while its vote took an election timeout to persist, and fired right after the candidate
+/// had won. Here both the vote and the new leader's first message reset the timer, and an earlier timeout starts only a
+/// pre-vote.
 #[test]
-fn a_voter_whose_disk_is_slow_does_not_depose_who_has_just_won() {
-    each_way(|post| {
+fn voter_with_slow_disk_does_not_depose_winner() {
+    in_all_delivery_modes(|network| {
         for write_ms in [0, 60, 140] {
             let mut cluster = Cluster::of(3);
             cluster.crash(2);
             cluster.skip(ELECTION_TIMEOUT_MS);
             cluster.slow_disk(3);
             cluster.step(1, Input::ForceCampaign);
-            post.settle(&mut cluster);
+            network.settle(&mut cluster);
             assert!(cluster.has_writes(3), "its vote is being written");
-            post.run(&mut cluster, write_ms);
+            network.run(&mut cluster, write_ms);
             let term = cluster.term(1);
             cluster.speed_up(3);
-            post.settle(&mut cluster);
+            network.settle(&mut cluster);
             assert!(cluster.is_leader(1), "{}", cluster.describe());
-            post.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
+            network.run(&mut cluster, 10 * ELECTION_TIMEOUT_MS);
             assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term), "after {write_ms} ms");
         }
     });
 }
 
-// ---- what everybody must hear of ----
+// ---- propagating the leader and the commit index ----
 
 /// scylladb/scylladb#10379, tikv/tikv#6596, datafuselabs/databend#3474 (databendlabs/openraft, fix d836d85c).
 ///
-/// A learner had forgotten the leader after a false alarm. Their logs were equal, so the leader had nothing to send, and
-/// heartbeats went only to those who lagged: what the learner passed on went nowhere. Here heartbeats go to every member.
+/// A learner forgot its leader after a spurious timeout. It was caught up, and heartbeats went only to lagging peers,
+/// so it could never forward a request again. Here heartbeats go to every member.
 #[test]
-fn a_member_that_has_everything_hears_of_the_leader_again() {
-    each_way(|post| {
+fn caught_up_member_rediscovers_leader() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         cluster.add_fresh(4);
         cluster.change(1, MembershipChange::AddLearners(nodes([4])));
-        post.run(&mut cluster, ELECTION_TIMEOUT_MS);
+        network.run(&mut cluster, ELECTION_TIMEOUT_MS);
         for id in [3, 4] {
-            // It hears nothing until its timer runs out.
+            // Fire the node's election timer.
             cluster.time_out(id);
             assert_eq!(cluster.metrics(id).leader, None, "node {id} has forgotten the leader");
             let read = cluster.read(id);
             cluster.lose_all();
-            post.run(&mut cluster, 4 * Config::default().heartbeat_interval_ms());
+            network.run(&mut cluster, 4 * Config::default().heartbeat_interval_ms());
             assert_eq!(cluster.metrics(id).leader, Some(1));
-            assert!(cluster.reply(read).is_some(), "and its read is answered");
+            assert!(cluster.reply(read).is_some(), "the read completes");
         }
         assert_eq!(cluster.leader(), Some(1));
     });
@@ -415,20 +418,20 @@ fn a_member_that_has_everything_hears_of_the_leader_again() {
 
 /// hashicorp/raft#28, and the test data lagging_commit of etcd-io/raft.
 ///
-/// The last write was committed, and with no further traffic the followers never heard of it. Here a commit that no append
-/// has carried is told by itself, and if that is lost the next heartbeat brings it.
+/// Without further traffic, followers never learned that the last write was committed. Here a commit that no append
+/// carries is sent in its own message, and the next heartbeat repeats it.
 #[test]
-fn followers_hear_of_the_last_commit_without_another_write() {
-    each_way(|post| {
+fn followers_learn_last_commit_without_another_write() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         cluster.write(1, 7);
-        post.settle(&mut cluster);
+        network.settle(&mut cluster);
         assert_eq!([2, 3].map(|id| cluster.commands(id)), [[7], [7]], "at once");
         cluster.write(1, 8);
-        post.settle_but(&mut cluster, |letter| matches!(letter.body(), Some(Body::Commit { .. })));
+        network.settle_but(&mut cluster, |msg| matches!(msg.body(), Some(Body::Commit { .. })));
         assert_eq!(cluster.commands(2), [7]);
-        post.run(&mut cluster, 2 * Config::default().heartbeat_interval_ms());
+        network.run(&mut cluster, 2 * Config::default().heartbeat_interval_ms());
         assert_eq!([2, 3].map(|id| cluster.commands(id)), [[7, 8], [7, 8]], "with the next heartbeat");
     });
 }
@@ -437,37 +440,37 @@ fn followers_hear_of_the_last_commit_without_another_write() {
 
 /// etcd-io/etcd#14633, and the test data replicate_pause and heartbeat_resp_recovers_from_probing of etcd-io/raft.
 ///
-/// Three appends may be on their way to a peer, and three were lost: the window stayed full, and nothing was sent to that
-/// peer any more. Here an answer to a later heartbeat makes the leader ask how far the peer has come.
+/// All three appends of the in-flight window were lost, so the window stayed full and replication to the peer stopped.
+/// Here a later heartbeat response makes the leader probe the peer.
 #[test]
-fn a_window_that_is_full_of_lost_appends_opens_again() {
-    each_way(|post| {
+fn inflight_window_reopens_after_lost_appends() {
+    in_all_delivery_modes(|network| {
         let config =
             Config { tuning: Tuning { inflight_appends_max: 3, ..Tuning::default() }, ..Config::default() };
         let mut cluster = Cluster::with_config(3, config);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         for command in 0..6 {
             cluster.write(1, command);
-            post.settle_but(&mut cluster, |letter| letter.to == 3 && letter.is_append());
+            network.settle_but(&mut cluster, |msg| msg.to == 3 && msg.is_append());
         }
         assert_eq!(cluster.metrics(1).peers[&3].inflight_appends, 3);
         assert_eq!(cluster.metrics(3).last.index, 2);
-        post.run(&mut cluster, 6 * Config::default().heartbeat_interval_ms());
+        network.run(&mut cluster, 6 * Config::default().heartbeat_interval_ms());
         assert_eq!(cluster.commands(3), (0..6).collect::<Vec<_>>());
     });
 }
 
 /// cockroachdb/cockroach#31689 (etcd-io/etcd#10199).
 ///
-/// A peer that had everything was reported to be unreachable, and was asked with care from then on: with nothing to send it
-/// was never asked at all, and stayed in that state. Here the question is sent also when there is nothing to send.
+/// A caught-up peer was reported unreachable and moved to the probe state. With no entries to send, the leader never
+/// probed it, and it stayed there. Here a probe is sent even without entries.
 #[test]
-fn a_peer_that_has_everything_and_was_unreachable_is_replicated_to_again() {
-    each_way(|post| {
+fn caught_up_peer_leaves_probe_state() {
+    in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
-        post.elect(&mut cluster, 1);
+        network.elect(&mut cluster, 1);
         cluster.write(1, 1);
-        post.settle(&mut cluster);
+        network.settle(&mut cluster);
         assert_eq!(cluster.metrics(1).peers[&3].progress, ProgressName::Replicate);
         for is_lost in [false, true] {
             cluster.step(1, Input::Unreachable { peer: 3 });
@@ -475,7 +478,7 @@ fn a_peer_that_has_everything_and_was_unreachable_is_replicated_to_again() {
             if is_lost {
                 cluster.lose_all();
             }
-            post.run(&mut cluster, 4 * Config::default().heartbeat_interval_ms());
+            network.run(&mut cluster, 4 * Config::default().heartbeat_interval_ms());
             assert_eq!(cluster.metrics(1).peers[&3].progress, ProgressName::Replicate);
         }
     });
@@ -483,10 +486,10 @@ fn a_peer_that_has_everything_and_was_unreachable_is_replicated_to_again() {
 
 /// etcd-io/raft#11.
 ///
-/// An entry that was larger than the limit for one message was never sent. Here the limit lets at least one entry through.
+/// An entry larger than the message size limit was never sent. Here the limit always admits one entry.
 #[test]
-fn an_entry_larger_than_every_limit_is_sent_by_itself() {
-    each_way(|post| {
+fn oversized_entry_is_sent_alone() {
+    in_all_delivery_modes(|network| {
         // Sent from memory, and read from the disk.
         for tail_bytes_max in [1 << 20, 0] {
             let config = Config {
@@ -500,14 +503,14 @@ fn an_entry_larger_than_every_limit_is_sent_by_itself() {
                 ..Config::default()
             };
             let mut cluster = Cluster::with_config(3, config);
-            post.elect(&mut cluster, 1);
+            network.elect(&mut cluster, 1);
             // A membership of 60 nodes counts 64 bytes for each.
             let before = cluster.write(1, 1);
             cluster.change(1, MembershipChange::AddLearners(nodes(10..67)));
-            let behind = cluster.write(1, 2);
+            let after = cluster.write(1, 2);
             assert!(2 * 1024 < cluster.node(1).view.at(4).expect("it was appended").size_bytes());
-            post.run(&mut cluster, ELECTION_TIMEOUT_MS);
-            assert_eq!([before, behind].map(|write| cluster.outcome(write)), [Outcome::Applied; 2]);
+            network.run(&mut cluster, ELECTION_TIMEOUT_MS);
+            assert_eq!([before, after].map(|write| cluster.outcome(write)), [Outcome::Applied; 2]);
             assert!(cluster.membership(3).is_member(66));
             assert_eq!(cluster.commands(3), [1, 2]);
         }

@@ -1,4 +1,4 @@
-//! Membership: changes that divide a cluster, freeze it, or are forgotten half way.
+//! Known membership bugs: changes that split a cluster, stall it, or are left unfinished.
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{
@@ -8,44 +8,44 @@ use openconsensus::{
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 use super::common::{
-    ask, campaign_but, granted, heartbeats, ids, is_changed, is_commit, purging, refusal, with_learners,
+    campaign_but, change_error, granted, heartbeats, ids, is_changed, is_commit, purging, request_vote,
+    with_learners,
 };
 use super::variations::in_all_variations;
 
-/// The mistake in changes of one server at a time that was found in 2015. One leader's addition reached hardly anyone; the
-/// next leader removed another server at once, with a quorum of its own; the first one came back and finished the
-/// addition with a quorum that had none of them in common. Here a leader changes nothing before an entry of its own
-/// term is committed.
+/// The single-server membership change bug found in 2015. One leader's addition reached only a minority. The next
+/// leader immediately committed a removal, and the first then returned and committed its addition with a disjoint
+/// quorum. Here a leader starts no change until it has committed an entry of its own term.
 ///
 /// raft-dev, "bug in single-server membership changes" (2015); `hydro-project/hydro#3192`, `atomix/copycat#23`,
 /// `AxonIQ/axon-server-se#120`, `databendlabs/openraft#2051`, `baidu/braft#182`; thesis 4.1 with its correction.
 #[test]
-fn two_leaders_do_not_each_change_the_membership_that_both_have_inherited() {
+fn leader_commits_in_own_term_before_changing_membership() {
     in_all_variations(
         || with_learners(4, [5]),
-        |stage| {
-            stage.change(1, MembershipChange::Promote(ids([5])));
-            stage.settle_but(|letter| letter.is_append() && letter.to != 5);
-            stage.plainly(|cluster| assert_eq!(cluster.membership(1).voters(), &ids(1..=5)));
-            stage.skip(ELECTION_TIMEOUT_MS);
-            stage.step(1, Input::Timeout);
-            // Node 2 is elected by 2, 3 and 4 and removes node 1 before anything else.
-            let is_far = |letter: &Letter| [1, 5].contains(&letter.to) || [1, 5].contains(&letter.from);
-            stage.campaign_but(2, |letter| is_far(letter) || letter.is_append());
-            let request = stage.change(2, MembershipChange::Remove(ids([1])));
-            stage.plainly(|cluster| {
+        |sim| {
+            sim.change(1, MembershipChange::Promote(ids([5])));
+            sim.settle_but(|msg| msg.is_append() && msg.to != 5);
+            sim.check_baseline(|cluster| assert_eq!(cluster.membership(1).voters(), &ids(1..=5)));
+            sim.skip(ELECTION_TIMEOUT_MS);
+            sim.step(1, Input::Timeout);
+            // Node 2 is elected by 2, 3 and 4 and immediately tries to remove node 1.
+            let is_far = |msg: &Letter| [1, 5].contains(&msg.to) || [1, 5].contains(&msg.from);
+            sim.campaign_but(2, |msg| is_far(msg) || msg.is_append());
+            let request = sim.change(2, MembershipChange::Remove(ids([1])));
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(2));
-                assert_eq!(refusal(cluster, request), &ChangeMembershipError::NotReady);
+                assert_eq!(change_error(cluster, request), &ChangeMembershipError::NotReady);
             });
-            stage.settle_but(|letter| is_far(letter) || letter.to == 4);
-            // Node 1 comes back with the votes of 4 and 5, and goes on with its addition.
-            stage.isolate(&[2, 3]);
+            sim.settle_but(|msg| is_far(msg) || msg.to == 4);
+            // Node 1 is re-elected with the votes of 4 and 5, and resumes its addition.
+            sim.isolate(&[2, 3]);
             for _ in 0..2 {
-                stage.campaign(1);
+                sim.campaign(1);
             }
-            stage.write(1, 7);
-            stage.settle();
-            stage.plainly(|cluster| {
+            sim.write(1, 7);
+            sim.settle();
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(1));
                 assert_eq!(cluster.commands(1), [7]);
             });
@@ -53,22 +53,22 @@ fn two_leaders_do_not_each_change_the_membership_that_both_have_inherited() {
     );
 }
 
-/// A leader that was cut off removed one voter after the other, until the two that were left could commit by themselves;
-/// the three that had been removed elected a leader of their own. Here a change waits for the one before it.
+/// A partitioned leader removed voters one by one until its minority could commit alone, while the three removed voters
+/// elected their own leader. Here each change waits for the previous one to commit.
 ///
 /// `etcd-io/etcd#12133`, `eBay/NuRaft#67`, `eBay/NuRaft#107`, `RedisLabs/raft#62`; thesis 4.1.
 #[test]
-fn a_leader_that_is_cut_off_does_not_shrink_the_cluster_to_itself() {
+fn partitioned_leader_cannot_shrink_cluster() {
     in_all_variations(
         || Cluster::of(5),
-        |stage| {
-            stage.campaign(1);
-            stage.isolate(&[1, 2]);
-            let pending = stage.metrics(1).last.index + 1;
+        |sim| {
+            sim.campaign(1);
+            sim.isolate(&[1, 2]);
+            let pending = sim.metrics(1).last.index + 1;
             for (count, id) in [4, 5, 3].into_iter().enumerate() {
-                let request = stage.change(1, MembershipChange::Remove(ids([id])));
-                stage.settle();
-                stage.plainly(|cluster| match cluster.reply(request) {
+                let request = sim.change(1, MembershipChange::Remove(ids([id])));
+                sim.settle();
+                sim.check_baseline(|cluster| match cluster.reply(request) {
                     None => assert_eq!(count, 0),
                     Some(Reply::ChangeMembershipFailed(ChangeMembershipError::InProgress {
                         pending: at,
@@ -78,156 +78,153 @@ fn a_leader_that_is_cut_off_does_not_shrink_the_cluster_to_itself() {
                     other => panic!("{other:?}"),
                 });
             }
-            let write = stage.write(1, 7);
-            stage.settle();
-            stage.plainly(|cluster| assert_eq!(cluster.outcome(write), Outcome::Open));
-            stage.campaign(3);
-            stage.write(3, 8);
-            stage.settle();
-            stage.plainly(|cluster| assert_eq!(cluster.commands(3), [8]));
+            let write = sim.write(1, 7);
+            sim.settle();
+            sim.check_baseline(|cluster| assert_eq!(cluster.outcome(write), Outcome::Open));
+            sim.campaign(3);
+            sim.write(3, 8);
+            sim.settle();
+            sim.check_baseline(|cluster| assert_eq!(cluster.commands(3), [8]));
         },
     );
 }
 
-/// Whether a change was under way was a mark that the leader had made when it began one. A new leader, which had only
-/// received the entry, had no such mark and began a second change; another compared by one entry too few. Here it
-/// follows from the log: the latest membership is under way as long as it is behind the commit index.
+/// Only the leader that began a change flagged it as pending, so its successor began a second one. Another
+/// implementation's check was off by one. Here the log decides: a change is pending while its entry is beyond the
+/// commit index.
 ///
 /// `andrewjstone/rafter#34`, `RedisLabs/redisraft#17`, `eBay/NuRaft#107`, `andy-yx-chen/jraft#1`
 #[test]
-fn a_change_that_was_received_is_under_way_like_one_that_was_begun() {
+fn inherited_change_blocks_new_change() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.change(1, MembershipChange::AddLearners(nodes([9])));
-    cluster.settle_but(|letter| 2 < letter.to || letter.is_append_response());
+    cluster.settle_but(|msg| 2 < msg.to || msg.is_append_response());
     cluster.crash(1);
     let pending = cluster.metrics(2).membership.log_id;
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     let mut try_to_change = |cluster: &mut Cluster| {
         let request = cluster.change(2, MembershipChange::Remove(ids([5])));
         if let Some(Reply::ChangeMembershipFailed(error)) = cluster.reply(request) {
-            refused.push(error.clone());
+            rejected.push(error.clone());
         }
     };
     campaign_but(&mut cluster, 2, Letter::is_append);
     assert!(cluster.is_leader(2) && cluster.committed(2) < pending.index);
     try_to_change(&mut cluster);
-    cluster.run_but(heartbeats(), |letter| letter.is_append_response());
+    cluster.run_but(heartbeats(), |msg| msg.is_append_response());
     try_to_change(&mut cluster);
-    assert_eq!(refused, [ChangeMembershipError::NotReady, ChangeMembershipError::NotReady]);
+    assert_eq!(rejected, [ChangeMembershipError::NotReady, ChangeMembershipError::NotReady]);
     cluster.run(heartbeats());
     assert!(pending.index < cluster.committed(2));
     let request = cluster.change(2, MembershipChange::Remove(ids([5])));
     let second = cluster.change(2, MembershipChange::Remove(ids([4])));
-    assert!(matches!(refusal(&cluster, second), ChangeMembershipError::InProgress { .. }));
+    assert!(matches!(change_error(&cluster, second), ChangeMembershipError::InProgress { .. }));
     cluster.settle();
     assert!(is_changed(&cluster, request));
 }
 
-/// A learner had been promoted and did not know it yet. Asked for its vote it said that it was a learner, and the one
-/// voter that was left could not win without it. Here whoever is asked answers by term and log; the one who asks knows
-/// whose vote counts.
+/// A learner that had not heard of its promotion declined to vote, and the remaining voter could not win without it.
+/// Here every node responds by term and log, and the candidate decides whose vote counts.
 ///
 /// `etcd-io/etcd#10998`, `tikv/raft-rs#57`, `tikv/raft-rs#58`; thesis 4.2.2.
 #[test]
-fn a_learner_that_does_not_know_of_its_promotion_votes() {
+fn learner_unaware_of_promotion_votes() {
     let mut cluster = with_learners(2, [3]);
     let request = cluster.change(1, MembershipChange::Promote(ids([3])));
-    cluster.settle_but(|letter| letter.to == 3);
+    cluster.settle_but(|msg| msg.to == 3);
     assert!(is_changed(&cluster, request) && !cluster.membership(3).is_voter(3));
     cluster.crash(1);
     cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |cluster| cluster.is_leader(2));
     cluster.recover();
 }
 
-/// The joint membership was committed and applied everywhere when its leader fell, just before the entry that leaves it.
-/// The next leader waited for the moment of applying it, which had passed: joint for ever, and every later change was
-/// refused. Here a leader looks at the state, not at events: a committed joint membership is left.
+/// The leader crashed after the joint membership was applied everywhere, but before it replicated the entry that leaves
+/// it. The next leader waited for an apply event that had already happened, so the cluster stayed joint and rejected
+/// all changes. Here a leader leaves any joint membership that is committed.
 ///
 /// `etcd-io/etcd#12136`; thesis 4.3.
 #[test]
-fn a_joint_membership_that_was_applied_before_the_election_is_left_by_the_new_leader() {
+fn new_leader_leaves_applied_joint_membership() {
     in_all_variations(
         || with_learners(3, [4, 5]),
-        |stage| {
-            let joint = stage.metrics(1).last.index + 1;
-            stage.change(1, MembershipChange::SetVoters(ids([2, 3, 4, 5])));
-            // What comes behind it reaches nobody.
-            let is_behind = |letter: &Letter| match letter.body() {
+        |sim| {
+            let joint = sim.metrics(1).last.index + 1;
+            sim.change(1, MembershipChange::SetVoters(ids([2, 3, 4, 5])));
+            // Drop every entry after the joint membership.
+            let is_after_joint = |msg: &Letter| match msg.body() {
                 Some(Body::Append { entries, .. }) => entries.iter().any(|entry| joint < entry.log_id.index),
                 _ => false,
             };
-            stage.settle_but(is_behind);
-            stage.run_but(heartbeats(), is_behind);
-            stage.plainly(|cluster| {
+            sim.settle_but(is_after_joint);
+            sim.run_but(heartbeats(), is_after_joint);
+            sim.check_baseline(|cluster| {
                 for id in [2, 3, 4, 5] {
                     assert!(cluster.membership(id).is_joint());
                     assert_eq!(cluster.metrics(id).applied.index, joint);
                 }
             });
-            stage.crash(1);
+            sim.crash(1);
             for _ in 0..3 {
-                stage.campaign(3);
+                sim.campaign(3);
             }
-            stage.plainly(|cluster| {
+            sim.check_baseline(|cluster| {
                 assert!([2, 3, 4, 5].iter().all(|id| !cluster.membership(*id).is_joint()));
             });
-            let request = stage.change(3, MembershipChange::Demote(ids([5])));
-            stage.settle();
-            stage.plainly(|cluster| assert!(is_changed(cluster, request), "later changes are taken"));
+            let request = sim.change(3, MembershipChange::Demote(ids([5])));
+            sim.settle();
+            sim.check_baseline(|cluster| assert!(is_changed(cluster, request), "later changes are accepted"));
         },
     );
 }
 
-/// The joint membership came in force when it was applied. One voter had the commit and too short a log; the new voter
-/// had the longer log, did not know of the commit, and took itself for a learner: majorities of both sets were alive and
-/// nobody could be elected. Here the new voter has the entry, so it is a voter and campaigns.
+/// The joint membership took effect when applied. One voter knew of the commit but had a short log; the new voter had
+/// the longer log but still considered itself a learner. Majorities of both sets were up, yet no node could win. Here
+/// the new voter campaigns as soon as it has the entry.
 ///
 /// `etcd-io/etcd#12359`; thesis 4.1.
 #[test]
-fn a_new_voter_with_the_longest_log_is_elected_before_it_knows_of_the_commit() {
+fn new_voter_is_elected_before_learning_of_commit() {
     in_all_variations(
         || with_learners(3, [4]),
-        |stage| {
-            stage.crash(2);
-            stage.change(1, MembershipChange::SetVoters(ids([1, 2, 4])));
-            let joint = stage.metrics(1).membership.log_id;
-            let is_beyond = |letter: &Letter| match letter.body() {
+        |sim| {
+            sim.crash(2);
+            sim.change(1, MembershipChange::SetVoters(ids([1, 2, 4])));
+            let joint = sim.metrics(1).membership.log_id;
+            let is_beyond = |msg: &Letter| match msg.body() {
                 Some(Body::Append { entries, .. }) => {
                     entries.iter().any(|entry| joint.index < entry.log_id.index)
                 }
                 _ => false,
             };
-            stage.settle_but(|letter| {
-                letter.to == 3 && is_beyond(letter) || letter.to == 4 && !letter.is_append()
-            });
-            stage.write_many(1, &[7; 5]);
-            stage.settle_but(|letter| letter.to == 3 || letter.to == 4 && !letter.is_append());
-            stage.plainly(|cluster| {
+            sim.settle_but(|msg| msg.to == 3 && is_beyond(msg) || msg.to == 4 && !msg.is_append());
+            sim.write_many(1, &[7; 5]);
+            sim.settle_but(|msg| msg.to == 3 || msg.to == 4 && !msg.is_append());
+            sim.check_baseline(|cluster| {
                 assert!(joint.index <= cluster.committed(1), "{}", cluster.describe());
                 assert!(cluster.metrics(3).last < cluster.metrics(4).last);
             });
-            stage.crash(1);
-            stage.restart(2);
-            if stage.is_as_written() {
-                stage.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |cluster| cluster.leader().is_some());
-                let leader = stage.leader().expect("there is one");
-                let write = stage.write(leader, 8);
-                stage.run(ELECTION_TIMEOUT_MS);
-                stage.plainly(|cluster| assert_eq!(cluster.outcome(write), Outcome::Applied));
+            sim.crash(1);
+            sim.restart(2);
+            if sim.is_baseline() {
+                sim.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |cluster| cluster.leader().is_some());
+                let leader = sim.leader().expect("there is a leader");
+                let write = sim.write(leader, 8);
+                sim.run(ELECTION_TIMEOUT_MS);
+                sim.check_baseline(|cluster| assert_eq!(cluster.outcome(write), Outcome::Applied));
             }
         },
     );
 }
 
-/// A membership that was never committed was overwritten by the next leader. The one before it had been purged from the
-/// log, so there was nothing to go back to: the node stopped, or kept the one that was gone. Here the latest applied
-/// membership is always known, from the snapshot if need be, and the ones behind it by their indexes.
+/// The next leader overwrote an uncommitted membership whose predecessor had been purged. With nothing to revert to,
+/// the node stopped or kept the overwritten one. Here the last applied membership is always known, from the snapshot if
+/// necessary, and later ones are tracked by index.
 ///
 /// `canonical/raft#250`, `canonical/raft#323`, `canonical/raft#354`, openraft, commit `c8fccb22`;
 /// `databendlabs/openraft#346`; thesis 4.1.
 #[test]
-fn a_membership_that_is_overwritten_gives_way_to_one_that_has_been_purged() {
+fn truncated_membership_reverts_to_purged_one() {
     let begin = || {
         let mut cluster = Cluster::with_config(5, purging());
         cluster.elect(1);
@@ -239,29 +236,29 @@ fn a_membership_that_is_overwritten_gives_way_to_one_that_has_been_purged() {
         cluster
     };
     for (restarted, state_lost) in [(false, false), (true, false), (true, true)] {
-        in_all_variations(begin, |stage| {
-            stage.isolate(&[1, 2]);
-            stage.change(1, MembershipChange::Remove(ids([5])));
-            stage.settle();
+        in_all_variations(begin, |sim| {
+            sim.isolate(&[1, 2]);
+            sim.change(1, MembershipChange::Remove(ids([5])));
+            sim.settle();
             let overwritten = (vec![2], ids(1..=4));
-            stage.plainly(|cluster| {
+            sim.check_baseline(|cluster| {
                 assert_eq!((cluster.terms(2), cluster.membership(2).voters().clone()), overwritten);
             });
             if restarted {
-                stage.crash(2);
+                sim.crash(2);
                 if state_lost {
-                    stage.node_mut(2).lose_state();
+                    sim.node_mut(2).lose_state();
                 }
-                stage.restart(2);
-                stage.plainly(|cluster| {
-                    assert_eq!(cluster.membership(2).voters(), &ids(1..=4), "in force, not committed");
+                sim.restart(2);
+                sim.check_baseline(|cluster| {
+                    assert_eq!(cluster.membership(2).voters(), &ids(1..=4), "effective but uncommitted");
                 });
             }
-            stage.crash(1);
-            stage.campaign(3);
-            stage.heal();
-            stage.run(2 * ELECTION_TIMEOUT_MS);
-            stage.plainly(|cluster| {
+            sim.crash(1);
+            sim.campaign(3);
+            sim.heal();
+            sim.run(2 * ELECTION_TIMEOUT_MS);
+            sim.check_baseline(|cluster| {
                 assert_eq!(cluster.membership(2).voters(), &ids(1..=5));
                 assert_eq!(cluster.terms(2), [3]);
             });
@@ -269,12 +266,12 @@ fn a_membership_that_is_overwritten_gives_way_to_one_that_has_been_purged() {
     }
 }
 
-/// A snapshot was stored with the latest membership, which was not committed yet. The change was overwritten, and the
-/// snapshot brought it back. Here a snapshot has the membership of its last entry.
+/// A snapshot stored the latest membership, which was uncommitted. The change was overwritten, but the snapshot
+/// restored it. Here a snapshot stores the membership as of its last entry.
 ///
 /// `canonical/raft#250`; Raft paper, section 7.
 #[test]
-fn a_snapshot_has_the_membership_of_its_last_entry_and_not_the_latest() {
+fn snapshot_excludes_uncommitted_membership() {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.elect(1);
     cluster.write(1, 7);
@@ -293,12 +290,12 @@ fn a_snapshot_has_the_membership_of_its_last_entry_and_not_the_latest() {
     assert_eq!(cluster.membership(1).voters(), &ids([1, 2, 3]));
 }
 
-/// After a restart the latest membership in the log passed for committed. Here nothing behind the commit index is, so a
-/// voter that it removes is still a candidate: it may be the only one that has the entry.
+/// After a restart, the latest membership in the log was treated as committed. Here nothing beyond the commit index is,
+/// so a voter that the entry removes still campaigns: it may be the only node that has the entry.
 ///
 /// `canonical/raft#323`; thesis 4.2.2.
 #[test]
-fn a_restart_does_not_commit_the_latest_membership() {
+fn restart_does_not_commit_latest_membership() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.isolate(&[1]);
@@ -314,14 +311,14 @@ fn a_restart_does_not_commit_the_latest_membership() {
     });
 }
 
-/// A removed server was served no more from the moment that its removal was in the log, so it never learned of it. It
-/// timed out, raised its term, and deposed the leader, again and again. Here it is served until it knows, for a while;
-/// one that cannot be reached gets no vote while the others hear their leader, and raises nobody's term.
+/// Replication to a node stopped as soon as its removal was appended, so it never learned of it and kept deposing the
+/// leader. Here the leader replicates to it for a limited time, until it knows. If it is unreachable, it later gets no
+/// vote and raises no term while the others hear from their leader.
 ///
 /// `PikaLabs/floyd#25`, `RedisLabs/redisraft#136`, `hashicorp/raft#524`, `hashicorp/raft#525`, `hashicorp/raft#526`,
 /// `hashicorp/raft#235`; thesis 4.2.3.
 #[test]
-fn a_removed_server_is_told_and_cannot_disturb_if_it_was_not() {
+fn removed_node_is_notified_and_cannot_disrupt() {
     for (pre_vote, reachable) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut cluster = Cluster::with_config(
             3,
@@ -336,16 +333,16 @@ fn a_removed_server_is_told_and_cannot_disturb_if_it_was_not() {
         assert!(is_changed(&cluster, request));
         assert_eq!(cluster.membership(3).is_member(3), !reachable);
         let removed_at = cluster.metrics(1).membership.log_id.index;
-        assert_eq!(removed_at <= cluster.committed(3), reachable, "it is told that it is committed");
+        assert_eq!(removed_at <= cluster.committed(3), reachable, "a reachable node learns of the commit");
         cluster.run(10 * ELECTION_TIMEOUT_MS);
         let term = cluster.term(1);
         cluster.heal();
         cluster.run(20 * ELECTION_TIMEOUT_MS);
         assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term), "{pre_vote} {reachable}");
-        // And whatever it says:
+        // No message from the removed node changes a term.
         let last = cluster.metrics(3).last;
         for kind in [openconsensus::VoteKind::Pre, openconsensus::VoteKind::Normal] {
-            assert_eq!(ask(&mut cluster, 2, 3, term + 50, kind, last), Some(false));
+            assert_eq!(request_vote(&mut cluster, 2, 3, term + 50, kind, last), Some(false));
         }
         for body in [
             Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 },
@@ -359,12 +356,12 @@ fn a_removed_server_is_told_and_cannot_disturb_if_it_was_not() {
     }
 }
 
-/// A node that had raised its term while it was cut off came back as a learner, and each of its answers deposed the leader.
-/// Here it costs one election at most: the next leader's term is above its own, and it follows.
+/// A node raised its term while partitioned, rejoined as a learner, and deposed the leader with every response. Here it
+/// costs at most one election, after which the leader's term exceeds its own.
 ///
 /// `hashicorp/raft#524`
 #[test]
-fn a_learner_with_a_high_term_costs_one_election_at_most() {
+fn learner_with_high_term_costs_at_most_one_election() {
     let mut cluster = Cluster::with_config(
         4,
         Config { tuning: Tuning { pre_vote: false, ..Tuning::default() }, ..Config::default() },
@@ -379,7 +376,7 @@ fn a_learner_with_a_high_term_costs_one_election_at_most() {
     cluster.heal();
     cluster.change(1, MembershipChange::AddLearners(nodes([4])));
     cluster.run(4 * ELECTION_TIMEOUT_MS);
-    let leader = cluster.leader().expect("there is one again");
+    let leader = cluster.leader().expect("there is a leader");
     let elections: u64 = (1..=3).map(|id| cluster.metrics(id).counters.elections_won).sum();
     assert!(elections <= 2, "{elections} elections");
     let term = cluster.term(leader);
@@ -387,76 +384,78 @@ fn a_learner_with_a_high_term_costs_one_election_at_most() {
     assert_eq!((1..=4).map(|id| cluster.term(id)).collect::<Vec<_>>(), [term; 4]);
 }
 
-/// A leader that had removed or demoted itself led on: it sent heartbeats and refused every write, so the others had no
-/// reason for an election. Or it left at once, before the others knew that its removal was committed. Here it leads until
-/// the change is committed, passes the commit on, tells the best voter to take over, and follows.
+/// A leader that had removed or demoted itself kept sending heartbeats, which suppressed elections, while it rejected
+/// every write. Or it left before the others knew that its removal was committed. Here it leads until the change
+/// commits, propagates the commit, and transfers leadership to the best voter.
 ///
 /// openraft, commit `0023cff1`; `microsoft/CCF#5973`, `microsoft/CCF#1713`, `microsoft/CCF#2547`; thesis 4.2.2.
 #[test]
-fn a_leader_that_removes_itself_hands_over_and_leaves() {
+fn self_removing_leader_transfers_and_steps_down() {
     for change in [MembershipChange::Remove(ids([1])), MembershipChange::Demote(ids([1]))] {
         in_all_variations(
             || Cluster::of(3),
-            |stage| {
-                stage.campaign(1);
-                let request = stage.change(1, change.clone());
-                let at = stage.metrics(1).membership.log_id;
-                stage.plainly(|cluster| assert!(cluster.is_leader(1), "until it is committed"));
-                stage.settle();
-                // It leads until it hears that somebody else does: with its next heartbeat.
-                stage.run(heartbeats());
-                stage.plainly(|cluster| {
+            |sim| {
+                sim.campaign(1);
+                let request = sim.change(1, change.clone());
+                let at = sim.metrics(1).membership.log_id;
+                sim.check_baseline(|cluster| {
+                    assert!(cluster.is_leader(1), "it leads until the change commits")
+                });
+                sim.settle();
+                // It leads until the response to its next heartbeat reveals the successor.
+                sim.run(heartbeats());
+                sim.check_baseline(|cluster| {
                     assert!(is_changed(cluster, request));
                     assert_ne!(cluster.role(1), RoleName::Leader);
                     assert!([2, 3].iter().all(|id| at.index <= cluster.committed(*id)), "{change:?}");
                 });
-                if stage.is_as_written() {
-                    let leader = stage.leader().expect("nobody had to wait for a timeout");
-                    let write = stage.write(leader, 7);
-                    stage.run(heartbeats());
-                    stage.plainly(|cluster| assert_eq!(cluster.outcome(write), Outcome::Applied));
+                if sim.is_baseline() {
+                    let leader = sim.leader().expect("a successor is elected without a timeout");
+                    let write = sim.write(leader, 7);
+                    sim.run(heartbeats());
+                    sim.check_baseline(|cluster| assert_eq!(cluster.outcome(write), Outcome::Applied));
                 }
             },
         );
     }
 }
 
-/// The same with the last messages of the leader lost, and with one of the others dead: whoever is left finishes with it or
-/// without it, it leads for as long as a transfer may take, and it goes on answering as long as it is asked.
+/// The same change with the leader's last messages lost, or with another voter down. The leader stays for at most the
+/// transfer timeout and keeps responding to requests afterwards, so the remaining voters can finish the change.
 ///
 /// `canonical/raft#235`, `microsoft/CCF#1713`
 #[test]
-fn a_leader_that_has_left_still_votes_and_takes_entries() {
+fn removed_leader_still_votes() {
     in_all_variations(
         || Cluster::of(3),
-        |stage| {
-            stage.campaign(1);
-            stage.change(1, MembershipChange::Remove(ids([1])));
-            let at = stage.metrics(1).membership.log_id.index;
-            // Nobody hears of the commit or that it is to take over.
-            stage.settle_but(|letter| is_commit(letter) || matches!(letter.body(), Some(Body::TimeoutNow)));
-            stage.plainly(|cluster| {
+        |sim| {
+            sim.campaign(1);
+            sim.change(1, MembershipChange::Remove(ids([1])));
+            let at = sim.metrics(1).membership.log_id.index;
+            // Drop the commit notifications and the `TimeoutNow`.
+            sim.settle_but(|msg| is_commit(msg) || matches!(msg.body(), Some(Body::TimeoutNow)));
+            sim.check_baseline(|cluster| {
                 assert!(cluster.is_leader(1) && cluster.node(1).engine().holds_writes());
                 assert!(at <= cluster.committed(1) && cluster.committed(2) < at);
             });
-            stage.skip(Config::default().tuning.transfer_timeout_ms);
-            stage.time_out(1);
-            stage.plainly(|cluster| assert_eq!(cluster.role(1), RoleName::Follower));
-            stage.lose_all();
-            let term = stage.term(1) + 1;
-            let last = stage.metrics(2).last;
-            stage.skip(ELECTION_TIMEOUT_MS);
+            sim.skip(Config::default().tuning.transfer_timeout_ms);
+            sim.time_out(1);
+            sim.check_baseline(|cluster| assert_eq!(cluster.role(1), RoleName::Follower));
+            sim.lose_all();
+            let term = sim.term(1) + 1;
+            let last = sim.metrics(2).last;
+            sim.skip(ELECTION_TIMEOUT_MS);
             let body = Body::VoteRequest { kind: openconsensus::VoteKind::Normal, campaign: 1, last };
-            stage.receive(1, 2, Message::new(term, body));
-            stage.plainly(|cluster| {
+            sim.receive(1, 2, Message::new(term, body));
+            sim.check_baseline(|cluster| {
                 assert!(cluster.letters().filter_map(granted).any(|is_granted| is_granted));
             });
-            stage.lose_all();
-            stage.campaign(2);
-            stage.campaign(2);
+            sim.lose_all();
+            sim.campaign(2);
+            sim.campaign(2);
         },
     );
-    // With one of the two others dead its removal cannot be committed: then it does not leave.
+    // With one of the other two voters down, the removal cannot commit, so the leader stays.
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
@@ -469,13 +468,13 @@ fn a_leader_that_has_left_still_votes_and_takes_entries() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1));
 }
 
-/// A node was removed and its name given to a new one with an empty disk. The new one read of "its" removal in the log and
-/// shut itself down; or the removal, carried out late, dropped the leader's knowledge of the new one. Here a removal
-/// is no command: what a node is follows from the latest membership in its log.
+/// A removed node's id was reused for an empty node, which replayed "its" removal and shut down. Or the leader applied
+/// the removal late and dropped the new node's progress. Here a removal is not a command: a node's status follows from
+/// the latest membership in its log.
 ///
 /// `RedisLabs/redisraft#2`, `cockroachdb/cockroach#756`, `willemt/raft#119`, `goraft/raft#108`, `etcd-io/raft#94`
 #[test]
-fn a_name_that_is_used_again_survives_the_removal_in_its_log() {
+fn reused_id_survives_its_earlier_removal() {
     for is_reachable in [true, false] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
@@ -491,7 +490,7 @@ fn a_name_that_is_used_again_survives_the_removal_in_its_log() {
         if is_reachable {
             cluster.add_fresh(3);
         }
-        // Longer than removed nodes are served: the one that is back is not taken for one of them.
+        // Outlast the period for notifying removed nodes. The re-added node must not be dropped when it ends.
         cluster.run(10 * ELECTION_TIMEOUT_MS);
         if !is_reachable {
             cluster.add_fresh(3);
@@ -505,11 +504,11 @@ fn a_name_that_is_used_again_survives_the_removal_in_its_log() {
     }
 }
 
-/// Ours, of the same kind: a removed node is served for a while, so that it learns of its removal. When a new one was added
-/// under its name within that time, the leader went on with what the old one had acknowledged: it held the new one to
-/// have the log, would have promoted it at once, and never sent it the beginning. Now the new one begins anew.
+/// A related bug in this library. The leader keeps a removed node's progress for a while, to notify it. A node added
+/// under the same id in that period inherited the progress, so it was eligible for promotion and never got the start of
+/// the log. Its progress must start from zero.
 #[test]
-fn what_a_removed_node_has_acknowledged_does_not_count_for_the_one_that_takes_its_name() {
+fn reused_id_does_not_inherit_progress() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.write_many(1, &[7; 10]);
@@ -526,19 +525,18 @@ fn what_a_removed_node_has_acknowledged_does_not_count_for_the_one_that_takes_it
     let peer = &cluster.metrics(1).peers[&3];
     assert_eq!((peer.matched, peer.progress), (0, ProgressName::Probe));
     let promotion = cluster.change(1, MembershipChange::Promote(ids([3])));
-    assert_eq!(refusal(&cluster, promotion), &ChangeMembershipError::NotActive { id: 3 });
+    assert_eq!(change_error(&cluster, promotion), &ChangeMembershipError::NotActive { id: 3 });
     cluster.heal();
     cluster.run(heartbeats());
     assert_eq!(cluster.commands(3), [7; 10]);
 }
 
-/// A third of the voters was dead, and a fourth was added that did not exist yet: three of four were needed, and the
-/// change that would have repaired it could not be committed. Here a node is a learner first, and is promoted only when it
-/// answers and has caught up.
+/// With one of three voters down, a fourth was added that did not exist yet. The quorum became three of four, so not
+/// even a repair could commit. Here a node joins as a learner and is promoted only once it responds and has caught up.
 ///
 /// `f-rustrated/EastGuard#150`, `async-raft/async-raft#113`; thesis 4.2.1.
 #[test]
-fn a_node_that_does_not_exist_gets_no_vote() {
+fn unreachable_node_is_not_promoted() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
@@ -552,7 +550,7 @@ fn a_node_that_does_not_exist_gets_no_vote() {
         MembershipChange::SetVoters(ids([1, 2, 4])),
     ] {
         let request = cluster.change(1, change);
-        assert_eq!(refusal(&cluster, request), &ChangeMembershipError::NotActive { id: 4 });
+        assert_eq!(change_error(&cluster, request), &ChangeMembershipError::NotActive { id: 4 });
     }
     let transfer = cluster.transfer(1, Some(4));
     assert!(matches!(
@@ -564,15 +562,15 @@ fn a_node_that_does_not_exist_gets_no_vote() {
     assert_eq!(cluster.outcome(write), Outcome::Applied);
     let removed = cluster.change(1, MembershipChange::Remove(ids([4])));
     cluster.settle();
-    assert!(is_changed(&cluster, removed), "and it is removed as easily");
+    assert!(is_changed(&cluster, removed), "the learner can be removed");
 }
 
-/// The removal of a dead node waited for the stream to it to end, and that repeated a snapshot without end. Here a removal
-/// is committed by those who are left, whatever the one that goes is being sent.
+/// Removing a dead node waited for its replication stream, which retried a snapshot forever. Here the remaining voters
+/// commit the removal, whatever is being sent to the removed node.
 ///
 /// `databendlabs/openraft#808`
 #[test]
-fn a_removal_does_not_wait_for_the_one_that_is_removed() {
+fn removal_does_not_wait_for_removed_node() {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.elect(1);
     cluster.cut_one_way(1, 3);
@@ -588,18 +586,18 @@ fn a_removal_does_not_wait_for_the_one_that_is_removed() {
     cluster.settle();
     assert!(is_changed(&cluster, request));
     cluster.run(6 * ELECTION_TIMEOUT_MS);
-    assert!(!cluster.metrics(1).peers.contains_key(&3), "and in the end it is served no more");
+    assert!(!cluster.metrics(1).peers.contains_key(&3), "replication to the removed node stops");
 }
 
-/// Two nodes were each started as a cluster of their own and added a third to it: it had two leaders of one term, and logs
-/// with other entries under the same names. Or a node with data was started with the flag that begins a cluster, and
-/// did. Here a cluster is begun on a node that has nothing, once; every other attempt is refused, cut off or not,
-/// restarted or not. That two *new* clusters do not meet is for the names of clusters in stores and connections.
+/// Two nodes each bootstrapped a cluster and added the same third node, which then saw two leaders in one term and
+/// different entries with equal log ids. Or a node with data was bootstrapped again. Here only an empty node can
+/// bootstrap, once, regardless of partitions and restarts. Cluster ids in stores and connections keep two *new*
+/// clusters apart.
 ///
 /// `eBay/NuRaft#233`, `hashicorp/raft#114`, `hashicorp/raft#122`, `hashicorp/raft#336`, `seaweedfs/seaweedfs#10880`,
 /// `microsoft/CCF#4582`, `databendlabs/openraft#1557`
 #[test]
-fn a_node_that_has_anything_begins_no_cluster() {
+fn initialized_node_rejects_bootstrap() {
     let initialize = |cluster: &mut Cluster, id: u64| {
         let request = cluster.request();
         cluster.step(
@@ -620,7 +618,7 @@ fn a_node_that_has_anything_begins_no_cluster() {
         cluster.isolate(&[id]);
         let last = cluster.metrics(id).last;
         assert_eq!(initialize(&mut cluster, id), Some(InitializeError::AlreadyInitialized { last }));
-        // An empty log behind a snapshot is not nothing.
+        // A fully compacted log still counts as initialized.
         cluster.build_snapshot(id);
         cluster.crash(id);
         cluster.restart(id);
@@ -630,7 +628,7 @@ fn a_node_that_has_anything_begins_no_cluster() {
         cluster.heal();
     }
     cluster.recover();
-    // Twice on the same node, before and after the disk is done.
+    // Repeat on one node, before and after the first bootstrap is durable.
     let mut fresh = Cluster::empty(Config::default());
     fresh.add_fresh(1);
     fresh.slow_disk(1);
@@ -640,10 +638,10 @@ fn a_node_that_has_anything_begins_no_cluster() {
     assert!(matches!(initialize(&mut fresh, 1), Some(InitializeError::AlreadyInitialized { .. })));
 }
 
-/// The first message of a leader had come, and none of its entries. The node began a cluster of its own, whose first entry
-/// had the name of the first entry of the other one: 1(t1) was two things.
+/// A node had heard from a leader but received no entries yet. It bootstrapped its own cluster, so two different
+/// entries had index 1 and term 1.
 #[test]
-fn a_node_that_follows_a_leader_begins_no_cluster_though_its_log_is_empty() {
+fn follower_with_empty_log_rejects_bootstrap() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     let commit = LogId::new(1, 1);
@@ -652,19 +650,19 @@ fn a_node_that_follows_a_leader_begins_no_cluster_though_its_log_is_empty() {
     cluster
         .step(4, Input::Initialize { cluster: openconsensus::ClusterId::NONE, request, nodes: nodes([4]) });
     let Some(Reply::InitializeFailed(error)) = cluster.reply(request) else {
-        panic!("not refused: {:?}", cluster.reply(request))
+        panic!("expected a failed bootstrap, got {:?}", cluster.reply(request))
     };
     assert_eq!(*error, InitializeError::AlreadyInitialized { last: LogId::ZERO });
     assert!(error.to_string().contains("the node follows a leader"), "{error}");
     assert_eq!(cluster.metrics(4).last, LogId::ZERO);
 }
 
-/// A server was away when it was removed. Nobody spoke to it any more; without pre-votes it deposed the leader whenever the
-/// check of terms let it, for ever. Here a member tells it, and it is silent: it costs one election at most.
+/// A node was removed while partitioned and never told. Without pre-vote, it kept deposing the leader whenever the term
+/// check allowed. Here a member notifies it and it stops campaigning, which costs at most one election.
 ///
 /// `PikaLabs/floyd#25`, `RedisLabs/redisraft#136`, `hashicorp/raft#524`; thesis 4.2.3.
 #[test]
-fn a_removed_server_that_was_away_disturbs_once_at_most() {
+fn node_removed_while_partitioned_disrupts_at_most_once() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut cluster = Cluster::with_config(
             3,
@@ -687,19 +685,19 @@ fn a_removed_server_that_was_away_disturbs_once_at_most() {
     }
 }
 
-/// A voter was removed while another one was dead, which left one that answers of two: nothing could be committed any more,
-/// and neither could the repair. Here it is refused, with the dead one named, until that one is removed.
+/// A voter was removed while another was down, leaving one live voter of two. Nothing could commit, not even a repair.
+/// Here the removal is rejected, with an error that names the dead voter, until that voter is removed.
 ///
 /// `f-rustrated/EastGuard#150`; thesis 4.2.1.
 #[test]
-fn a_removal_that_would_freeze_the_cluster_is_refused() {
+fn removal_that_loses_quorum_is_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
     cluster.run(3 * ELECTION_TIMEOUT_MS);
     let request = cluster.change(1, MembershipChange::Remove(ids([2])));
     let expected = ChangeMembershipError::QuorumSilent { silent: ids([3]), voters: ids([1, 3]) };
-    assert_eq!(refusal(&cluster, request), &expected);
+    assert_eq!(change_error(&cluster, request), &expected);
     for gone in [3, 2] {
         let request = cluster.change(1, MembershipChange::Remove(ids([gone])));
         cluster.settle();

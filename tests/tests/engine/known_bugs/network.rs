@@ -1,4 +1,4 @@
-//! Ways in which the messages of a script arrive: once, each twice, or with all answers once more in the next term.
+//! Message delivery modes: once, twice, or with every response replayed in the next term.
 
 use std::time::Duration;
 
@@ -6,91 +6,91 @@ use openconsensus::engine::Input;
 use openconsensus::{Body, Term};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What};
 
-/// Delivers what is under way.
+/// Delivers a cluster's in-flight messages according to a [`Mode`].
 #[derive(Debug)]
-pub(super) struct Post {
-    way: Way,
-    /// Answers that will come once more when the term has changed.
-    kept: Vec<Letter>,
-    /// The latest term of any node when they were kept.
+pub(super) struct Network {
+    mode: Mode,
+    /// Responses to replay after the next term change.
+    saved: Vec<Letter>,
+    /// The highest term of any node at the last replay.
     term: Term,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Mode {
     Once,
     /// Each message is delivered twice.
     Twice,
-    /// Each answer comes once more when there is a later term.
-    Late,
+    /// Each response is replayed once the term has advanced.
+    Replay,
 }
 
-/// Runs a script in each of the ways. Whatever it finds must not depend on them.
-pub(super) fn each_way(script: impl Fn(&mut Post)) {
-    for way in [Way::Once, Way::Twice, Way::Late] {
-        script(&mut Post { way, kept: Vec::new(), term: 0 });
+/// Runs `script` in every delivery mode. Its assertions must hold in all of them.
+pub(super) fn in_all_delivery_modes(script: impl Fn(&mut Network)) {
+    for mode in [Mode::Once, Mode::Twice, Mode::Replay] {
+        script(&mut Network { mode, saved: Vec::new(), term: 0 });
     }
 }
 
-impl Post {
+impl Network {
     /// Each message arrives once.
     pub(super) fn once() -> Self {
-        Self { way: Way::Once, kept: Vec::new(), term: 0 }
+        Self { mode: Mode::Once, saved: Vec::new(), term: 0 }
     }
 
-    /// Delivers everything that is under way, and what follows from it, until nothing is. No time passes.
+    /// Delivers messages until none is in flight. No time passes.
     pub(super) fn settle(&mut self, cluster: &mut Cluster) {
         self.settle_but(cluster, |_| false);
     }
 
-    /// As [`settle`](Self::settle), but loses what fits.
+    /// Like [`settle`](Self::settle), but drops the messages that match `is_lost`.
     pub(super) fn settle_but(&mut self, cluster: &mut Cluster, is_lost: impl Fn(&Letter) -> bool) {
         for _ in 0..10_000 {
             let letters = cluster.intercept(|_| true);
-            if letters.is_empty() && !self.repeat_answers(cluster) {
+            if letters.is_empty() && !self.replay_responses(cluster) {
                 return;
             }
-            for letter in letters {
-                if is_lost(&letter) {
-                    cluster.lose(letter);
+            for msg in letters {
+                if is_lost(&msg) {
+                    cluster.lose(msg);
                 } else {
-                    self.deliver(cluster, letter);
+                    self.deliver(cluster, msg);
                 }
             }
         }
-        panic!("the nodes talk without end:\n{}", cluster.describe());
+        panic!("the cluster does not settle:\n{}", cluster.describe());
     }
 
-    fn deliver(&mut self, cluster: &mut Cluster, letter: Letter) {
-        if self.way == Way::Late && is_answer(&letter) {
-            self.kept.push(letter.clone());
+    fn deliver(&mut self, cluster: &mut Cluster, msg: Letter) {
+        if self.mode == Mode::Replay && is_response(&msg) {
+            self.saved.push(msg.clone());
         }
-        if self.way == Way::Twice {
-            cluster.deliver(letter.clone());
+        if self.mode == Mode::Twice {
+            cluster.deliver(msg.clone());
         }
-        cluster.deliver(letter);
+        cluster.deliver(msg);
     }
 
-    /// Delivers the answers of earlier terms once more, if the term has changed since.
-    fn repeat_answers(&mut self, cluster: &mut Cluster) -> bool {
+    /// Replays the saved responses if the term has advanced. Returns whether any were delivered.
+    fn replay_responses(&mut self, cluster: &mut Cluster) -> bool {
         let terms: Vec<Term> = cluster.alive().map(|id| cluster.term(id)).collect();
         let term = terms.into_iter().max().unwrap_or_default();
         if term <= self.term {
             return false;
         }
         self.term = term;
-        let late = std::mem::take(&mut self.kept);
+        let late = std::mem::take(&mut self.saved);
         let any = !late.is_empty();
-        late.into_iter().for_each(|letter| cluster.deliver(letter));
+        late.into_iter().for_each(|msg| cluster.deliver(msg));
         any
     }
 
-    /// Time passes and all timers run.
+    /// Advances time by `ms`, firing timers and delivering messages.
     pub(super) fn run(&mut self, cluster: &mut Cluster, ms: u64) {
         self.run_but(cluster, ms, |_| false);
     }
 
-    /// As [`run`](Self::run), but loses what fits.
+    /// Like [`run`](Self::run), but drops the messages that match `is_lost`.
     pub(super) fn run_but(&mut self, cluster: &mut Cluster, ms: u64, is_lost: impl Fn(&Letter) -> bool) {
         let end = cluster.now + Duration::from_millis(ms);
         self.settle_but(cluster, &is_lost);
@@ -108,7 +108,7 @@ impl Post {
         }
     }
 
-    /// Makes `id` the leader. A leader that lives is not heard meanwhile, as if it had been paused.
+    /// Elects `id`. First skips an election timeout without heartbeats, as if the current leader were paused.
     pub(super) fn elect(&mut self, cluster: &mut Cluster, id: u64) {
         cluster.skip(ELECTION_TIMEOUT_MS);
         cluster.step(id, Input::ForceCampaign);
@@ -117,8 +117,8 @@ impl Post {
     }
 }
 
-fn is_answer(letter: &Letter) -> bool {
-    match &letter.what {
+fn is_response(msg: &Letter) -> bool {
+    match &msg.what {
         What::Message(message) => matches!(
             message.body,
             Body::VoteResponse { .. }

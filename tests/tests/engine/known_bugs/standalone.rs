@@ -1,4 +1,4 @@
-//! One engine whose effects a test carries out by hand: for what the disk and the state machine of the harness do at once.
+//! A single engine whose effects the test executes, to control steps that the cluster harness completes immediately.
 
 use std::time::Instant;
 
@@ -9,23 +9,23 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Disk, Test, log_of};
 
-/// Node 1 of three.
-pub(super) struct Lone {
+/// Node 1 of a three-node cluster.
+pub(super) struct Standalone {
     pub(super) engine: Engine<Test>,
     pub(super) now: Instant,
     pub(super) disk: Disk,
     applied: AppliedState<Test>,
-    /// Writes are done at once unless this is set.
+    /// If set, writes stay pending instead of completing immediately.
     pub(super) is_disk_slow: bool,
-    /// Writes that are not done, oldest first.
+    /// Pending writes, oldest first.
     pub(super) writes: Vec<LogWrite<Test>>,
-    /// What was sent and asked for, and not looked at.
+    /// Outgoing messages. Like `reads` and `snapshots`, they accumulate until the test takes them.
     pub(super) messages: Vec<(u64, Message<Test>)>,
     pub(super) reads: Vec<LogRead>,
     pub(super) snapshots: Vec<SnapshotEffect<Test>>,
 }
 
-impl Lone {
+impl Standalone {
     /// A follower with `last` entries of term 1, the first of which is the membership.
     pub(super) fn follower(last: usize, config: Config) -> Self {
         let now = Instant::now();
@@ -33,8 +33,8 @@ impl Lone {
         let disk = Disk::new(state, log_of(3, &vec![1; last]));
         let recovered = disk.recover(1, 1, AppliedState::default(), LogId::ZERO);
         let config = config.validate().expect("the configuration of a test is valid");
-        let engine = Engine::new(config, recovered, now).expect("the disk is whole");
-        let mut lone = Self {
+        let engine = Engine::new(config, recovered, now).expect("the stored state is valid");
+        let mut standalone = Self {
             engine,
             now,
             disk,
@@ -45,18 +45,18 @@ impl Lone {
             reads: Vec::new(),
             snapshots: Vec::new(),
         };
-        lone.carry_out();
-        lone
+        standalone.execute_effects();
+        standalone
     }
 
-    /// The same as the leader of term 2: its first entry stands behind the others.
+    /// Like [`follower`](Self::follower), but elected in term 2, with its blank entry at `last + 1`.
     pub(super) fn leader(last: usize, config: Config) -> Self {
-        let mut lone = Self::follower(last, config);
-        lone.campaign();
-        lone
+        let mut standalone = Self::follower(last, config);
+        standalone.campaign();
+        standalone
     }
 
-    /// Node 2 votes for this one.
+    /// Wins an election with the vote of node 2.
     pub(super) fn campaign(&mut self) {
         self.step(Input::ForceCampaign);
         let asked = self.messages.iter().rev().find_map(|(_, message)| match message.body {
@@ -77,17 +77,17 @@ impl Lone {
         self.step(Input::Receive { from, message: Message::new(term, body) });
     }
 
-    /// A peer answers an append.
-    pub(super) fn hear(&mut self, from: u64, result: AppendResult) {
+    /// Delivers an append response in the current term.
+    pub(super) fn receive_append_response(&mut self, from: u64, result: AppendResult) {
         self.receive(from, self.term(), Body::AppendResponse { result });
     }
 
     pub(super) fn step(&mut self, input: Input<Test>) {
         self.engine.step(self.now, input);
-        self.carry_out();
+        self.execute_effects();
     }
 
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         loop {
             let Effects { write, messages, reads, apply, snapshots, .. } = self.engine.take_effects(self.now);
             self.messages.extend(messages);
@@ -109,7 +109,7 @@ impl Lone {
         }
     }
 
-    /// The oldest write is done, and the engine is told.
+    /// Completes the oldest write and notifies the engine.
     fn complete(&mut self) {
         let write = self.writes.remove(0);
         self.disk.carry_out(&write);

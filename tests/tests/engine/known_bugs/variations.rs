@@ -1,5 +1,5 @@
-//! Runs a script again under conditions that bring out what is remembered too long: messages that come twice, answers
-//! that come after the next change of term, disks that are done only after the next truncation.
+//! Reruns a script under conditions that expose stale state: duplicated messages, responses delayed into a later term,
+//! and writes delayed past the next truncation.
 
 use std::ops::{Deref, DerefMut};
 
@@ -7,56 +7,57 @@ use openconsensus::engine::Input;
 use openconsensus::{AppendResult, Body};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What};
 
-/// What happens beside what the script says.
+/// The fault injected in addition to the script's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Variation {
-    /// Nothing.
-    AsWritten,
+    /// No additional fault.
+    Baseline,
     /// Every message arrives twice.
-    EachMessageTwice,
-    /// Every answer arrives, and again when its receiver is in a later term.
-    EachAnswerAgainInALaterTerm,
-    /// This answer, counted from the first, does not arrive before its receiver is in a later term.
-    OneAnswerInALaterTerm(usize),
-    /// The writes of this node are done only when a truncation has been asked for behind them.
-    DiskBehindTheNextTruncation(u64),
+    DuplicateMessages,
+    /// Every response is delivered, then replayed once its receiver is in a later term.
+    ReplayResponses,
+    /// The response with this zero-based number is delayed until its receiver is in a later term.
+    DelayResponse(usize),
+    /// This node's writes stall until a truncation is queued after them.
+    StallDiskUntilTruncation(u64),
 }
 
-/// A cluster on which a script is played in one variation. In the others than the one that is written down, the script
-/// may come to nothing, because an answer that it counts on does not arrive: what is checked then is that nothing
-/// unsafe happens, and that the nodes agree in the end.
+/// A cluster that runs a script under one variation.
+///
+/// Outside the baseline, a response that the script relies on may not arrive. Those runs check only safety and eventual
+/// convergence.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Simulation {
     cluster: Cluster,
     variation: Variation,
     late: Vec<Letter>,
-    answers: usize,
+    responses: usize,
 }
 
-/// Plays `script` in all variations, each on a cluster of its own, and lets every one come to rest.
-pub(super) fn in_all_variations(begin: impl Fn() -> Cluster, script: impl Fn(&mut Stage)) {
+/// Runs `script` under every variation, each on a new cluster, and checks that the cluster converges.
+pub(super) fn in_all_variations(begin: impl Fn() -> Cluster, script: impl Fn(&mut Simulation)) {
     let play = |variation| {
-        let mut stage = Stage { cluster: begin(), variation, late: Vec::new(), answers: 0 };
-        if let Variation::DiskBehindTheNextTruncation(id) = variation {
-            stage.cluster.slow_disk(id);
+        let mut sim = Simulation { cluster: begin(), variation, late: Vec::new(), responses: 0 };
+        if let Variation::StallDiskUntilTruncation(id) = variation {
+            sim.cluster.slow_disk(id);
         }
-        script(&mut stage);
-        stage.finish();
-        stage.answers
+        script(&mut sim);
+        sim.finish();
+        sim.responses
     };
-    let answers = play(Variation::AsWritten);
-    play(Variation::EachMessageTwice);
-    play(Variation::EachAnswerAgainInALaterTerm);
-    for answer in 0..answers {
-        play(Variation::OneAnswerInALaterTerm(answer));
+    let responses = play(Variation::Baseline);
+    play(Variation::DuplicateMessages);
+    play(Variation::ReplayResponses);
+    for number in 0..responses {
+        play(Variation::DelayResponse(number));
     }
     let nodes: Vec<u64> = begin().nodes.keys().copied().collect();
     for id in nodes {
-        play(Variation::DiskBehindTheNextTruncation(id));
+        play(Variation::StallDiskUntilTruncation(id));
     }
 }
 
-impl Deref for Stage {
+impl Deref for Simulation {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
@@ -64,97 +65,98 @@ impl Deref for Stage {
     }
 }
 
-impl DerefMut for Stage {
+impl DerefMut for Simulation {
     fn deref_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
     }
 }
 
-impl Stage {
-    /// Whether nothing happens but what the script says.
-    pub(super) fn is_as_written(&self) -> bool {
-        self.variation == Variation::AsWritten
+impl Simulation {
+    /// Whether this run injects no additional fault.
+    pub(super) fn is_baseline(&self) -> bool {
+        self.variation == Variation::Baseline
     }
 
-    /// What holds when everything goes as it is written.
-    pub(super) fn plainly(&self, check: impl FnOnce(&Cluster)) {
-        if self.is_as_written() {
+    /// Runs `check` in the baseline run only.
+    pub(super) fn check_baseline(&self, check: impl FnOnce(&Cluster)) {
+        if self.is_baseline() {
             check(&self.cluster);
         }
     }
 
-    /// Node `id` campaigns, and everything is delivered but what `is_lost`. A leader that lives is not heard meanwhile.
+    /// Skips an election timeout without heartbeats, makes node `id` campaign, and delivers all but the `is_lost`
+    /// messages.
     pub(super) fn campaign_but(&mut self, id: u64, is_lost: impl Fn(&Letter) -> bool) {
         self.cluster.skip(ELECTION_TIMEOUT_MS);
         self.cluster.step(id, Input::ForceCampaign);
         self.settle_but(is_lost);
     }
 
-    /// As [`campaign_but`](Self::campaign_but), where nothing is lost.
+    /// Like [`campaign_but`](Self::campaign_but), but drops nothing.
     pub(super) fn campaign(&mut self, id: u64) {
         self.campaign_but(id, |_| false);
     }
 
-    /// Delivers everything that is under way and what follows from it, as the variation says.
+    /// Delivers messages, subject to the variation, until none is in flight.
     pub(super) fn settle(&mut self) {
         self.settle_but(|_| false);
     }
 
-    /// As [`settle`](Self::settle), but loses what fits.
+    /// Like [`settle`](Self::settle), but drops the messages that match `is_lost`.
     pub(super) fn settle_but(&mut self, is_lost: impl Fn(&Letter) -> bool) {
-        self.settle_as(is_lost, |letter| letter);
+        self.settle_as(is_lost, |msg| msg);
     }
 
-    /// As [`settle`](Self::settle), but loses what fits, and delivers what `change` makes of all else.
+    /// Like [`settle_but`](Self::settle_but), but passes each delivered message through `change` first.
     pub(super) fn settle_as(&mut self, is_lost: impl Fn(&Letter) -> bool, change: impl Fn(Letter) -> Letter) {
         for _ in 0..10_000 {
             let letters = self.cluster.intercept(|_| true);
             if letters.is_empty() {
                 return;
             }
-            for letter in letters {
-                if is_lost(&letter) {
-                    self.cluster.lose(letter);
+            for msg in letters {
+                if is_lost(&msg) {
+                    self.cluster.lose(msg);
                 } else {
-                    self.hand_over(change(letter));
+                    self.deliver_varied(change(msg));
                 }
             }
         }
-        panic!("the nodes talk without end:\n{}", self.cluster.describe());
+        panic!("the cluster does not settle:\n{}", self.cluster.describe());
     }
 
-    /// Delivers one letter as the variation says.
-    pub(super) fn hand_over(&mut self, letter: Letter) {
+    /// Delivers one message, subject to the variation.
+    pub(super) fn deliver_varied(&mut self, msg: Letter) {
         match self.variation {
-            Variation::AsWritten => {
-                self.answers += usize::from(is_answer(&letter));
-                self.cluster.deliver(letter);
+            Variation::Baseline => {
+                self.responses += usize::from(is_response(&msg));
+                self.cluster.deliver(msg);
             }
-            Variation::EachMessageTwice => {
-                if matches!(letter.what, What::Message(_)) {
-                    self.cluster.deliver(letter.clone());
+            Variation::DuplicateMessages => {
+                if matches!(msg.what, What::Message(_)) {
+                    self.cluster.deliver(msg.clone());
                 }
-                self.cluster.deliver(letter);
+                self.cluster.deliver(msg);
             }
-            Variation::EachAnswerAgainInALaterTerm => {
-                if is_answer(&letter) {
-                    self.late.push(letter.clone());
+            Variation::ReplayResponses => {
+                if is_response(&msg) {
+                    self.late.push(msg.clone());
                 }
-                self.cluster.deliver(letter);
+                self.cluster.deliver(msg);
                 self.deliver_late();
             }
-            Variation::OneAnswerInALaterTerm(late) => {
-                let is_late = is_answer(&letter) && self.answers == late;
-                self.answers += usize::from(is_answer(&letter));
+            Variation::DelayResponse(late) => {
+                let is_late = is_response(&msg) && self.responses == late;
+                self.responses += usize::from(is_response(&msg));
                 if is_late {
-                    self.late.push(letter);
+                    self.late.push(msg);
                 } else {
-                    self.cluster.deliver(letter);
+                    self.cluster.deliver(msg);
                 }
                 self.deliver_late();
             }
-            Variation::DiskBehindTheNextTruncation(id) => {
-                self.cluster.deliver(letter);
+            Variation::StallDiskUntilTruncation(id) => {
+                self.cluster.deliver(msg);
                 let truncates =
                     |cluster: &Cluster| cluster.node(id).writes.iter().any(|write| write.truncate.is_some());
                 if truncates(&self.cluster) {
@@ -166,18 +168,18 @@ impl Stage {
         }
     }
 
-    /// Delivers the late answers whose receivers have gone on to a later term.
+    /// Delivers the delayed responses whose receivers have moved to a later term.
     fn deliver_late(&mut self) {
         let (now, later): (Vec<Letter>, Vec<Letter>) =
-            std::mem::take(&mut self.late).into_iter().partition(|letter| {
-                let is_alive = self.cluster.node(letter.to).is_alive();
-                is_alive && letter.term() < Some(self.cluster.term(letter.to))
+            std::mem::take(&mut self.late).into_iter().partition(|msg| {
+                let is_alive = self.cluster.node(msg.to).is_alive();
+                is_alive && msg.term() < Some(self.cluster.term(msg.to))
             });
         self.late = later;
-        now.into_iter().for_each(|letter| self.cluster.deliver(letter));
+        now.into_iter().for_each(|msg| self.cluster.deliver(msg));
     }
 
-    /// Heals everything, delivers what is late, and checks that the cluster comes to rest with one leader and equal logs.
+    /// Ends all faults, delivers the delayed responses, and checks that the cluster converges.
     fn finish(&mut self) {
         self.cluster.heal();
         let ids: Vec<u64> = self.cluster.nodes.keys().copied().collect();
@@ -192,16 +194,16 @@ impl Stage {
         }
         for _ in 0..60 {
             self.cluster.run(ELECTION_TIMEOUT_MS);
-            if is_at_rest(&self.cluster) {
+            if has_converged(&self.cluster) {
                 return;
             }
         }
-        panic!("{:?} does not come to rest:\n{}", self.variation, self.cluster.describe());
+        panic!("{:?} does not converge:\n{}", self.variation, self.cluster.describe());
     }
 }
 
-/// Whether one node leads, and every member of its membership has applied its whole log.
-fn is_at_rest(cluster: &Cluster) -> bool {
+/// Whether there is a leader and every member has applied its whole log.
+fn has_converged(cluster: &Cluster) -> bool {
     let Some(leader) = cluster.leader() else { return false };
     let last = cluster.metrics(leader).last;
     cluster.membership(leader).nodes().keys().all(|id| {
@@ -210,11 +212,11 @@ fn is_at_rest(cluster: &Cluster) -> bool {
     })
 }
 
-fn is_answer(letter: &Letter) -> bool {
-    match letter.body() {
+fn is_response(msg: &Letter) -> bool {
+    match msg.body() {
         Some(Body::AppendResponse { result }) => match result {
             AppendResult::Matched { .. } | AppendResult::Conflict { .. } | AppendResult::StaleTerm => true,
         },
-        _ => letter.is_vote_response() || letter.is_heartbeat_response(),
+        _ => msg.is_vote_response() || msg.is_heartbeat_response(),
     }
 }
