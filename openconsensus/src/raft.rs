@@ -66,7 +66,8 @@ impl<C: TypeConfig> Raft<C> {
     /// # Errors
     ///
     /// The stores are closed and unchanged, apart from crash recovery: restoring the state from its own snapshot, and
-    /// clearing a log that ends before that snapshot.
+    /// clearing a log that ends before that snapshot or conflicts with it. An empty log may have been given its store
+    /// id.
     pub async fn start<R, N, L, S>(
         id: C::NodeId,
         config: Config,

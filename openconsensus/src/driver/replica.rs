@@ -227,7 +227,7 @@ impl<C: TypeConfig> Replica<C> {
     pub(crate) fn stop(mut self, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
         self.shared.stop(reason);
         if !was_interrupted {
-            // The node keeps its first reason.
+            // A panic here is ignored, because the node keeps its first reason for stopping.
             drop(guarded(|| {
                 if self.log.has_failed() {
                     // A leader asks the most up-to-date voter to take over.

@@ -23,10 +23,12 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// If it is cancelled before the node has stopped, the stores are kept. A deletion that has begun runs to its end.
     ///
+    /// It also deletes the stores if it is called after a completed [`shutdown`](Self::shutdown). The caller must then
+    /// ensure that no other host is using them.
+    ///
     /// # Errors
     ///
-    /// The stores could not be deleted, or a [`shutdown`](Self::shutdown) interrupted the call. Retry. After a shutdown it deletes
-    /// the stores too, so no other host may be using them.
+    /// The stores could not be deleted, or a shutdown interrupted the call. Retry.
     pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
         self.remove_stored(group, Some(id)).await
     }

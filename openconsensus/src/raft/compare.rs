@@ -19,7 +19,7 @@ impl<C: TypeConfig> Raft<C> {
     /// [`has_diverged`](crate::MetricsWatch::has_diverged). A member that is down, or has not finished within `timeout`, is reported
     /// as not compared. See [the guide](crate::guide::comparing).
     ///
-    /// Concurrent calls share one comparison. It ends when the last of them is cancelled.
+    /// Concurrent calls share one comparison, which is abandoned if all of them are cancelled.
     ///
     /// # Errors
     ///

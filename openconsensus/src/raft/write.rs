@@ -89,8 +89,9 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// [`WriteError::Unknown`] means that some commands may have been applied, and names the first undecided entry. Any
-    /// other error means that none was. One oversized or unencodable command rejects them all.
+    /// [`WriteError::Unknown`] means that some commands may have been applied. It names the first undecided entry or,
+    /// if a later part of a large call was rejected, the call's first entry. Any other error means that no command was
+    /// applied. One oversized or unencodable command rejects them all.
     pub async fn write_many(
         &self,
         commands: impl Into<Commands<C>>,

@@ -24,7 +24,7 @@ pub(crate) struct Latest<T> {
 
 struct State<T> {
     value: Arc<T>,
-    /// Created by the first watch that sees this value, and dropped with it.
+    /// Created by the first watch that sees this value, and dropped when the value is replaced.
     replaced: Option<(oneshot::Sender<()>, Replaced)>,
 }
 

@@ -149,8 +149,8 @@ where
     let snapshot = match state_machine.current_snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => {
-            // The snapshot's index is unknown. A non-empty state must be persistent, so it includes everything that the
-            // snapshot covers.
+            // The snapshot's index is unknown. A non-empty state has survived the restart, so it is persistent and
+            // includes everything that the snapshot covers.
             let is_needed =
                 applied.last_applied == LogId::ZERO || applied.last_applied.index < log.purged.index;
             let lost = is_needed.then_some("its entries exist nowhere else");
@@ -380,8 +380,8 @@ pub(crate) fn corruption(what: String) -> StartError {
     ))
 }
 
-/// `Incompatible`, if the error says that a newer or different program wrote the data. The operating system uses the same kind for
-/// calls that a file system lacks.
+/// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating system error
+/// of the same kind does not count: it means that the file system lacks a call.
 fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
     let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
     is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))

@@ -124,7 +124,7 @@ impl<C: TypeConfig> Publisher<C> {
 }
 
 impl<C: TypeConfig> Summary<C> {
-    /// Much cheaper than building all metrics, because it runs on every visit.
+    /// Runs on every visit that leaves the metrics stale, so it must be much cheaper than building them all.
     fn of(engine: &Engine<C>) -> Self {
         Self {
             role: engine.role(),

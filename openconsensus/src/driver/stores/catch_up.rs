@@ -84,7 +84,7 @@ impl<D> State<D> {
 }
 
 /// Builds a snapshot and purges the log up to it, so that lagging peers get the snapshot instead. The leader has
-/// applied the unreadable entries and no longer needs them.
+/// applied the purged entries and no longer needs them.
 async fn replace_by_snapshot<C: TypeConfig>(shared: &Shared<C>) {
     if let Some(Reply::SnapshotBuilt(meta)) =
         call_engine(shared, Input::BuildSnapshot { request: RequestId(0) }).await

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 /// Rounds that follow each other this closely mean that the worker is busy.
 const SHORT_PAUSE: Duration = Duration::from_micros(50);
 
-/// A busy worker polls for input before it sleeps, because waking a thread costs hundreds of polls. The number doubles after a hit and
-/// halves after a miss, within these bounds. Other tasks of the thread run between two polls.
+/// A busy worker polls for input before it sleeps, because waking a thread costs hundreds of polls. The number of polls
+/// doubles if they find input and halves if they do not, within these bounds. Other tasks of the thread run between two
+/// polls.
 const SPINS_MIN: u32 = 32;
 const SPINS_MAX: u32 = 512;
 

@@ -219,8 +219,8 @@ impl<C: TypeConfig> WriteQueue<C> {
     }
 
     /// Takes chunks from the front while there is capacity, up to `count_max` commands and `bytes_max` bytes. The last
-    /// chunk may exceed `count_max`, and the first command may exceed `bytes_max`. Commands with a precondition or a
-    /// new schema version are taken alone.
+    /// chunk may exceed `count_max`, and the first command or batch may exceed `bytes_max`. Commands with a
+    /// precondition or a new schema version are taken alone.
     pub(crate) fn take(&self, count_max: usize, bytes_max: u64) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
         if state.chunks.len() != 1 || bytes_max.min(self.capacity()) < state.bytes {

@@ -130,7 +130,8 @@ impl<C: TypeConfig> Peer<C> {
     }
 
     /// Marks the peer as suspected, and returns the replicas that rely on it. They keep the old `heard_at`, which later
-    /// heartbeats do not advance.
+    /// heartbeats do not advance: a host that returns may have restarted, so its heartbeats no longer vouch for their
+    /// peers.
     pub(super) fn suspect(&mut self, now: Instant, timeout: Duration, host: C::NodeId) -> Vec<Silent<C>> {
         let heard_at = self.heard_at.get();
         self.heard_at = HeardAt::new(heard_at);

@@ -1,12 +1,13 @@
 //! The leader's side of one comparison, without I/O.
 //!
-//! 1. It polls the members, and waits up to an election timeout for their responses.
+//! 1. It polls the members, and waits up to the maximum election timeout for their responses.
 //! 2. It asks them for a digest at its last index. No member can have applied a later entry, and the request precedes the appends of
 //!    later entries. If a member misses the index all the same, the leader asks all members again with a new one.
 //! 3. It sends each member its verdict.
 //!
-//! Only the polls are repeated. Every other message is sent in response to a member's status, which recovers from
-//! message loss and proves that the member can decode it. The leader takes part like any other member.
+//! Only the polls are sent periodically. A request or verdict goes only to a member that has sent a status, which
+//! proves that it can decode them, and is resent if a later status shows that it was lost. The leader takes part like
+//! any other member.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
