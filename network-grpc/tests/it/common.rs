@@ -248,7 +248,7 @@ impl Node {
     }
 }
 
-/// Waits until a condition holds that nobody announces.
+/// Polls a condition that has no notification.
 pub(crate) async fn eventually(what: &str, is_true: impl Fn() -> bool) {
     openconsensus_harness::eventually(what, || is_true().then_some(()).ok_or(())).await;
 }

@@ -32,18 +32,18 @@ scripts! {
     check_quorum_bridge
     check_quorum_in_a_joint_membership_needs_both_majorities
     check_quorum_partial_partition
-    check_quorum_to_the_moment
+    check_quorum_deadline_is_exact
     empty_cluster_is_initialized_once
     empty_store_does_not_vote_and_is_brought_up_to_date
-    figure_2_a_candidate_gives_way_to_the_leader_of_its_term
-    figure_2_a_candidate_that_lags_is_refused
+    figure_2_a_candidate_follows_the_leader_of_its_term
+    figure_2_a_candidate_that_lags_is_rejected
     figure_2_a_follower_commits_what_an_append_has_proved
     figure_2_a_later_term_ends_leadership
     figure_2_a_leader_never_overwrites_its_log
     figure_2_a_node_votes_once_in_a_term
-    figure_2_an_append_of_an_earlier_term_is_refused
+    figure_2_an_append_of_an_earlier_term_is_rejected
     figure_2_late_and_repeated_appends_change_nothing
-    figure_2_votes_of_an_earlier_campaign_count_nothing
+    figure_2_votes_of_an_earlier_campaign_are_ignored
     figure_7_a_it_lacks_one_entry
     figure_7_b_it_lacks_many_entries
     figure_7_c_it_has_one_entry_more
@@ -54,16 +54,16 @@ scripts! {
     figure_8_e_an_entry_of_the_own_term_commits_those_before_it
     forget_leader_lets_a_node_vote_at_once
     joint_a_leader_that_is_not_in_the_new_membership
-    joint_a_second_change_is_refused
-    joint_changes_that_make_no_sense
+    joint_a_second_change_is_rejected
+    joint_changes_that_are_invalid
     joint_commit_needs_the_new_majority
     joint_commit_needs_the_old_majority
     joint_election_needs_both_majorities
     joint_election_without_the_entry
     joint_membership_is_entered_and_left
-    joint_membership_is_left_after_a_crash_of_everybody
+    joint_membership_is_left_after_all_nodes_crash
     joint_membership_survives_its_leader
-    joint_membership_that_is_truncated_gives_way
+    joint_membership_that_is_truncated_is_reverted
     joint_no_change_before_the_first_commit_of_a_term
     joint_one_voter_changes_in_one_step
     joint_one_voter_replaces_another
@@ -73,36 +73,36 @@ scripts! {
     lease_begins_with_the_first_commit_of_the_term
     lease_ends_when_the_clock_has_stopped
     lease_in_a_joint_membership_needs_both_majorities
-    lease_is_kept_when_a_transfer_times_out_before_anybody_was_told
+    lease_is_kept_when_a_transfer_times_out_before_timeout_now
     lease_is_shorter_where_clocks_may_differ_more
     lease_is_void_while_leadership_is_transferred
-    lease_of_a_leader_that_is_cut_off_runs_out_before_another_is_elected
+    lease_of_a_partitioned_leader_expires_before_the_next_election
     lease_of_a_single_voter
     lease_promise_is_kept_over_a_restart
     lease_read_at_a_follower
     lease_read_without_leases
     lease_serves_reads_without_a_round
     lease_that_has_run_out_is_renewed_by_a_round
-    member_a_change_whose_quorum_is_silent
+    member_a_change_whose_quorum_is_unreachable
     member_a_learner_is_added_catches_up_and_is_promoted
-    member_a_learner_is_not_asked_and_does_not_campaign
-    member_a_removed_node_disturbs_nobody
+    member_a_learner_gets_no_vote_request_and_does_not_campaign
+    member_a_removed_node_is_not_disruptive
     member_a_voter_is_demoted
     member_a_whole_membership_in_one_call
-    member_changes_asked_of_another_node
+    member_changes_are_forwarded
     member_one_of_two_voters_is_removed
     member_removed_nodes_learn_of_it
-    member_removed_while_it_was_away
+    member_removed_while_unreachable
     member_that_was_removed_is_added_again
     member_the_leader_demotes_itself
     member_the_leader_removes_itself
-    member_the_leader_removes_itself_and_nobody_takes_over
-    member_told_wrongly_that_it_was_removed
+    member_the_leader_removes_itself_and_the_transfer_fails
+    member_that_gets_a_false_removal_notice
     one_way_a_follower_that_does_not_hear_the_leader
     one_way_a_follower_that_is_not_heard_by_the_leader
-    one_way_a_leader_that_hears_nobody
-    one_way_a_leader_that_nobody_hears
-    one_way_ring_in_which_nobody_can_lead
+    one_way_a_leader_that_cannot_receive
+    one_way_a_leader_that_cannot_send
+    one_way_ring_in_which_no_node_can_lead
     one_way_without_check_quorum_a_deaf_leader_stays
     one_way_without_pre_vote_a_node_that_hears_nothing_deposes_the_leader
     partition_in_which_only_one_node_reaches_a_majority
@@ -111,26 +111,26 @@ scripts! {
     pause_of_elections
     pause_of_heartbeats
     pre_vote_a_living_leader_is_not_voted_out
-    pre_vote_a_node_that_was_cut_off_comes_back
+    pre_vote_a_partitioned_node_rejoins
     pre_vote_changes_nothing_at_the_voter
     progress_a_full_window_stops_sending
-    progress_a_lost_append_is_told_by_the_next_one
-    progress_a_peer_behind_the_log_gets_a_snapshot
+    progress_a_lost_append_is_detected_by_the_next_one
+    progress_a_peer_that_needs_purged_entries_gets_a_snapshot
     progress_a_peer_that_has_lost_what_it_acknowledged
     progress_a_peer_that_is_unreachable_is_probed
     progress_a_probe_finds_the_match_and_pipelining_begins
     progress_a_snapshot_that_fails_is_sent_again_later
     progress_an_acknowledgement_ends_a_snapshot
     progress_heartbeats_find_lost_appends
-    purge_by_hand
+    purge_on_request
     read_at_a_follower
-    read_at_a_follower_is_asked_for_again
+    read_at_a_follower_is_retried
     read_at_a_leader_that_is_deposed_meanwhile
-    read_at_a_leader_that_stays_cut_off
+    read_at_a_leader_that_stays_partitioned
     read_at_a_learner
     read_at_the_leader_waits_for_a_round_of_heartbeats
     read_before_the_first_commit_of_the_term
-    read_confirmed_by_an_answer_that_is_older_than_it
+    read_is_not_confirmed_by_an_earlier_response
     read_in_a_joint_membership_needs_both_majorities
     read_whose_heartbeats_are_lost
     restart_of_a_leader_finds_what_it_had_durably
@@ -150,40 +150,40 @@ scripts! {
     snapshot_is_installed_over_writes_in_flight
     snapshot_is_offered_twice
     snapshot_meets_entries_that_are_not_durable_yet
-    snapshot_of_a_deposed_leader_is_refused
+    snapshot_of_a_deposed_leader_is_rejected
     snapshot_older_than_what_is_there_is_not_installed
     snapshot_purges_at_the_edges
     snapshot_that_cannot_be_built
     snapshot_that_cannot_be_installed
     snapshot_that_comes_twice_takes_nothing_back
     snapshot_that_fails_when_the_log_has_come
-    snapshot_that_is_damaged_is_replaced_after_a_restart
+    snapshot_that_is_corrupt_is_replaced_after_a_restart
     snapshot_that_is_damaged_on_the_disk
-    snapshot_whose_receiver_crashes_behind_the_installation
+    snapshot_whose_receiver_crashes_after_the_install
     snapshot_whose_receiver_crashes_while_it_installs
     snapshot_whose_sender_crashes
     store_that_is_a_copy_of_another_nodes_counts_for_nothing
     store_that_is_empty_counts_for_nothing
-    stranger_speaks_for_another_cluster
+    node_of_another_cluster_is_rejected
     together_a_vote_request_before_an_append
     together_an_append_before_a_vote_request
     together_two_leaders_in_one_step
     too_much_uncommitted
-    transfer_asked_of_another_node
-    transfer_asked_while_nobody_leads
+    transfer_is_forwarded
+    transfer_requested_without_a_leader
     transfer_that_another_node_wins
     transfer_that_is_called_off
-    transfer_that_is_refused
+    transfer_that_is_rejected
     transfer_to_a_voter_that_has_everything
     transfer_to_a_voter_that_is_down
     transfer_to_a_voter_that_is_far_behind
     transfer_to_a_voter_that_is_on_its_way_out
-    transfer_to_a_voter_that_is_silent
+    transfer_to_an_unreachable_voter
     transfer_to_a_voter_that_lags
     transfer_while_the_membership_changes
     transfer_whose_message_is_lost
     transfer_whose_request_is_lost
-    unreachable_peers_are_asked_with_each_heartbeat
+    unreachable_peers_are_probed_with_each_heartbeat
     write_at_a_node_that_does_not_lead
     write_whose_leader_is_deposed
     writes_a_candidate_asks_when_its_own_vote_is_durable
