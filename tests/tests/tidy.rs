@@ -65,7 +65,7 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
         "UdpSocket",
     ];
     fn rule(source: &Source, found: &mut Findings) {
-        if source.is_under("openconsensus/src/engine/") {
+        if source.is_rust() && source.is_under("openconsensus/src/engine/") {
             source.words(&source.code, FOREIGN, |word, line| {
                 found.add(source, line, format!("`{word}` in the engine, which is sans-I/O"));
             });
