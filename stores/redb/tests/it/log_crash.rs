@@ -1,11 +1,10 @@
 //! Crashes while the rows of an acknowledged purge are being deleted.
 
-use std::time::{Duration, Instant};
-
 use futures::executor::block_on;
 use openconsensus::{LogId, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::{Options, RedbLog};
+use openconsensus_tests::eventually_blocking;
 
 use crate::disk::Disk;
 use crate::helpers::{entries, identity, read_all};
@@ -22,11 +21,7 @@ fn crash_during_the_sweep_leaves_the_same_log() {
     disk.record();
     block_on(log.purge(LogId::new(1, 14_990))).unwrap();
     // Wait for the crash points of all four sweep transactions.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while disk.crash_points() < 8 {
-        assert!(Instant::now() < deadline, "the log is not swept when it is idle");
-        std::thread::yield_now();
-    }
+    eventually_blocking("the idle sweep", || disk.crash_points().checked_sub(8).ok_or(()));
     drop(log);
     let points = disk.take_crash_points();
     let mut purged = 0;

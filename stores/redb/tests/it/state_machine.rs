@@ -10,6 +10,7 @@ use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::redb::TableDefinition;
 use openconsensus_redb::{Application, BoxError, Options, RedbStateMachine, StateTable, Transaction};
+use openconsensus_tests::eventually_blocking;
 
 use crate::helpers::{apply, batch_after, identity, membership_entry, numbered, open_state, pairs, put};
 
@@ -287,14 +288,11 @@ fn fsyncs_by_entries_bytes_idle_time_and_on_drop() {
     let synced = disk.with_space(None);
     let mut state = open(&synced, &when_idle);
     apply(&mut state, numbered(0..5));
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    loop {
+    eventually_blocking("the idle fsync", || {
         let crashed = open(&synced.crash_point().strict(), &never);
-        if KvReader::new(&crashed).last_applied().unwrap().index == 5 {
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "the state is not synced when it is idle");
-    }
+        let durable = KvReader::new(&crashed).last_applied().unwrap().index;
+        (durable == 5).then_some(()).ok_or(durable)
+    });
     let dropped = disk.with_space(None);
     apply(&mut open(&dropped, &never), numbered(0..5));
     assert_eq!(

@@ -1,7 +1,6 @@
 //! The state machine on a disk that fills up or fails.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::executor::block_on;
@@ -9,6 +8,7 @@ use openconsensus::{AppliedState, Index, LogId, RaftStateMachine};
 use openconsensus_memstore::kv::Command;
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{Options, RedbStateMachine};
+use openconsensus_tests::eventually_blocking;
 
 use crate::disk::Disk;
 use crate::helpers::{KvState, batch_after, identity, put};
@@ -102,13 +102,6 @@ fn failed_background_fsync_is_reported() {
     assert!((&mut failed).now_or_never().is_none(), "nothing has failed");
     disk.fail_after(0);
     apply_to(&mut state, 1);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let error = loop {
-        match (&mut failed).now_or_never() {
-            Some(error) => break error,
-            None => assert!(Instant::now() < deadline, "the failed fsync was not reported"),
-        }
-        std::thread::yield_now();
-    };
+    let error = eventually_blocking("the fsync error", || (&mut failed).now_or_never().ok_or(()));
     assert_eq!(error.to_string(), "disk: injected I/O error");
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use openconsensus::{RoleName, Stamp};
 use openconsensus_snapshot_store::State;
-use openconsensus_tests::{MemNetwork, eventually};
+use openconsensus_tests::{MemNetwork, eventually, eventually_blocking};
 use serde::{Deserialize, Serialize};
 
 use crate::helpers::{Node, TIMEOUT, address, assert_mentions, open};
@@ -26,11 +26,7 @@ impl Gate {
 
     fn pass(&self) {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        let deadline = std::time::Instant::now() + TIMEOUT;
-        while self.lock.try_lock().is_err() {
-            assert!(std::time::Instant::now() < deadline, "the gate stays closed");
-            std::thread::sleep(std::time::Duration::from_millis(1)); // paces the attempts
-        }
+        eventually_blocking("the gate to open", || self.lock.try_lock().map(drop).map_err(drop));
         self.waiting.fetch_sub(1, Ordering::SeqCst);
     }
 

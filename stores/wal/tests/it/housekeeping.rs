@@ -1,11 +1,11 @@
 //! Segment preallocation, recycling and removal under faults, and idle marks.
 
 use std::io::ErrorKind;
-use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use openconsensus::{Entry, LogId, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
+use openconsensus_tests::eventually_blocking;
 use openconsensus_wal::disk::Disk;
 use openconsensus_wal::inspect::verify;
 use openconsensus_wal::{WalLog, WalOptions};
@@ -61,11 +61,10 @@ fn failed_recycling_deletes_the_segment() {
         }
         disk.plan_kind(Operation::Rename, number);
         block_on(log.purge(LogId::new(1, 2))).unwrap();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while disk.names().contains(&"00000000000000000001.segment".into()) {
-            assert!(Instant::now() < deadline, "{:?}", disk.names());
-            std::thread::yield_now();
-        }
+        eventually_blocking("the removal of the first segment", || {
+            let names = disk.names();
+            if names.contains(&"00000000000000000001.segment".into()) { Err(names) } else { Ok(()) }
+        });
         drop(log);
         let names = disk.names();
         let temporary: Vec<_> = names.iter().filter(|name| name.ends_with(".new")).collect();
@@ -95,11 +94,7 @@ fn lock_is_held_until_all_threads_exit() {
         std::thread::yield_now();
     }
     disk.hold_syncs(false);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while disk.lock().is_err() {
-        assert!(Instant::now() < deadline, "the directory is still locked");
-        std::thread::yield_now();
-    }
+    eventually_blocking("the directory's lock", || disk.lock().map(drop).map_err(drop));
 }
 
 #[test]

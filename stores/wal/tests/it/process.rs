@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command as Process;
-use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use openconsensus::{Entry, LogId, Payload, PostcardCodec, RaftLogStorage};
 use openconsensus_memstore::kv::{Command, Kv};
+use openconsensus_tests::eventually_blocking;
 use openconsensus_wal::{WalLog, WalOptions};
 
 use crate::helpers::{identity, within_a_minute};
@@ -60,13 +60,8 @@ fn survives_file_descriptor_exhaustion() {
 fn write_without_descriptors(log_dir: &Path) {
     let mut log = open(log_dir);
     // Wait until the second segment is allocated and the file for the third is open.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while ["2.segment", "0.segment.new"]
-        .iter()
-        .any(|name| !log_dir.join(format!("{:0>19}{name}", "")).exists())
-    {
-        assert!(Instant::now() < deadline, "no spare segment was allocated within a minute");
-        std::thread::yield_now();
+    for name in ["2.segment", "0.segment.new"] {
+        eventually_blocking(name, || log_dir.join(format!("{:0>19}{name}", "")).metadata());
     }
     let taken: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
     assert!(!taken.is_empty() && taken.len() < 64);
