@@ -170,7 +170,7 @@ async fn replace_a_node(mut cluster: Cluster) {
     cluster.start(4, config()).await;
     leader.add_learner(4, (), Some(TIMEOUT)).await.unwrap();
     // The call is idempotent, and accepts any timeout.
-    leader.add_learner(4, (), Some(std::time::Duration::MAX)).await.unwrap();
+    leader.add_learner(4, (), Some(Duration::MAX)).await.unwrap();
     let at = leader.promote([4]).await.unwrap();
     cluster.raft(4).wait(TIMEOUT).membership("node 4 to vote", |all| all.is_voter(4)).await.unwrap();
     cluster.raft(4).read().await.unwrap();
