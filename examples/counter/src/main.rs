@@ -12,7 +12,7 @@ use openconsensus_wal::WalOptions;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Counter;
 
-// What is replicated: numbers to add, which return the sum. Nodes have numbers too, and are reached at an address.
+// A command is a number to add, and its response is the sum. A node has a numeric id and an address.
 impl TypeConfig for Counter {
     type Command = i64;
     type Response = i64;
@@ -26,7 +26,7 @@ impl TypeConfig for Counter {
 
 const SUM: TableDefinition<(), i64> = TableDefinition::new("sum");
 
-// What a command does. The library stores with it how far the node has come, and makes snapshots of the tables.
+// The library stores the applied index in the same transaction, and snapshots the tables.
 impl Application<Self> for Counter {
     fn tables(&self) -> Vec<StateTable> {
         vec![StateTable::new(SUM)]
@@ -53,22 +53,21 @@ async fn main() -> anyhow::Result<()> {
     // The log preallocates two segments, of 64 MiB each by default.
     let (wal, mut running) = (WalOptions { segment_bytes: 1 << 20, ..Default::default() }, BTreeMap::new());
     for (&id, address) in &nodes {
-        let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
+        let (server, owner) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
         let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counter"), id)?;
-        let (log, state) =
-            StoresBuilder::new(format!("{dir}/{id}"), &identity).wal(wal.clone()).open(Counter)?;
-        let reader = state.reader();
-        let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
+        let (log, db) = StoresBuilder::new(format!("{dir}/{id}"), &owner).wal(wal.clone()).open(Counter)?;
+        let reader = db.reader();
+        let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, db).await?;
         running.insert(id, (raft.clone(), reader, server.serve(network.service(raft), None)));
     }
     match running[&1].0.initialize(nodes).await {
         Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
         result => result?,
     }
-    // Any node takes writes. A session repeats one until there is an answer, and it is carried out once.
+    // Any node takes writes. A session retries until it gets a response, and the write is applied once.
     println!("node 2 has counted to {}", running[&2].0.session().write(&1).await?);
     for (id, (raft, reader, _serving)) in &running {
-        // After it this node has every write that was acknowledged anywhere.
+        // Makes the next read linearizable.
         raft.read().await?;
         println!("node {id} reads {}", reader.view()?.open_table(SUM)?.get(())?.map_or(0, |sum| sum.value()));
     }
