@@ -17,6 +17,7 @@ pub mod etcd;
 mod failure;
 mod fingerprint;
 mod forward;
+mod health;
 mod input;
 mod invariants;
 mod leader;
@@ -56,6 +57,8 @@ use election::priority::Priorities;
 use election::transfer::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
+use health::apply_delay::ApplyDelay;
+use health::report::SentReport;
 use leader::Leader;
 use leader::step_down::StallBackoff;
 use log::Log;
@@ -96,6 +99,8 @@ pub struct Engine<C: TypeConfig> {
     promise: Option<Promise<C>>,
     /// Lengthens the commit stall timeout after this node has stepped down because of a stall.
     stall_backoff: StallBackoff,
+    apply_delay: ApplyDelay,
+    sent_report: SentReport,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
     /// Membership changes that have started, and whose outcome local clients await.
@@ -140,12 +145,13 @@ pub struct Engine<C: TypeConfig> {
 fingerprint! { Engine<C> {
     value: store, term, last_id, stall_backoff, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
-    part: role, log, writes, snapshots, timers, activity;
+    part: role, log, writes, snapshots, timers, activity, apply_delay;
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
-    // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas.
+    // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas. Any
+    // health report may be lost, so it does not matter when the next one is due.
     nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas
+        schemas, sent_report
 } }
 
 /// Why the driver should queue writes for now.
@@ -215,6 +221,8 @@ impl<C: TypeConfig> Engine<C> {
             reads: Vec::new(),
             promise,
             stall_backoff: StallBackoff::default(),
+            apply_delay: ApplyDelay::default(),
+            sent_report: SentReport::none(now),
             forwarded: Vec::new(),
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
@@ -318,7 +326,7 @@ impl<C: TypeConfig> Engine<C> {
                     leader.on_log_read(&mut cx, now, read, &entries);
                 }
             }
-            Input::Applied { last } => self.on_applied(last),
+            Input::Applied { last } => self.on_applied(now, last),
             Input::BuildSnapshot { request } => self.on_build_snapshot(request),
             Input::SnapshotBuilt { id, meta } => self.on_snapshot_built(now, id, &meta),
             Input::SnapshotBuildFailed { id, error } => self.on_snapshot_build_failed(now, id, &error),
@@ -355,7 +363,8 @@ impl<C: TypeConfig> Engine<C> {
         while let Some(timer) = self.timers.take_due(now) {
             match timer {
                 Timer::Election => self.on_election_timeout(now),
-                Timer::Tick => self.tick(now),
+                Timer::Tick if self.as_leader().is_some() => self.tick(now),
+                Timer::Tick => self.tick_follower(now),
                 Timer::Read => self.on_read_timeout(now),
                 // These only trigger a collection of effects, which builds the snapshot or expires the requests.
                 Timer::Snapshot | Timer::Write => {}

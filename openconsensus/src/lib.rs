@@ -37,6 +37,7 @@ mod error;
 pub mod export;
 mod first_term;
 pub mod guide;
+mod health;
 mod host;
 mod leadership;
 mod message;
@@ -74,6 +75,7 @@ pub use error::{
     WaitError, WriteError,
 };
 pub use first_term::RepairOptions;
+pub use health::{Health, HealthFault, NodeHealth};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
 pub use leadership::LeadershipEvent;
 pub use message::{

@@ -4,6 +4,7 @@
 //! Responses carry their request's id, and stale ones are dropped.
 
 mod compare;
+mod health;
 pub(crate) mod host;
 mod quiesce;
 mod snapshot;
@@ -140,7 +141,7 @@ pub enum Body<C: TypeConfig> {
         /// Whether the leader may use its lease instead of a heartbeat round.
         by_lease: bool,
     },
-    /// The response to a `ReadRequest`.
+    /// The response to a `ReadRequest`, or a [health report](Self::health_report).
     ReadResponse {
         /// As in the request.
         read: u64,

@@ -99,6 +99,7 @@ fn layers_import_only_from_lower_layers() {
         "config",
         "entries",
         "session",
+        "health",
         "message",
         "metrics",
         "owner",

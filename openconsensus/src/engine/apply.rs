@@ -1,5 +1,7 @@
 //! Passes committed entries to the state machine, with backpressure.
 
+use std::time::Instant;
+
 use crate::leadership::LeadershipEvent;
 use crate::types::{LogId, TypeConfig};
 
@@ -38,9 +40,10 @@ impl<C: TypeConfig> Engine<C> {
         Some(Apply { range: start..end, entries })
     }
 
-    pub(super) fn on_applied(&mut self, last: LogId) {
+    pub(super) fn on_applied(&mut self, now: Instant, last: LogId) {
         let before = self.log.applied().index;
         self.log.applied_to(last);
+        self.observe_apply(now);
         if self.log.dispatched() < self.log.committed().min(self.log.stable()) || self.may_compact() {
             self.dirty = Dirty::All;
         }
@@ -56,8 +59,6 @@ impl<C: TypeConfig> Engine<C> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
     use crate::config::{Config, Tuning};
     use crate::engine::{Input, Recovered, RequestId};

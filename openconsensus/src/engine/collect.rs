@@ -174,6 +174,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Leader(leader) = &mut self.role {
             leader.commit_stall.track(now, self.log.committed() < self.log.last().index);
         }
+        self.observe_apply(now);
         if self.log.dispatched() < self.log.committed() {
             effects.apply = self.apply();
         }

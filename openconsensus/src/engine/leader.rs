@@ -222,6 +222,7 @@ impl<C: TypeConfig> Engine<C> {
         self.role = Role::Leader(Box::new(Leader::new(term_start, now)));
         self.effects.leadership.push(LeadershipEvent::Started { term: self.term, ready_at: term_start });
         self.timers.stop(Timer::Election);
+        self.timers.stop(Timer::Tick);
         self.resolve_transfers(self.id);
         self.adopt_reads(now);
         if let Some((leader, mut cx)) = self.leading() {

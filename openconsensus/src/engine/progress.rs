@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
+use crate::engine::health::report::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::metrics::ProgressName;
 use crate::types::{ClusterId, Index};
@@ -70,6 +71,7 @@ pub(super) struct Progress {
     pub(super) host_alive_until: Option<Instant>,
     /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
     pub(super) removal_deadline: Option<Instant>,
+    pub(super) report: Option<ReceivedReport>,
 }
 
 fingerprint! { Progress {
@@ -77,7 +79,8 @@ fingerprint! { Progress {
     value: acked_round, commit_sent, is_unreachable, election_timeout_ms, wrong_store;
     value: presence, commit_acked, commit_awaited;
     past: contact, host_alive_until;
-    deadline: lease_until, not_before, removal_deadline
+    deadline: lease_until, not_before, removal_deadline;
+    parts: report
 } }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -199,6 +202,15 @@ impl Progress {
 
     pub(super) fn inflight_appends(&self) -> u64 {
         self.inflight.appends.len() as u64
+    }
+
+    /// The heartbeat round in which the oldest append in flight was sent. `None` if there is none, or it is a retransmission.
+    pub(super) fn oldest_inflight_round(&self) -> Option<u64> {
+        self.inflight.appends.front()?.first_sent_in
+    }
+
+    pub(super) fn is_quiesced(&self) -> bool {
+        self.presence == Presence::Quiesced
     }
 
     pub(super) fn inflight_bytes(&self) -> u64 {

@@ -172,7 +172,10 @@ impl<C: TypeConfig> Engine<C> {
                 self.schedule_tick(now);
             }
             Body::ReadRequest { read, by_lease } => self.on_read_request(now, from, read, by_lease),
-            Body::ReadResponse { read, index } => self.on_read_response(read, index),
+            Body::ReadResponse { read, index } => match body.health_report() {
+                Some(health) => self.on_health_report(now, from, health),
+                None => self.on_read_response(read, index),
+            },
             Body::WriteRequest { process, number, condition, commands } => {
                 self.on_write_request(from, process, number, condition, commands);
             }

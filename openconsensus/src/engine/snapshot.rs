@@ -82,6 +82,11 @@ impl<C: TypeConfig> Snapshots<C> {
         (limit - jitter as u64).max(1)
     }
 
+    /// Whether a build has failed, or the snapshot has proved unreadable, and none has been built or installed since.
+    pub(super) fn is_failing(&self) -> bool {
+        self.not_before.is_some()
+    }
+
     /// Makes `meta` the current snapshot.
     pub(super) fn replace(&mut self, meta: SnapshotMeta<C>, now: Instant) {
         self.last = meta.last;

@@ -9,7 +9,7 @@ use super::fingerprint;
 pub(super) enum Timer {
     /// Start or restart an election.
     Election,
-    /// Run the leader's periodic work.
+    /// Run the periodic work of a leader, or of a follower that is quiesced or waking.
     Tick,
     /// Resend or expire reads.
     Read,

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
 use crate::driver::Shared;
+use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics};
 use crate::sync::{Latest, Watch, lock};
 use crate::types::TypeConfig;
@@ -13,6 +14,7 @@ use crate::types::TypeConfig;
 pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<RaftMetrics<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
+    health: Arc<Mutex<Health<C>>>,
     has_diverged: Arc<Mutex<Option<bool>>>,
 }
 
@@ -22,6 +24,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
         Self {
             watch: Watch::new(shared.watch.clone()),
             host_histograms: shared.host_histograms.clone(),
+            health: shared.health.clone(),
             has_diverged: shared.has_diverged.clone(),
         }
     }
@@ -36,6 +39,14 @@ impl<C: TypeConfig> MetricsWatch<C> {
     /// Returns the latest metrics, without marking them as seen for [`changed`](Self::changed).
     pub fn latest(&self) -> Arc<RaftMetrics<C>> {
         self.with_histograms(self.watch.source.latest())
+    }
+
+    /// The health of this node and, on a leader, of its peers. It is published with the metrics, so [`changed`](Self::changed) waits
+    /// for both.
+    pub fn health(&self) -> Health<C> {
+        // Marks the metrics as wanted, so that a host keeps them fresh.
+        self.watch.source.latest();
+        lock(&self.health).clone()
     }
 
     /// Whether this node was among the [diverged](crate::Comparison::diverged) ones when it was last
@@ -60,6 +71,7 @@ impl<C: TypeConfig> Clone for MetricsWatch<C> {
         Self {
             watch: self.watch.clone(),
             host_histograms: self.host_histograms.clone(),
+            health: self.health.clone(),
             has_diverged: self.has_diverged.clone(),
         }
     }

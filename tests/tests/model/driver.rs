@@ -263,7 +263,9 @@ impl System {
 
     /// Whether the model drops this message, to keep the state space small.
     fn is_dropped(&self, message: &Message<Test>) -> bool {
-        matches!(message.body, Body::Heartbeat { round: 1, .. }) && !self.first_heartbeats
+        // Health only chooses the target of a transfer, and the model's operator tries every target.
+        message.body.health_report().is_some()
+            || matches!(message.body, Body::Heartbeat { round: 1, .. }) && !self.first_heartbeats
     }
 
     fn send(&self, state: &mut State, from: u64, to: u64, packet: Packet) {

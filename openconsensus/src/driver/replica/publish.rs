@@ -7,7 +7,9 @@ use tracing::field::Empty;
 
 use crate::driver::round::Round;
 use crate::engine::Engine;
+use crate::health::HealthFault;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
+use crate::sync::lock;
 use crate::types::{LogId, Term, TypeConfig};
 
 use super::Replica;
@@ -70,6 +72,12 @@ impl<C: TypeConfig> Replica<C> {
             publisher.trace_election(metrics.role, &metrics);
         }
         trace_changes(&before, &publisher.summary, &metrics);
+        let health = engine.health(round.now);
+        let fault = health.own.fault;
+        let earlier = std::mem::replace(&mut *lock(&shared.health), health);
+        if earlier.own.fault != fault {
+            trace_fault(fault, &metrics);
+        }
         shared.watch.publish(metrics);
         if before != publisher.summary
             && let Some((context, _)) = &self.hosted
@@ -134,6 +142,16 @@ impl<C: TypeConfig> Summary<C> {
             standing: engine.standing(),
             snapshot: engine.snapshot(),
         }
+    }
+}
+
+fn trace_fault<C: TypeConfig>(fault: Option<HealthFault>, metrics: &RaftMetrics<C>) {
+    let (node, term) = (metrics.id, metrics.term);
+    match fault {
+        Some(fault) => tracing::warn!(
+            name: "raft.unhealthy", %node, term, fault = fault.name(), "this node is unhealthy: {fault}; {}", fault.remedy()
+        ),
+        None => tracing::info!(name: "raft.recovered_health", %node, term, "this node is healthy again"),
     }
 }
 

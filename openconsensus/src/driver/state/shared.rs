@@ -11,8 +11,9 @@ use crate::driver::write::admission::Admission;
 use crate::driver::write::queue::WriteQueue;
 use crate::engine::Input;
 use crate::error::{ConfigError, Fatal, WriteError};
+use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics, RoleName};
-use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
+use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks, lock};
 use crate::types::{Index, TypeConfig};
 
 use super::backlog::Backlog;
@@ -68,6 +69,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// Received messages that the worker has not processed yet.
     pub(crate) received: Arc<Backlog>,
     pub(crate) watch: Arc<Latest<RaftMetrics<C>>>,
+    /// Updated just before each publication of `watch`.
+    pub(crate) health: Arc<Mutex<Health<C>>>,
     /// The verdict of the latest replica comparison that had one for this node.
     pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
     pub(crate) leadership: Arc<Latest<Leadership>>,
@@ -121,6 +124,7 @@ impl<C: TypeConfig> Shared<C> {
             command_bytes_max: config.command_bytes_max.into(),
             config: RwLock::new(config),
             watch,
+            health: Arc::default(),
             has_diverged: Arc::default(),
             leadership: Latest::new(Leadership::default()),
             clock,
@@ -183,6 +187,7 @@ impl<C: TypeConfig> Shared<C> {
         let error = WriteError::Fatal(reason.clone());
         self.writes.close().for_each(|mut responder| responder.fail(&error));
         self.leadership.close();
+        lock(&self.health).peers.clear();
         self.watch.publish(RaftMetrics {
             role: RoleName::Follower,
             leader: None,

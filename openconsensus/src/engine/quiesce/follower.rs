@@ -43,6 +43,15 @@ impl<C: TypeConfig> Engine<C> {
         let backstop = now + millis(self.rng.between(BACKSTOP_MS, 2 * BACKSTOP_MS));
         self.timers.set(Timer::Election, probation_end.map_or(backstop, |end| end.min(backstop)));
         self.send(from, Body::Rest(Rest::Begun { round, last }));
+        self.report_health(now, from);
+    }
+
+    /// The periodic work of a follower that gets no heartbeats.
+    pub(in crate::engine) fn tick_follower(&mut self, now: Instant) {
+        let Role::Follower(Some(contact)) = self.role else { return };
+        if self.is_resting() {
+            self.report_health(now, contact.leader);
+        }
     }
 
     pub(super) fn wake_follower(&mut self, now: Instant, is_local: bool) {

@@ -23,7 +23,9 @@ impl<C: TypeConfig> Engine<C> {
             Role::Follower(None) => {}
             Role::PreCandidate(_) | Role::Candidate(_) => self.step_down(now),
         }
-        if !self.is_resting() {
+        if self.is_resting() {
+            self.schedule_report(now);
+        } else {
             // Restart it on receipt, not after the local fsync: a slow disk must not be mistaken for a failed leader.
             self.restart_election_timer(now);
         }
@@ -130,6 +132,7 @@ impl<C: TypeConfig> Engine<C> {
             let election_timeout_ms = self.config.election_timeout_ms;
             self.send(from, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms });
         }
+        self.report_health(now, from);
     }
 
     pub(in crate::engine) fn on_commit(&mut self, now: Instant, from: C::NodeId, commit: LogId) {

@@ -1,0 +1,60 @@
+//! Health: how a node judges itself, and how its leader learns of that.
+//!
+//! One measure covers a slow disk and a slow state machine: the time from commit to apply, see [`apply_delay`]. Each follower
+//! [`report`]s it to the leader, which adds what it sees of the follower's link and log, and [`rank`]s the voters.
+//!
+//! Health only chooses among ordinary leadership transfers, so safety does not depend on it.
+
+pub(super) mod apply_delay;
+pub(super) mod rank;
+pub(super) mod report;
+
+use std::time::Instant;
+
+use crate::health::{Health, HealthFault, NodeHealth};
+use crate::types::TypeConfig;
+
+use super::{Engine, millis};
+
+impl<C: TypeConfig> Engine<C> {
+    /// The health of this node and, if it leads, of its peers.
+    pub fn health(&self, now: Instant) -> Health<C> {
+        let peers = self.as_leader().map_or_else(Vec::new, |leader| {
+            let judge = |peer| leader.peer_health(&self.config, &self.log, now, peer);
+            leader.peers.iter().map(|(id, peer)| (*id, judge(peer))).collect()
+        });
+        Health { own: self.own_health(now), peers }
+    }
+
+    pub(super) fn own_health(&self, now: Instant) -> NodeHealth {
+        let fault = if self.is_disk_stalled(now) {
+            Some(HealthFault::DiskStalled)
+        } else {
+            self.delay_fault(now).or(self.snapshots.is_failing().then_some(HealthFault::SnapshotFailing))
+        };
+        let apply_delay_ms = self.apply_delay.latest(now).as_millis() as u64;
+        NodeHealth { applied: Some(self.log.applied().index), apply_delay_ms, fault }
+    }
+
+    /// The cause, if committed entries have waited for the stall timeout.
+    fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
+        let timeout = millis(self.config.tuning.write_stall_timeout_ms);
+        let backlog = self.apply_delay.backlog().filter(|backlog| timeout <= backlog.delay(now))?;
+        let is_applying = self.log.applied().index < self.log.dispatched();
+        if self.snapshots.installing.is_some() && !is_applying {
+            None
+        } else if is_applying && backlog.progress_at + timeout <= now {
+            Some(HealthFault::ApplyStalled)
+        } else if self.log.stable() < backlog.target {
+            Some(HealthFault::DiskSlow)
+        } else {
+            Some(HealthFault::ApplySlow)
+        }
+    }
+
+    /// Measures the apply delay. Call it whenever the commit index or the applied index may have advanced.
+    #[inline]
+    pub(super) fn observe_apply(&mut self, now: Instant) {
+        self.apply_delay.observe(now, self.log.applied().index, self.log.committed());
+    }
+}

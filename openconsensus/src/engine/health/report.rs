@@ -1,0 +1,95 @@
+//! When a follower reports its health, and how the leader records that.
+//!
+//! An awake follower reports along with its heartbeat responses. A quiesced one gets no heartbeats, so it reports on a timer, and
+//! only while it has news. A report does not wake the group: one stalled host would otherwise wake all its groups on the healthy
+//! hosts.
+
+use std::time::Instant;
+
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Role, fingerprint, millis};
+use crate::health::NodeHealth;
+use crate::message::Body;
+use crate::types::{Term, TypeConfig};
+
+/// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
+const RECOVERY_REPORTS: u8 = 3;
+
+/// A follower's latest report.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct SentReport {
+    health: NodeHealth,
+    term: Term,
+    /// The earliest time for the next report with the same fault.
+    not_before: Instant,
+    /// When a quiesced follower that still gets entries looks for news again.
+    refresh_at: Instant,
+    /// How many more reports follow even without news.
+    repeats: u8,
+}
+
+impl SentReport {
+    pub(in crate::engine) fn none(now: Instant) -> Self {
+        Self { health: NodeHealth::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
+    }
+}
+
+/// A peer's latest report, on the leader.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct ReceivedReport {
+    pub(in crate::engine) health: NodeHealth,
+    pub(super) at: Instant,
+}
+
+fingerprint!(ReceivedReport { value: health; past: at });
+
+impl<C: TypeConfig> Engine<C> {
+    /// Reports to `leader` at once if the fault or the term has changed, and otherwise at most once per election timeout.
+    pub(in crate::engine) fn report_health(&mut self, now: Instant, leader: C::NodeId) {
+        let (health, sent) = (self.own_health(now), self.sent_report);
+        let timeout = millis(self.config.election_timeout_ms);
+        let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(now);
+        let has_news = !self.is_resting() || health != sent.health || 0 < sent.repeats;
+        let is_urgent = health.fault != sent.health.fault || self.term != sent.term;
+        self.sent_report.refresh_at = now + millis(self.config.tuning.write_stall_timeout_ms);
+        if is_urgent || has_news && sent.not_before <= now {
+            let repeats = if is_unwell { RECOVERY_REPORTS } else { sent.repeats.saturating_sub(1) };
+            let (term, not_before) = (self.term, now + timeout);
+            self.sent_report = SentReport { health, term, not_before, repeats, ..self.sent_report };
+            self.send(leader, Body::report(health));
+        }
+        if self.is_resting() {
+            self.schedule_report(now);
+        }
+    }
+
+    /// Sets the timer of a quiesced follower that may have news. A healthy one has applied its entries before the next message
+    /// arrives, so it rarely needs the timer.
+    #[inline]
+    pub(in crate::engine) fn schedule_report(&mut self, now: Instant) {
+        let SentReport { refresh_at, repeats, .. } = self.sent_report;
+        if !self.timers.is_set(Timer::Tick)
+            && (self.apply_delay.backlog().is_some() || 0 < repeats || refresh_at <= now)
+        {
+            self.timers.set(Timer::Tick, now + millis(self.config.election_timeout_ms_max()));
+        }
+    }
+
+    pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, health: NodeHealth) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(peer) = leader.peers.get_mut(&from) else { return };
+        let before = peer.report.replace(ReceivedReport { health, at: now });
+        if before.and_then(|report| report.health.fault) != health.fault {
+            let (node, term) = (self.id, self.term);
+            match health.fault {
+                Some(fault) => tracing::warn!(
+                    name: "raft.peer_unhealthy", %node, term, peer = %from, fault = fault.name(),
+                    "node {from} is unhealthy: {fault}; {}", fault.remedy()
+                ),
+                None => {
+                    tracing::info!(name: "raft.peer_recovered", %node, term, peer = %from, "node {from} is healthy again");
+                }
+            }
+        }
+    }
+}

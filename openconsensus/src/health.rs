@@ -1,0 +1,143 @@
+//! The health of a node and of its peers.
+
+use std::fmt;
+
+use crate::types::{Index, TypeConfig};
+
+/// Why a node is unhealthy. `Display` states the cause.
+///
+/// The stall timeout is the node's [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum HealthFault {
+    /// It has not responded to the leader for the maximum election timeout, or the network reports it unreachable.
+    Unreachable,
+    /// It was wiped, or started from an old copy.
+    DataLost,
+    /// A node of another cluster responds at its address.
+    WrongAddress,
+    /// A log write has been in flight for the stall timeout.
+    DiskStalled,
+    /// Its log writes complete, but delay committed entries for the stall timeout.
+    DiskSlow,
+    /// Its state machine has applied nothing for the stall timeout, although entries are committed.
+    ApplyStalled,
+    /// Its state machine makes progress, but committed entries wait for the stall timeout.
+    ApplySlow,
+    /// It needs a snapshot, lags by more than [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) unsent
+    /// entries, or has not acknowledged an append for the maximum election timeout.
+    LogLagging,
+    /// Its latest snapshot build failed, so its log cannot be purged.
+    SnapshotFailing,
+}
+
+impl HealthFault {
+    /// Every fault.
+    pub const ALL: &[Self] = &[
+        Self::Unreachable,
+        Self::DataLost,
+        Self::WrongAddress,
+        Self::DiskStalled,
+        Self::DiskSlow,
+        Self::ApplyStalled,
+        Self::ApplySlow,
+        Self::LogLagging,
+        Self::SnapshotFailing,
+    ];
+
+    /// A stable name for metric labels and JSON, such as `apply_stalled`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unreachable => "unreachable",
+            Self::DataLost => "data_lost",
+            Self::WrongAddress => "wrong_address",
+            Self::DiskStalled => "disk_stalled",
+            Self::DiskSlow => "disk_slow",
+            Self::ApplyStalled => "apply_stalled",
+            Self::ApplySlow => "apply_slow",
+            Self::LogLagging => "log_lagging",
+            Self::SnapshotFailing => "snapshot_failing",
+        }
+    }
+
+    /// What an operator should do, as a lowercase phrase.
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Unreachable => "check its process and its network path to the leader",
+            Self::DataLost => "replace it with an empty node under a new id",
+            Self::WrongAddress => "correct its address in the membership",
+            Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",
+            Self::DiskSlow => "move its log to a faster or less busy disk",
+            Self::ApplyStalled => "check the disk of its state and what `apply` waits for, then restart it",
+            Self::ApplySlow => "give it more CPU or a faster disk for its state, or reduce the write load",
+            Self::LogLagging => "wait if its match index advances; otherwise check its link and its disk",
+            Self::SnapshotFailing => "free disk space, or fix the error that it logs",
+        }
+    }
+
+    /// Whether the node itself is stuck or too slow to serve clients.
+    pub(crate) fn delays_clients(self) -> bool {
+        matches!(self, Self::DiskStalled | Self::DiskSlow | Self::ApplyStalled | Self::ApplySlow)
+    }
+}
+
+impl fmt::Display for HealthFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unreachable => "it does not respond to the leader",
+            Self::DataLost => "it has lost its data",
+            Self::WrongAddress => "a node of another cluster responds at its address",
+            Self::DiskStalled => "a write to its log is stalled",
+            Self::DiskSlow => "writes to its log are slow",
+            Self::ApplyStalled => "its state machine is stalled",
+            Self::ApplySlow => "its state machine cannot keep up",
+            Self::LogLagging => "its log lags behind the leader's",
+            Self::SnapshotFailing => "it fails to build snapshots",
+        })
+    }
+}
+
+/// The health of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct NodeHealth {
+    /// Its applied index. For a peer it is that of the latest report, and `None` without one: release 0.1.2 and earlier send
+    /// none.
+    pub applied: Option<Index>,
+    /// The time from commit to apply: of the entries that it is applying, or else of the latest ones.
+    pub apply_delay_ms: u64,
+    /// Its most serious fault, or `None` if it is healthy.
+    pub fault: Option<HealthFault>,
+}
+
+/// The health of a node and, on a leader, of its peers. See [`MetricsWatch::health`](crate::MetricsWatch::health).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Health<C: TypeConfig> {
+    pub(crate) own: NodeHealth,
+    pub(crate) peers: Vec<(C::NodeId, NodeHealth)>,
+}
+
+impl<C: TypeConfig> Health<C> {
+    /// This node's health.
+    pub fn own(&self) -> NodeHealth {
+        self.own
+    }
+
+    /// The leader's view of each peer, in the order of their ids. Empty on other nodes.
+    pub fn peers(&self) -> impl Iterator<Item = (C::NodeId, NodeHealth)> + '_ {
+        self.peers.iter().copied()
+    }
+
+    /// The leader's view of the peer `id`. `None` on other nodes, and for an unknown peer.
+    pub fn peer(&self, id: C::NodeId) -> Option<NodeHealth> {
+        self.peers().find_map(|(peer, health)| (peer == id).then_some(health))
+    }
+}
+
+impl<C: TypeConfig> Default for Health<C> {
+    fn default() -> Self {
+        Self { own: NodeHealth::default(), peers: Vec::new() }
+    }
+}
