@@ -90,7 +90,8 @@ pub struct Tuning {
     /// campaigns nor acknowledges heartbeats.
     ///
     /// A leader also asks another voter to take over when it has uncommitted entries and no quorum has made progress
-    /// for this long. The wait doubles if that does not help.
+    /// for this long. The wait doubles if that does not help. It does the same when committed entries wait this long to be applied, and
+    /// another voter is [healthy](crate::guide::health).
     ///
     /// It must exceed a round trip, a slow
     /// fsync and the time to write `uncommitted_bytes_max` bytes. 10 to 3,600,000; default 5000.

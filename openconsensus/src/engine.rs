@@ -54,10 +54,11 @@ use crate::types::{HardState, Index, Membership, StoreId, Term, TypeConfig};
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use election::priority::Priorities;
-use election::transfer::AwaitedTransfer;
+use election::transfer::awaited::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
 use health::apply_delay::ApplyDelay;
+use health::hand_over::SlowHandOvers;
 use health::report::SentReport;
 use leader::Leader;
 use leader::step_down::StallBackoff;
@@ -101,6 +102,7 @@ pub struct Engine<C: TypeConfig> {
     stall_backoff: StallBackoff,
     apply_delay: ApplyDelay,
     sent_report: SentReport,
+    slow_hand_overs: Option<Box<SlowHandOvers>>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
     /// Membership changes that have started, and whose outcome local clients await.
@@ -146,7 +148,7 @@ fingerprint! { Engine<C> {
     value: store, term, last_id, stall_backoff, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     part: role, log, writes, snapshots, timers, activity, apply_delay;
-    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
+    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_hand_overs;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
     // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas. Any
     // health report may be lost, so it does not matter when the next one is due.
@@ -223,6 +225,7 @@ impl<C: TypeConfig> Engine<C> {
             stall_backoff: StallBackoff::default(),
             apply_delay: ApplyDelay::default(),
             sent_report: SentReport::none(now),
+            slow_hand_overs: None,
             forwarded: Vec::new(),
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
@@ -368,6 +371,7 @@ impl<C: TypeConfig> Engine<C> {
                 Timer::Read => self.on_read_timeout(now),
                 // These only trigger a collection of effects, which builds the snapshot or expires the requests.
                 Timer::Snapshot | Timer::Write => {}
+                Timer::Transfer if self.as_leader().is_some() => self.on_drain_timeout(now),
                 Timer::Transfer => self.on_transfer_timeout(now),
                 Timer::Commit => self.on_commit_timeout(),
                 Timer::Settle => self.on_settle_timeout(now),

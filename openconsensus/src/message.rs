@@ -198,7 +198,8 @@ pub enum Body<C: TypeConfig> {
     },
     /// A response to a `TransferRequest`. The new leader's messages signal completion.
     TransferResponse {
-        /// As in the request.
+        /// As in the request. 0 marks the leader's notice that a transfer has begun or was aborted, and a follower's acknowledgement of
+        /// the former.
         transfer: u64,
         /// The transfer's status.
         answer: TransferAnswer<C>,

@@ -29,7 +29,7 @@ pub use cluster::{Cluster, ELECTION_TIMEOUT_MS, Outcome};
 pub use disk::Disk;
 pub use durable::Durable;
 pub use host::Host;
-pub use network::{Letter, What};
+pub use network::{Letter, What, is_advisory};
 pub use node::Image;
 pub use oracle::Oracle;
 pub use priorities::Priorities;

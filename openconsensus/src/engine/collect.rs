@@ -153,6 +153,7 @@ impl<C: TypeConfig> Engine<C> {
         self.forward_reads(now);
         self.forward_transfers(now);
         self.expire_forwarded(now);
+        self.advance_drain();
         self.resolve_changes(now);
         self.update_was_member();
         self.compact(now);

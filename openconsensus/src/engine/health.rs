@@ -1,12 +1,14 @@
 //! Health: how a node judges itself, and how its leader learns of that.
 //!
 //! One measure covers a slow disk and a slow state machine: the time from commit to apply, see [`apply_delay`]. Each follower
-//! [`report`]s it to the leader, which adds what it sees of the follower's link and log, and [`rank`]s the voters.
+//! [`report`]s it to the leader, which adds what it sees of the follower's link and log, and [`rank`]s the voters. A leader that is
+//! sick itself tries to [`hand_over`].
 //!
 //! Health only chooses among ordinary leadership transfers, so safety does not depend on it.
 
 pub(super) mod apply_delay;
-pub(super) mod rank;
+pub(super) mod hand_over;
+mod rank;
 pub(super) mod report;
 
 use std::time::Instant;
@@ -37,7 +39,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The cause, if committed entries have waited for the stall timeout.
-    fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
+    pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
         let timeout = millis(self.config.tuning.write_stall_timeout_ms);
         let backlog = self.apply_delay.backlog().filter(|backlog| timeout <= backlog.delay(now))?;
         let is_applying = self.log.applied().index < self.log.dispatched();
@@ -55,6 +57,11 @@ impl<C: TypeConfig> Engine<C> {
     /// Measures the apply delay. Call it whenever the commit index or the applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {
-        self.apply_delay.observe(now, self.log.applied().index, self.log.committed());
+        let sample = self.apply_delay.observe(now, self.log.applied().index, self.log.committed());
+        if self.priorities.is_some()
+            && sample.is_some_and(|sample| millis(self.config.election_timeout_ms_max()) <= sample)
+        {
+            self.cancel_probation();
+        }
     }
 }

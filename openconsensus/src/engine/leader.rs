@@ -14,6 +14,7 @@ use crate::config::ValidConfig;
 use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::forward::ForwardedSeen;
+use crate::engine::health::apply_delay::ApplyDelay;
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
@@ -55,6 +56,8 @@ pub(super) struct Leader<C: TypeConfig> {
     /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
     pub(super) is_lease_revoked: bool,
     pub(super) transfer: Option<Transfer<C>>,
+    /// The earliest time for another transfer for reasons of health.
+    pub(super) hand_over_not_before: Option<Instant>,
     /// The latest rejected transfer request of each peer.
     pub(super) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
     /// Deduplicates the requests that peers forward.
@@ -70,6 +73,7 @@ pub(super) struct Leader<C: TypeConfig> {
 fingerprint! { Leader<C> {
     value: term_start, round, is_by_transfer, is_lease_revoked, peers_membership, woken_in;
     past: since;
+    deadline: hand_over_not_before;
     part: peers, rounds, commit_stall;
     parts: reads, transfer, checkpoint, deferred_changes;
     by_node: rejected_transfers, forwarded_seen
@@ -104,6 +108,7 @@ pub(super) struct Context<'a, C: TypeConfig> {
     pub(super) config: &'a ValidConfig,
     pub(super) log: &'a mut Log<C>,
     clock: &'a LogClock,
+    pub(super) apply_delay: &'a ApplyDelay,
     pub(super) snapshots: &'a Snapshots<C>,
     pub(super) counters: &'a mut Counters,
     pub(super) effects: &'a mut Outbox<C>,
@@ -169,6 +174,7 @@ impl<C: TypeConfig> Leader<C> {
             reads: VecDeque::new(),
             is_lease_revoked: false,
             transfer: None,
+            hand_over_not_before: None,
             rejected_transfers: BTreeMap::new(),
             forwarded_seen: BTreeMap::new(),
             peers_membership: LogId::ZERO,
@@ -196,6 +202,7 @@ impl<C: TypeConfig> Engine<C> {
             config: &self.config,
             log: &mut self.log,
             clock: &self.clock,
+            apply_delay: &self.apply_delay,
             snapshots: &self.snapshots,
             counters: &mut self.counters,
             effects: &mut self.effects,

@@ -12,10 +12,12 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::error::{ChangeMembershipError, JoinError, check_member};
+use crate::health::HealthFault;
 use crate::message::{Body, Rest};
 use crate::metrics::Standing;
 use crate::types::{LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig};
 
+use super::election::transfer::Origin;
 use super::leader::{Context, Leader};
 use super::{Engine, millis};
 
@@ -250,7 +252,13 @@ impl<C: TypeConfig> Leader<C> {
         if limit < behind || progress.matched() == 0 {
             return Err(ChangeMembershipError::NotCaughtUp { id, behind, limit });
         }
-        Ok(())
+        // A slow learner may be promoted, since the voters may be as slow. A stalled one could never lead.
+        let is_stalled =
+            progress.report.is_some_and(|report| report.health.fault == Some(HealthFault::ApplyStalled));
+        match self.unapplied_by_sick_peer(cx, id).filter(|_| is_stalled) {
+            Some(behind) => Err(ChangeMembershipError::NotCaughtUp { id, behind, limit: 0 }),
+            None => Ok(()),
+        }
     }
 
     /// Whether each of `voters` is already a voter, or may be promoted.
@@ -294,7 +302,8 @@ impl<C: TypeConfig> Leader<C> {
         if self.transfer.is_none()
             && let Some(successor) = self.best_target(cx, now)
         {
-            self.begin_transfer(cx, now, None, successor);
+            let fallbacks = cx.log.membership().voters().clone();
+            self.begin_transfer(cx, now, Origin::Removal, successor, fallbacks);
             self.drive_transfer(cx);
         }
         self.transfer.is_some()

@@ -6,7 +6,8 @@
 //!
 //! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. With leases, a lease
 //! read wakes the node. So does any other request, and a change of its term or role. A node that wakes for a local
-//! reason also wakes its peers, so that their election timers run together.
+//! reason also wakes its peers, so that their election timers run together. A woken follower
+//! keeps telling its leader until that responds.
 //!
 //! Quiescence affects only timers, so safety does not depend on it.
 

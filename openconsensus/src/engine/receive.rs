@@ -200,7 +200,9 @@ impl<C: TypeConfig> Engine<C> {
                     leader.on_transfer_request(&mut cx, now, from, transfer, target);
                 }
             }
-            Body::TransferResponse { transfer, answer } => self.on_transfer_response(from, transfer, answer),
+            Body::TransferResponse { transfer, answer } => {
+                self.on_transfer_response(now, from, transfer, answer)
+            }
             Body::Rest(message) => self.on_quiesce_message(now, from, message),
         }
     }

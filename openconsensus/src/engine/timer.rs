@@ -17,7 +17,7 @@ pub(super) enum Timer {
     Write,
     /// Build a snapshot because the last one is old, or retry a failed build.
     Snapshot,
-    /// Resend or expire requests for a leadership transfer.
+    /// Resend or expire requests for a leadership transfer. On a leader: stop waiting for forwarded writes.
     Transfer,
     /// Resend identity requests, or abort the handshake.
     Join,

@@ -15,6 +15,12 @@ impl<C: TypeConfig> Engine<C> {
         if self.transfer_target().is_some() || self.awaits_next_leader() || self.is_waking() {
             return Some(WriteHold::Transfer);
         }
+        self.log_hold()
+    }
+
+    /// The reasons to hold writes that follow from the log.
+    #[inline]
+    fn log_hold(&self) -> Option<WriteHold> {
         let first = self.log.membership_at();
         if first.log_id.index == 1 && !first.membership.goal().is_empty() {
             let takes_writes = self.as_leader().is_some() || self.forwarding_target().is_some();
@@ -38,11 +44,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
     #[inline]
     pub(super) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
-        let answer = match requester {
-            Requester::Peer { .. } if self.write_hold() == Some(WriteHold::Founding) => {
-                WriteAnswer::NotLeader
-            }
-            Requester::Peer { .. } | Requester::Local(_) => self.append_commands(commands),
+        let is_forwarded = matches!(requester, Requester::Peer { .. });
+        let hold = if is_forwarded && self.is_draining() { self.log_hold() } else { self.write_hold() };
+        let answer = if is_forwarded && hold == Some(WriteHold::Founding) {
+            WriteAnswer::NotLeader
+        } else {
+            self.append_commands(commands, hold)
         };
         if let Requester::Peer { peer, .. } = requester
             && let Some((leader, cx)) = self.leading()
@@ -53,8 +60,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Appends client commands, if this node is the leader, accepts writes, and their precondition holds.
-    fn append_commands(&mut self, commands: Commands<C>) -> WriteAnswer {
-        let hold = self.write_hold();
+    fn append_commands(&mut self, commands: Commands<C>, hold: Option<WriteHold>) -> WriteAnswer {
         if let Some(WriteHold::Uncommitted { bytes }) = hold {
             return WriteAnswer::Busy { bytes, limit: self.config.uncommitted_bytes_max };
         }

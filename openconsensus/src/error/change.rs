@@ -91,9 +91,9 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     NotCaughtUp {
         /// The learner.
         id: C::NodeId,
-        /// How many entries it lacks.
+        /// How many entries it lacks or, if its state machine is stalled, has not applied.
         behind: u64,
-        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max).
+        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for a stalled state machine.
         limit: u64,
     },
     /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it first.
@@ -220,15 +220,15 @@ pub enum TransferError<C: TypeConfig> {
     },
     /// Rejected: the target needs a snapshot or many entries, which would stall writes. Wait, or choose another.
     #[error(
-        "node {target} is too far behind: it needs a snapshot or lacks {behind} unsent entries, at most {limit} are \
-         allowed; wait until it has caught up or name another voter"
+        "node {target} is too far behind: it needs a snapshot or lags by {behind} unsent or unapplied entries, at most {limit} \
+         are allowed; wait until it has caught up or name another voter"
     )]
     TooFarBehind {
         /// The target.
         target: C::NodeId,
-        /// The unsent entries, excluding those in a snapshot.
+        /// The unsent entries, excluding those in a snapshot. For a stalled or slow target, the unapplied ones.
         behind: u64,
-        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max).
+        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for a stalled or slow target.
         limit: u64,
     },
     /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. The leader is

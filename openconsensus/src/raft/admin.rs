@@ -62,21 +62,23 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the leader picks
-    /// the most up-to-date responsive voter that needs no snapshot.
+    /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the leader tries
+    /// the voters [from best to worst](crate::guide::health#choosing-a-successor).
     ///
     /// Works on any node: a follower waits for a leader and forwards the request. Does nothing if `target` already
     /// leads.
     ///
     /// Writes wait while the target catches up and takes over, usually for about a round trip. The leader resumes if
-    /// the target stops responding or [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms) passes. Until the
-    /// target has been told to campaign, another call can name a different target, or the leader to cancel.
+    /// the target stops responding or [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms) passes. Another call
+    /// can name a different target, or the leader to cancel, and a membership change can remove the target. A target that has already
+    /// been told to campaign may still win.
     /// [`transfer_to`](crate::RaftMetrics::transfer_to) shows the current target.
     ///
     /// # Errors
     ///
     /// The leader is unchanged, except possibly after [`TransferError::Failed`], [`TransferError::NotAnswered`] and
-    /// [`Fatal`]. The call returns within `2 * (transfer_timeout_ms + election_timeout_ms_max)`.
+    /// [`Fatal`]. The call returns within `2 * (transfer_timeout_ms + election_timeout_ms_max)`, plus `transfer_timeout_ms` for
+    /// each further voter that is tried.
     pub async fn transfer_leadership(
         &self,
         target: Option<C::NodeId>,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::engine::{Input, Reply};
 use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, check_member};
+use crate::health::HealthFault;
 use crate::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
 use crate::types::{LogId, MembershipAt, MembershipChange, TypeConfig};
@@ -115,8 +116,10 @@ impl<C: TypeConfig> Raft<C> {
     ) -> Result<(), ChangeMembershipError<C>> {
         let lag_max = self.shared().config().tuning.promotion_lag_entries_max;
         // A match index of 0 means that the learner has not responded yet, however short the log is.
-        let has_caught_up = move |metrics: &RaftMetrics<C>| {
+        let has_caught_up = |metrics: &RaftMetrics<C>| {
+            let fault = || self.metrics().health().peer(id).and_then(|health| health.fault);
             metrics.peers.get(&id).is_some_and(|peer| 0 < peer.matched && peer.lag_entries <= lag_max)
+                && fault() != Some(HealthFault::ApplyStalled)
         };
         check_leads(&self.metrics().latest())?;
         let seen = RefCell::new((progress, None));

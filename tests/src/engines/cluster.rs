@@ -43,6 +43,8 @@ pub struct Cluster {
     pub now: Instant,
     /// The safety oracle.
     pub oracle: Oracle,
+    /// Whether [advisory](super::is_advisory) messages are sent. By default they are lost, which keeps them out of scripted exchanges.
+    pub sends_advisories: bool,
     pub(super) config: ValidConfig,
     /// The messages in flight, oldest first.
     pub(super) in_flight: VecDeque<Letter>,
@@ -105,6 +107,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             now: Instant::now(),
             oracle: Oracle::default(),
+            sends_advisories: false,
             config: config.validate().expect("the configuration of a test is valid"),
             in_flight: VecDeque::new(),
             cut: BTreeSet::new(),

@@ -46,7 +46,9 @@ impl Cluster {
                 if let Body::VoteRequest { campaign, .. } = message.body {
                     self.campaigns.insert(id, campaign);
                 }
-                self.in_flight.push_back(Letter { from: id, to, what: What::Message(message) });
+                if self.sends_advisories || !super::is_advisory(&message.body) {
+                    self.in_flight.push_back(Letter { from: id, to, what: What::Message(message) });
+                }
             }
             for (request, reply) in replies {
                 self.take_reply(id, request, reply);

@@ -30,6 +30,8 @@ impl Durable<'_> {
         let term = message.term;
         let has_term = term <= self.disk.hard_state.term;
         let (is_durable, dependency) = match &message.body {
+            // A health report promises nothing.
+            body if body.health_report().is_some() => return Ok(()),
             Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. }
             | Body::Append { .. }
             | Body::Heartbeat { .. }

@@ -95,6 +95,12 @@ impl Letter {
     }
 }
 
+/// Whether `body` is a health report, or a notice of a leadership transfer or its acknowledgement. These are never needed for safety or
+/// for an election, and release 0.1.2 ignores them.
+pub fn is_advisory(body: &Body<Test>) -> bool {
+    body.health_report().is_some() || matches!(body, Body::TransferResponse { transfer: 0, .. })
+}
+
 impl Cluster {
     /// Drops all messages between two nodes, in both directions, until [`heal`](Self::heal).
     pub fn cut(&mut self, one: u64, other: u64) {

@@ -44,7 +44,10 @@ fn write_body<C: TypeConfig>(f: &mut fmt::Formatter<'_>, body: &Body<C>) -> fmt:
         Body::Commit { commit } => write!(f, "commit {commit}"),
         Body::ReadRequest { read, by_lease: false } => write!(f, "read request #{read}"),
         Body::ReadRequest { read, by_lease: true } => write!(f, "read request #{read} by lease"),
-        Body::ReadResponse { read, index } => write!(f, "read response #{read} index {index}"),
+        Body::ReadResponse { read, index } => match body.health_report() {
+            Some(health) => write!(f, "health report: applied {index}, fault {:?}", health.fault),
+            None => write!(f, "read response #{read} index {index}"),
+        },
         Body::WriteRequest { number, commands, .. } => {
             write!(f, "write request #{number}, {} commands", commands.len())
         }

@@ -263,8 +263,9 @@ impl System {
 
     /// Whether the model drops this message, to keep the state space small.
     fn is_dropped(&self, message: &Message<Test>) -> bool {
-        // Health only chooses the target of a transfer, and the model's operator tries every target.
-        message.body.health_report().is_some()
+        // Health only chooses the target of a transfer, and the model's operator tries every target. A notice of a transfer only
+        // tells the driver to queue writes.
+        openconsensus_tests::engines::is_advisory(&message.body)
             || matches!(message.body, Body::Heartbeat { round: 1, .. }) && !self.first_heartbeats
     }
 

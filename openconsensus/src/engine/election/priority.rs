@@ -133,6 +133,9 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         let Some((leader, mut cx)) = self.leading() else { return };
+        if !leader.is_fit(&cx, now, from) {
+            return;
+        }
         leader.request_transfer(&mut cx, now, Requester::Peer { peer: from, id: transfer }, Some(from));
         if self.transfer_target() == Some(from) {
             tracing::info!(

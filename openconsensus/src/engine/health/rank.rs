@@ -1,9 +1,10 @@
-//! The leader's judgement of its peers. Every choice of a successor uses [`Leader::ranked_voters`].
+//! The leader's judgement of its peers. Every choice of a successor compares their [`Fitness`].
 
+use std::cmp::Reverse;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::leader::Leader;
+use crate::engine::leader::{Context, Leader};
 use crate::engine::log::Log;
 use crate::engine::millis;
 use crate::engine::progress::{Progress, ProgressState};
@@ -13,7 +14,63 @@ use crate::types::TypeConfig;
 /// For how many maximum election timeouts a report explains why its sender does not respond.
 const REPORT_TIMEOUTS: u64 = 4;
 
+/// How well a peer could lead. Greater is better, and earlier fields weigh more. A peer without a report counts as healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::engine) struct Fitness {
+    is_reachable: bool,
+    /// It has reported no stalled or slow store.
+    is_prompt: bool,
+    has_log: bool,
+    /// In whole election timeouts, so that noise does not outweigh priorities.
+    apply_delay: Reverse<u64>,
+}
+
 impl<C: TypeConfig> Leader<C> {
+    pub(in crate::engine) fn fitness(&self, cx: &Context<'_, C>, now: Instant, peer: &Progress) -> Fitness {
+        let reported = peer.report.map(|report| report.health).unwrap_or_default();
+        Fitness {
+            is_reachable: peer.wrong_store.is_none()
+                && !peer.is_unreachable
+                && self.is_active(cx.config, now, peer),
+            is_prompt: !reported.fault.is_some_and(HealthFault::delays_clients),
+            has_log: !self.lags_in_log(cx.config, cx.log, now, peer),
+            apply_delay: Reverse(reported.apply_delay_ms / cx.config.election_timeout_ms),
+        }
+    }
+
+    /// Whether the peer `id` has no fault that would keep it from leading well.
+    pub(in crate::engine) fn is_fit(&self, cx: &Context<'_, C>, now: Instant, id: C::NodeId) -> bool {
+        let fitness = self.peers.get(&id).map(|peer| self.fitness(cx, now, peer));
+        fitness.is_some_and(|fitness| fitness.is_reachable && fitness.is_prompt && fitness.has_log)
+    }
+
+    /// The other voters, from best to worst: by fitness, then priority. Among equals, one that reports its health comes first, and then
+    /// the longest log.
+    pub(in crate::engine) fn ranked_voters(&self, cx: &Context<'_, C>, now: Instant) -> Vec<C::NodeId> {
+        let membership = cx.log.membership();
+        let mut voters: Vec<_> =
+            membership.voters().iter().rev().copied().filter(|id| *id != cx.id).collect();
+        voters.sort_by_key(|id| {
+            let priority = membership.node(*id).map_or(0, |node| C::election_priority(*id, node));
+            let rank = |peer: &Progress| {
+                (self.fitness(cx, now, peer), priority, peer.report.is_some(), peer.matched())
+            };
+            Reverse(self.peers.get(id).map(rank))
+        });
+        voters
+    }
+
+    /// How many committed entries the peer `id` has not applied, at least 1, if it has reported a stalled or slow store.
+    pub(in crate::engine) fn unapplied_by_sick_peer(
+        &self,
+        cx: &Context<'_, C>,
+        id: C::NodeId,
+    ) -> Option<u64> {
+        let health = self.peers.get(&id)?.report?.health;
+        let unapplied = cx.log.committed().saturating_sub(health.applied?).max(1);
+        health.fault?.delays_clients().then_some(unapplied)
+    }
+
     /// What `peer` has reported, with the most serious of its own fault and those that only the leader can see.
     pub(in crate::engine) fn peer_health(
         &self,

@@ -141,7 +141,7 @@ impl<C: TypeConfig> Engine<C> {
 }
 
 impl<C: TypeConfig> Leader<C> {
-    /// The most up-to-date voter that could take over, or the next best after each of `step_downs` failed attempts.
+    /// The fittest voter that could take over at once, or the next best after each of `step_downs` failed attempts.
     /// Skips unresponsive voters, and those that lack committed entries and so could not win.
     pub(in crate::engine) fn successor(
         &self,
@@ -162,7 +162,8 @@ impl<C: TypeConfig> Leader<C> {
         let voters = cx.log.membership().voters();
         let mut candidates: Vec<_> = self.peers.iter().filter(|(id, _)| voters.contains(id)).collect();
         candidates.retain(|(_, progress)| progress.is_alive_within(timeout_ms, now) && may_win(progress));
-        candidates.sort_by_key(|(_, progress)| progress.matched());
+        // Priorities do not count: this leader cannot wait for a voter to catch up, and the longest log is the likeliest to win.
+        candidates.sort_by_key(|(_, progress)| (self.fitness(cx, now, progress), progress.matched()));
         candidates.iter().rev().cycle().nth(step_downs).map(|(id, _)| **id)
     }
 }

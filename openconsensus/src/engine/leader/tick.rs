@@ -21,6 +21,7 @@ impl<C: TypeConfig> Engine<C> {
             return self.tick_quiesced(now);
         }
         self.note_own_leadership(now);
+        self.hand_over_if_sick(now);
         let (heartbeats_paused, may_quiesce) = (self.heartbeats_paused, self.prepare_quiesce(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // Pending reads need heartbeats even while those are paused: their own round may have been lost.

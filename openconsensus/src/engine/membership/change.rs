@@ -47,9 +47,10 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         // A request from a non-member does not wake the leader by itself.
         self.wake(now, false);
-        let Role::Leader(leader) = &mut self.role else {
+        let Some((leader, mut cx)) = self.leading() else {
             return self.validate_change(now, requester, change, expected);
         };
+        leader.abort_transfer_for(&mut cx, &change);
         leader.deferred_changes.push(DeferredChange { requester, change, expected });
         self.resume_changes(now);
     }

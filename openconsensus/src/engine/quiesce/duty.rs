@@ -22,7 +22,7 @@ enum Duty {
     Probe,
     /// A follower has not acknowledged the commit index.
     Commit,
-    /// A write, read, snapshot, transfer or membership change is pending, or a response is.
+    /// A write, apply, read, snapshot, transfer or membership change is pending, or a response is.
     Work,
 }
 
@@ -65,7 +65,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let Some(leader) = self.as_leader() else { return Duty::Nothing };
         let last = self.log.last().index;
-        if leader.has_requests(self.log.membership()) {
+        if leader.has_requests(self.log.membership()) || self.apply_delay.backlog().is_some() {
             return Duty::Work;
         }
         let duty = leader.peers.values().map(|peer| leader.duty_to(peer, &self.config, now, last));
@@ -139,6 +139,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The tick of a quiesced leader. Wakes it, with the full tick due at once, if its work is overdue.
     pub(in crate::engine) fn tick_quiesced(&mut self, now: Instant) {
+        if self.delay_fault(now).is_some() {
+            return self.wake_leader(now);
+        }
         let interval = self.tick_interval();
         let Some((leader, mut cx)) = self.leading() else { return };
         let is_open = |checkpoint: &Checkpoint| {

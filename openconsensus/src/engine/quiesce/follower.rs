@@ -51,6 +51,10 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Follower(Some(contact)) = self.role else { return };
         if self.is_resting() {
             self.report_health(now, contact.leader);
+        } else if self.is_waking() {
+            // A quiesced leader sends no heartbeats until it learns that this node expects them.
+            self.send(contact.leader, Body::Rest(Rest::Over));
+            self.timers.set(Timer::Tick, now + self.retry_after());
         }
     }
 
@@ -69,6 +73,9 @@ impl<C: TypeConfig> Engine<C> {
         if is_local {
             self.wake_others();
         }
+        // The peer that has woken this node may be unable to reach the leader, and any wake-up may be lost. If the leader itself has
+        // woken it, `end_waking` stops the timer at once.
+        self.timers.set(Timer::Tick, if is_local { now + self.retry_after() } else { now });
     }
 
     /// Wakes all other members. The leader responds with a heartbeat.
@@ -85,6 +92,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn end_waking(&mut self, now: Instant) {
         if std::mem::take(&mut self.activity.awaits_leader) {
             self.activity.last_local = now;
+            self.timers.stop(Timer::Tick);
         }
     }
 

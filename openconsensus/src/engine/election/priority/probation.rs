@@ -53,7 +53,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Called when this node loses its leader.
+    /// Called when this node loses its leader, or has applied an entry late. A quiesced follower would not notice the latter at the next
+    /// heartbeat, which may be much later.
     pub(in crate::engine) fn cancel_probation(&mut self) {
         if let Some(state) = &mut self.priorities {
             state.probation = None;
@@ -116,7 +117,8 @@ impl<C: TypeConfig> Engine<C> {
             let body = Body::VoteRequest { kind: VoteKind::Pre, campaign: id, last };
             self.send_after(self.writes.of_hard_state(), voter, body);
         }
-        let deadline = now + millis(self.config.election_timeout_ms_max());
+        // A real election may time out this soon, and would leave the group without a leader.
+        let deadline = now + millis(self.config.election_timeout_ms);
         Rehearsal { id, deadline, responders: BTreeSet::from([self.id]) }
     }
 
