@@ -123,6 +123,8 @@ impl Layer {
                 (TESTS, "--test=engine", "commit_stall::"),
                 (TESTS, "--test=engine", "guards::"),
                 (TESTS, "--test=engine", "quiescence::"),
+                (TESTS, "--test=engine", "health::"),
+                (TESTS, "--test=engine", "transfer_control::"),
             ],
             Self::KnownBugs => &[
                 (TESTS, "--test=engine", "known_bugs::"),
