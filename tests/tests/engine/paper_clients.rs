@@ -249,10 +249,11 @@ fn thesis_6_4_read_waits_for_first_commit_of_term() {
     assert!(cluster.is_leader(2));
     let read = cluster.read(2);
     cluster.run_but(Config::default().heartbeat_interval_ms() * 2, |msg| msg.is_append());
-    if let Some(index) = read_index(&cluster, read) {
-        assert!(acknowledged < index, "a read at {index} would miss {acknowledged}");
-        assert!(cluster.committed(2) < index, "the read must wait for an entry of the new term");
-    }
+    let index = read_index(&cluster, read).expect("heartbeats confirm the read without any append");
+    assert!(acknowledged < index, "a read at {index} would miss {acknowledged}");
+    assert!(cluster.committed(2) < index, "the read must wait for an entry of the new term");
+    cluster.run(ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.committed(2), index, "the first entry of the term ends the wait");
 }
 
 /// Thesis 6.4: one heartbeat round confirms all pending reads.
