@@ -295,7 +295,8 @@ impl<C: TypeConfig> Drop for OpenCall<'_, C> {
     }
 }
 
-fn kind(status: &Status) -> PeerErrorKind {
+/// Classifies a failed call.
+pub(super) fn kind(status: &Status) -> PeerErrorKind {
     match status.code() {
         Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented | Code::Unauthenticated => {
             PeerErrorKind::Refused

@@ -9,14 +9,14 @@ use openconsensus::{
     AnyError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, NetworkError, SnapshotStream, TypeConfig,
 };
 use tokio::sync::oneshot;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind};
 use crate::send::frames;
 use crate::send::lane::{self, describe};
-use crate::send::peer::Lane;
+use crate::send::peer::{Lane, PeerErrorKind};
 use crate::wire::handshake::LocalNode;
 use crate::wire::versions;
 
@@ -81,9 +81,11 @@ async fn keep_alive<C: TypeConfig>(local: &LocalNode<C>, peer: C::NodeId, channe
 
 /// Classifies a failed call. The connection was established, so the peer is never reported as unreachable.
 fn error(status: &Status, reason: AnyError) -> NetworkError {
-    match status.code() {
-        Code::FailedPrecondition | Code::Unimplemented => NetworkError::Refused(reason),
-        _ => NetworkError::Aborted(reason),
+    match lane::kind(status) {
+        PeerErrorKind::Unreachable => NetworkError::Aborted(reason),
+        kind @ (PeerErrorKind::Refused | PeerErrorKind::Broken | PeerErrorKind::Unsendable) => {
+            kind.with(reason)
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use futures::channel::mpsc;
 use futures::stream;
-use openconsensus::{RaftNetwork, snapshot_stream};
+use openconsensus::{NetworkError, RaftNetwork, snapshot_stream};
 use openconsensus_network_grpc::{ByteStream, Connector, GrpcNetwork, PeerErrorKind};
 use tokio::io::DuplexStream;
 use tonic::Request;
@@ -98,7 +98,8 @@ async fn custom_check_rejects_impersonation() {
     assert_eq!(error.kind, PeerErrorKind::Refused);
     assert!(error.text.contains("node 2 rejects node 3: its certificate is that of node 1"), "{error}");
     let data = snapshot_stream(stream::iter([Ok(vec![3; 100].into())]));
-    three.send_snapshot(2, &address, install_snapshot(3, Some(100)), data).await.unwrap_err();
+    let sent = three.send_snapshot(2, &address, install_snapshot(3, Some(100)), data).await;
+    assert!(matches!(sent, Err(NetworkError::Refused(_))), "{sent:?}");
     one.send(2, Some(&address), vec![heartbeat(1)]);
     recorder
         .until("the node with the matching certificate", |received| received.urgent.contains_key(&1))
