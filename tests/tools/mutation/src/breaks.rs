@@ -1,4 +1,4 @@
-//! Loads the mutants from `mutants/` and checks that they still match the source.
+//! Loads the mutants from `breaks/` and checks that they still match the source.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,7 +47,7 @@ impl Mutant {
     }
 }
 
-/// Reads the files of `tests/tools/mutation/mutants` in name order, and checks that each mutant can be applied.
+/// Reads the files of `tests/tools/mutation/breaks` in name order, and checks that each mutant can be applied.
 pub(crate) fn load(workspace: &Path) -> Result<Vec<Mutant>, String> {
     let directory = workspace.join("tests/tools/mutation/breaks");
     let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));

@@ -71,3 +71,41 @@ impl Copy {
         command
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn update_removes_moved_files_and_keeps_files_that_it_did_not_copy() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [workspace, root, target] =
+            ["workspace", "copy", "target"].map(|name| temporary.path().join(name));
+        fs::create_dir_all(workspace.join("log")).unwrap();
+        let git = |args: &[&str]| {
+            let output = Command::new("git").args(args).current_dir(&workspace).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        };
+        git(&["init"]);
+        for file in ["log/mod.rs", "untracked.rs", "lib.rs"] {
+            fs::write(workspace.join(file), file).unwrap();
+        }
+        git(&["add", "log/mod.rs", "lib.rs"]);
+        let copy = Copy::of(&workspace, &root, &target).unwrap();
+        assert!(root.join("log/mod.rs").exists() && root.join("untracked.rs").exists());
+        copy.write("lib.rs", "a mutant").unwrap();
+        copy.write("generated", "by a build").unwrap();
+
+        // The move is not staged, so git still lists the old path.
+        fs::rename(workspace.join("log/mod.rs"), workspace.join("log.rs")).unwrap();
+        fs::remove_file(workspace.join("untracked.rs")).unwrap();
+        // The second update finds the old path in the list, but no longer in the copy.
+        for _ in 0..2 {
+            let copy = Copy::of(&workspace, &root, &target).unwrap();
+            assert!(!root.join("log/mod.rs").exists() && !root.join("untracked.rs").exists());
+            assert_eq!(copy.read("log.rs").unwrap(), "log/mod.rs");
+            assert_eq!(copy.read("lib.rs").unwrap(), "lib.rs");
+            assert_eq!(copy.read("generated").unwrap(), "by a build");
+        }
+    }
+}
