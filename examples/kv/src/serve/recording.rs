@@ -34,15 +34,15 @@ impl Recording {
                 SeriesKind::Counter => named("")
                     .for_each(|sample| scrape.counter(name, help, &sample.labels(), sample.count() as f64)),
                 SeriesKind::Histogram => {
+                    let mut buckets = BTreeMap::<_, Vec<_>>::new();
+                    for bucket in named("_bucket") {
+                        let (labels, bound) = bucket.labels_and_bound();
+                        buckets.entry(labels).or_default().push((bound, bucket.count()));
+                    }
                     for sum in named("_sum") {
                         let labels = sum.labels();
-                        let buckets = named("_bucket").filter_map(|bucket| match &bucket.labels()[..] {
-                            [own @ .., ("le", bound)] if own == labels => {
-                                Some((bound.parse().ok()?, bucket.count()))
-                            }
-                            _ => None,
-                        });
-                        scrape.histogram(name, help, &labels, &buckets.collect::<Vec<_>>(), sum.gauge());
+                        let own = buckets.remove(&labels).unwrap_or_default();
+                        scrape.histogram(name, help, &labels, &own, sum.gauge());
                     }
                 }
             }
@@ -60,6 +60,13 @@ impl Recording {
 impl Sample {
     fn labels(&self) -> Vec<(&str, &str)> {
         self.key.labels().map(|label| (label.key(), label.value())).collect()
+    }
+
+    /// Splits the labels of a bucket into those of its histogram, and its upper bound.
+    fn labels_and_bound(&self) -> (Vec<(&str, &str)>, f64) {
+        let mut labels = self.labels();
+        let bound = labels.pop().filter(|(name, _)| *name == "le").and_then(|(_, bound)| bound.parse().ok());
+        (labels, bound.unwrap_or_else(|| panic!("the last label of {} must be a numeric `le`", self.key)))
     }
 
     fn count(&self) -> u64 {
@@ -88,5 +95,54 @@ impl Recorder for Recording {
     fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
         // The exporter does not use the facade's histograms.
         Histogram::noop()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_facade::Label;
+
+    use super::*;
+
+    /// Records a histogram of two nodes with interleaved buckets. Returns its samples, without the histogram's name.
+    fn scrape_with_bounds(bounds: [&'static str; 2]) -> Vec<String> {
+        let name = SERIES.iter().find(|series| matches!(series.kind, SeriesKind::Histogram)).unwrap().name;
+        let recording = Recording::default();
+        let record = |suffix: &str, labels: &[(&'static str, &'static str)], value: u64| {
+            let labels: Vec<_> = labels.iter().map(|(name, value)| Label::new(*name, *value)).collect();
+            recording
+                .register(&Key::from_parts(format!("{name}{suffix}"), labels))
+                .store(value, Ordering::Relaxed);
+        };
+        for (bound, count) in bounds.into_iter().zip([1, 2]) {
+            record("_bucket", &[("node", "1"), ("le", bound)], count);
+            record("_bucket", &[("node", "2"), ("le", bound)], 10 * count);
+        }
+        record("_sum", &[("node", "1")], 1.5_f64.to_bits());
+        record("_sum", &[("node", "2")], 15_f64.to_bits());
+        let mut scrape = Scrape::default();
+        recording.add_to(&mut scrape);
+        scrape.encode().lines().filter_map(|line| Some(line.strip_prefix(name)?.to_owned())).collect()
+    }
+
+    #[test]
+    fn each_histogram_gets_the_buckets_with_its_labels() {
+        let expected = [
+            r#"_bucket{node="1",le="0.5"} 1"#,
+            r#"_bucket{node="1",le="+Inf"} 2"#,
+            r#"_sum{node="1"} 1.5"#,
+            r#"_count{node="1"} 2"#,
+            r#"_bucket{node="2",le="0.5"} 10"#,
+            r#"_bucket{node="2",le="+Inf"} 20"#,
+            r#"_sum{node="2"} 15"#,
+            r#"_count{node="2"} 20"#,
+        ];
+        assert_eq!(scrape_with_bounds(["0.5", "+Inf"]), expected);
+    }
+
+    #[test]
+    #[should_panic(expected = "must be a numeric `le`")]
+    fn bucket_with_invalid_bound_is_not_skipped() {
+        scrape_with_bounds(["half", "+Inf"]);
     }
 }
