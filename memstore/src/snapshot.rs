@@ -145,6 +145,10 @@ impl Decoder {
         }
         let mut header = &self.buffer[..HEADER_BYTES];
         let (length, checksum) = (header.get_u32_le() as usize, header.get_u32_le());
+        // Zeroed bytes would pass as an intact frame, because the checksum of an empty body is 0.
+        if length == 0 {
+            return Err(corrupt("a frame is empty".into()));
+        }
         if self.buffer.len() - HEADER_BYTES < length {
             return Ok(None);
         }
@@ -235,7 +239,7 @@ fn corrupt(what: String) -> io::Error {
 
 /// The error for a frame that has a valid checksum, but that this version cannot decode.
 fn unsupported(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is intact but unsupported: {what}"))
+    io::Error::new(io::ErrorKind::Unsupported, format!("the snapshot is intact but unsupported: {what}"))
 }
 
 #[cfg(test)]
@@ -296,6 +300,25 @@ mod tests {
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {offset}");
             assert!(decode(&state, &bytes[..offset], 50).is_err(), "truncated at byte {offset}");
         }
+    }
+
+    #[test]
+    fn intact_snapshot_of_another_format_is_unsupported() {
+        let state = state(3);
+        let newer =
+            encode_frame(&Frame::Start { format: FORMAT + 1, applied: (*state.applied).clone() }).unwrap();
+        let unknown_kind = [&1_u32.to_le_bytes()[..], &crc32fast::hash(&[99]).to_le_bytes(), &[99]].concat();
+        for bytes in [&newer[..], &unknown_kind] {
+            let error = decode(&state, bytes, 50).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{error}");
+        }
+    }
+
+    #[test]
+    fn zeroed_snapshot_is_corrupt() {
+        let error = decode(&state(3), &[0; 100], 50).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+        assert!(error.to_string().contains("is corrupt"), "{error}");
     }
 
     #[test]
