@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::runtime::{AsyncRuntime, BoxTimer, MaybeSend, MaybeSync};
 
@@ -27,6 +27,12 @@ impl<R: AsyncRuntime> Clock for R {
         let [high, low] = [self.seed(), self.seed()];
         u128::from(high) << 64 | u128::from(low)
     }
+}
+
+/// The time `timeout` from now. It saturates at thirty years, because a caller's `Duration::MAX` would overflow an `Instant`.
+pub(crate) fn deadline_after(clock: &dyn Clock, timeout: Duration) -> Instant {
+    const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+    clock.now() + timeout.min(TIMEOUT_MAX)
 }
 
 /// Resolves at `deadline` and never earlier. If the runtime's timer fires early, this yields to other tasks before it
@@ -71,7 +77,7 @@ mod tests {
             }
         }
         let now = crate::testing::start();
-        let later = now + std::time::Duration::from_millis(1);
+        let later = now + Duration::from_millis(1);
         assert_eq!(reached(&EarlyClock(now), later).now_or_never(), None);
         assert_eq!(reached(&EarlyClock(later), later).now_or_never(), Some(()));
     }

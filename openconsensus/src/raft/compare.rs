@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
+use crate::clock::deadline_after;
 use crate::compare::Comparison;
 use crate::driver::{CompareCall, Event};
 use crate::error::CompareError;
@@ -27,7 +28,7 @@ impl<C: TypeConfig> Raft<C> {
     #[doc(alias("consistency_check", "hashkv", "checksum"))]
     pub async fn compare_replicas(&self, timeout: Duration) -> Result<Comparison<C>, CompareError<C>> {
         let (reply, comparison) = oneshot::channel();
-        let deadline = self.shared().clock.now().checked_add(timeout);
+        let deadline = deadline_after(&*self.shared().clock, timeout);
         self.push(Event::Compare(Box::new(CompareCall { deadline, reply })))?;
         comparison.await.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }

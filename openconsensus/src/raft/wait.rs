@@ -7,15 +7,12 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 
-use crate::clock::{Clock, reached};
+use crate::clock::{Clock, deadline_after, reached};
 use crate::error::WaitError;
 use crate::metrics::{RaftMetrics, RoleName};
 use crate::types::{Index, TypeConfig};
 
 use super::MetricsWatch;
-
-/// Thirty years. A longer timeout, such as `Duration::MAX`, could overflow an `Instant`.
-const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Waits for conditions on a node's metrics. The timeout applies to each call. Does not keep the node alive.
 ///
@@ -43,7 +40,7 @@ impl<C: TypeConfig> Wait<C> {
     ) -> Result<Arc<RaftMetrics<C>>, WaitError> {
         let mut watch = self.watch.clone();
         let mut last = watch.latest();
-        let mut timeout = pin!(reached(&*self.clock, self.clock.now() + self.timeout.min(TIMEOUT_MAX)));
+        let mut timeout = pin!(reached(&*self.clock, deadline_after(&*self.clock, self.timeout)));
         loop {
             // The last metrics of a stopped node are stale, so they satisfy no condition.
             if let Some(fatal) = &last.fatal {

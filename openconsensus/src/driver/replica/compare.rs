@@ -198,7 +198,7 @@ impl<C: TypeConfig> Replica<C> {
         }
         coordinator.advance(now, engine.last().index, &mut out);
         state.last_sent = coordinator.number;
-        let is_due = |call: &CompareCall<C>| call.deadline.is_some_and(|deadline| deadline <= now);
+        let is_due = |call: &CompareCall<C>| call.deadline <= now;
         if state.calls.iter().all(is_due) {
             coordinator.conclude(now, &mut out);
         }
@@ -241,6 +241,6 @@ impl<C: TypeConfig> Comparisons<C> {
             self.running_job().map(|job| job.expires),
             self.coordinator.as_ref().map(|coordinator| coordinator.next_poll),
         );
-        self.calls.iter().map(|call| call.deadline).fold(own, earliest)
+        earliest(own, self.calls.iter().map(|call| call.deadline).min())
     }
 }

@@ -97,8 +97,7 @@ pub(crate) enum SchemaReport<C: TypeConfig> {
 
 /// A call of `compare_replicas`.
 pub(crate) struct CompareCall<C: TypeConfig> {
-    /// `None` if the timeout is too long to represent.
-    pub(crate) deadline: Option<Instant>,
+    pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<Result<Comparison<C>, CompareError<C>>>,
 }
 
