@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use metrics_facade::with_recorder;
 
+use crate::clock::deadline_after;
 use crate::metrics::{PeerMetrics, RaftMetrics};
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
@@ -41,7 +42,7 @@ pub fn export<C: TypeConfig>(
             if exporter.record_latest(&watch).fatal.is_some() {
                 return;
             }
-            clock.sleep_until(clock.now() + interval).await;
+            clock.sleep_until(deadline_after(&*clock, interval)).await;
         }
     }
 }
