@@ -8,8 +8,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use openconsensus::{
-    ChangeMembershipError, Condition, Config, Freshness, MembershipChange, ReadError, RoleName, Tuning,
-    WriteError,
+    ChangeMembershipError, CompareError, Condition, Config, Freshness, MembershipChange, ReadError, RoleName,
+    Tuning, WriteError,
 };
 use tokio::task::LocalSet;
 
@@ -148,6 +148,34 @@ fn leadership_transfers_during_a_write() {
         let is_rejected = matches!(&written, Err(WriteError::NotLeader { .. }));
         assert!(is_rejected || written == Ok(1), "{written:?}");
         cluster.raft(target).wait(TIMEOUT).role(RoleName::Leader).await.unwrap();
+    });
+}
+
+#[test]
+fn longest_duration_means_no_limit() {
+    run(async {
+        let mut cluster = Cluster::of_three().await;
+        let leader = cluster.leader().await;
+        assert_eq!(leader.wait(Duration::MAX).leader().await, Ok(leader.id()));
+        // The second read reuses the confirmation of the first.
+        for _ in 0..2 {
+            leader.read_with(Freshness::Within(Duration::MAX)).await.unwrap();
+        }
+        assert_eq!(leader.compare_replicas(Duration::MAX).await, Err(CompareError::Unsupported));
+        cluster.start(4, config()).await;
+        leader.replace(1 + leader.id() % 3, 4, (), Duration::MAX).await.unwrap();
+        let wait = leader.wait(Duration::MAX);
+        assert!(tokio::time::timeout(TIMEOUT, wait.applied(u64::MAX)).await.is_err(), "the wait has ended");
+    });
+}
+
+#[cfg(feature = "metrics")]
+#[test]
+fn exporter_accepts_longest_interval() {
+    run(async {
+        let cluster = Cluster::of_three().await;
+        let exporting = openconsensus::export::export(&cluster.leader().await, Duration::MAX);
+        assert!(tokio::time::timeout(TIMEOUT, exporting).await.is_err(), "it runs until the node stops");
     });
 }
 
