@@ -124,7 +124,7 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
     /// Hashes whether a time is older than the horizon.
     pub(super) fn past(&mut self, at: &(impl Into<Option<Instant>> + Copy)) {
         let at: Option<Instant> = (*at).into();
-        self.value(at.map(|at| at + self.horizon <= self.now));
+        self.value(at.map(|at| self.horizon <= self.now.saturating_duration_since(at)));
     }
 
     /// Hashes whether a deadline is set, and whether it has passed.

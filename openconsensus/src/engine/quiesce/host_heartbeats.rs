@@ -101,10 +101,11 @@ impl<C: TypeConfig> Beats<C> {
     pub fn tick(&mut self, now: Instant) -> Tick<C> {
         // If this host itself was paused, its peers may have elected other leaders meanwhile. The heartbeats that
         // queued up in its sockets would hide that.
-        let was_paused = self.ticked_at + self.timeout <= now;
         let timeout = self.timeout;
+        let has_expired = |since: Instant| timeout <= now.saturating_duration_since(since);
+        let was_paused = has_expired(self.ticked_at);
         self.ticked_at = now;
-        let silent = self.remove_hosts(|_, watched| was_paused || watched.heard_at + timeout <= now);
+        let silent = self.remove_hosts(|_, watched| was_paused || has_expired(watched.heard_at));
         let beats = self.hosts.iter().map(|(id, watched)| (*id, watched.node.clone())).collect();
         Tick { beats, silent }
     }
@@ -156,6 +157,13 @@ mod tests {
         assert_eq!(tick.beats, [(3, ())]);
         assert!(beats.tick(at(149)).silent.is_empty());
         assert_eq!(groups(&beats.tick(at(150)).silent), [8]);
+    }
+
+    #[test]
+    fn longest_timeout_never_expires() {
+        let mut beats = Beats::<U64>::new(Duration::MAX, at(0));
+        beats.rests(at(0), 7, 2, &());
+        assert!(beats.tick(at(1 << 40)).silent.is_empty());
     }
 
     #[test]
