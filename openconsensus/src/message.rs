@@ -218,7 +218,8 @@ pub enum Body<C: TypeConfig> {
     },
     /// Tells a node that a committed membership has removed it, in response to its vote request or wake-up message.
     Removed {
-        /// As in the vote request, and ignored once that campaign has ended. 0 in response to a wake-up message.
+        /// As in the vote request, and ignored once that campaign has ended. 0 in response to a wake-up message. `u64::MAX` means that
+        /// the node has never been a member, and that `membership` is the sender's last committed entry.
         campaign: u64,
         /// The entry of the membership.
         membership: LogId,

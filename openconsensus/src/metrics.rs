@@ -57,7 +57,8 @@ pub enum Standing {
     Learner,
     /// Its removal is committed, according to its log or a peer. It may be stopped, and its stores deleted.
     Removed,
-    /// No membership that it knows has included its store. It may be a new member that is still catching up.
+    /// No membership that it knows has included its store, or a leader change has discarded its addition. It may be a new member that
+    /// is still catching up.
     Outsider,
 }
 

@@ -24,6 +24,10 @@ use super::{Engine, millis};
 /// The campaign id in a `Removed` that responds to a wake-up. No campaign has it.
 pub(super) const NO_CAMPAIGN: u64 = 0;
 
+/// The campaign id in a `Removed` which reports that the recipient's addition was discarded. No campaign has it, so earlier releases
+/// ignore the message.
+const DISCARDED: u64 = u64::MAX;
+
 impl<C: TypeConfig> Leader<C> {
     /// The nodes that `change` adds, with their addresses. Rejects an invalid change before any of them is contacted.
     pub(super) fn newcomers(
@@ -328,6 +332,8 @@ pub(super) struct Removal {
     /// A committed membership that excludes this node, as reported by a member. This node missed the change, so its log
     /// has only earlier memberships.
     notice: Option<LogId>,
+    /// A member has proved that the entry which added this node will never be committed.
+    is_discarded: bool,
 }
 
 impl Removal {
@@ -336,9 +342,9 @@ impl Removal {
         self.notice.is_some()
     }
 
-    /// Discards the notice, because a leader has contacted this node or an operator has asked it to campaign.
+    /// Discards the notice, because a leader has contacted or invited this node, or an operator has asked it to campaign.
     pub(super) fn revoke(&mut self) {
-        self.notice = None;
+        (self.notice, self.is_discarded) = (None, false);
     }
 }
 
@@ -348,6 +354,10 @@ impl<C: TypeConfig> Engine<C> {
     pub fn standing(&self) -> Standing {
         if self.removal.is_notified() {
             return Standing::Removed;
+        }
+        // Not `Removed`, which tells the application to delete the stores: the addition may be repeated.
+        if self.removal.is_discarded {
+            return Standing::Outsider;
         }
         let standing_in = |membership: &Membership<C>| {
             let is_named = membership.names(self.id, self.store);
@@ -368,7 +378,8 @@ impl<C: TypeConfig> Engine<C> {
         match self.standing() {
             Standing::Learner => true,
             Standing::Voter => self.elections_paused,
-            Standing::Removed | Standing::Outsider => false,
+            Standing::Outsider => self.removal.is_discarded,
+            Standing::Removed => false,
         }
     }
 
@@ -399,9 +410,25 @@ impl<C: TypeConfig> Engine<C> {
         let committed = self.log.committed_membership();
         let is_member = committed.membership.is_member(from) || self.log.membership().is_member(from);
         if !is_member && !committed.membership.is_empty() {
-            let membership = committed.log_id;
+            let (membership, was_member) = (committed.log_id, committed.membership.store(from).is_some());
+            // Without store ids, a membership does not record former members.
+            let never_joined = !was_member && !self.store.is_none();
             self.send(from, Body::Removed { campaign, membership });
+            // A node ignores a notice that is older than its addition. The last committed entry may be newer.
+            let last = self.log.log_id_at(self.log.committed());
+            if let Some(last) = last.filter(|last| never_joined && membership < *last) {
+                self.send(from, Body::Removed { campaign: DISCARDED, membership: last });
+            }
         }
+    }
+
+    /// Handles the report that no membership up to the committed entry `last` has included this node. If `last` is later than the
+    /// entry that adds this node, no future leader's log contains that entry.
+    fn on_discarded(&mut self, last: LogId) {
+        let added = self.log.membership_at();
+        let is_pending = added.membership.names(self.id, self.store) && self.has_never_joined();
+        // A leader that is in contact may be repeating the addition.
+        self.removal.is_discarded |= is_pending && added.log_id < last && self.leader().is_none();
     }
 
     /// Handles a removal notice. It is accepted only in response to the current campaign, or to the wake-up message of
@@ -411,6 +438,9 @@ impl<C: TypeConfig> Engine<C> {
     /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks a
     /// committed entry, so it could not win an election, and the leader's next message revokes the notice.
     pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
+        if campaign == DISCARDED {
+            return self.on_discarded(membership);
+        }
         let has_asked = campaign == NO_CAMPAIGN && self.never_campaigns() && self.leader().is_none();
         // An id with a store is never added again, so any committed membership after one that names it is proof. The effective
         // membership may be an uncommitted entry of a later term than that proof.

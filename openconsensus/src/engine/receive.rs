@@ -21,7 +21,9 @@ impl<C: TypeConfig> Engine<C> {
             return self.reject_impossible(now, from, message.recipient, &message);
         }
         match message.body {
-            Body::IdentityRequest { question } => return self.on_identity_request(from, question),
+            Body::IdentityRequest { question } => {
+                return self.on_identity_request(from, question, message.recipient.cluster);
+            }
             Body::IdentityResponse { question, who } => {
                 return self.on_identity_response(now, from, question, who);
             }

@@ -219,6 +219,11 @@ impl<C: TypeConfig> Membership<C> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)
     }
 
+    /// The stores of all current and former members.
+    pub(crate) fn stores(&self) -> impl Iterator<Item = StoreId> {
+        self.parts.stores.values().copied()
+    }
+
     #[inline]
     fn member(&self, id: C::NodeId) -> Option<&(C::NodeId, Option<StoreId>)> {
         self.parts.members.iter().find(|(member, _)| *member == id)
