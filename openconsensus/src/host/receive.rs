@@ -6,7 +6,7 @@ use crate::runtime::SnapshotStream;
 use crate::sync::lock;
 use crate::types::{GroupId, TypeConfig};
 
-use super::removal::is_unused;
+use super::removal::{Inviter, is_unused};
 use super::{Found, Host};
 
 impl<C: TypeConfig> Host<C> {
@@ -26,7 +26,8 @@ impl<C: TypeConfig> Host<C> {
                 return false;
             }
             if let Body::IdentityRequest { .. } = message.body {
-                self.on_invitation(message.recipient.group, nodes);
+                let inviter = Inviter { cluster: message.recipient.cluster, term: message.term };
+                self.on_invitation(message.recipient.group, nodes, inviter);
             }
             true
         });
@@ -35,16 +36,16 @@ impl<C: TypeConfig> Host<C> {
 
     /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and repeats it until
     /// the node responds. No other message opens a node: its recipient has been removed or is still opening.
-    fn on_invitation(&self, group: GroupId, nodes: Between<C>) {
+    fn on_invitation(&self, group: GroupId, nodes: Between<C>, inviter: Inviter) {
         let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
         let is_local = C::host(nodes.to) == self.id();
         if !is_local || is_open || !self.inner.opener.accepts_invitation(group, nodes.to) {
             return;
         }
         match self.get(group) {
-            Some(present) if is_unused(&present) => {
+            Some(present) if is_unused(&present, inviter) => {
                 let (host, id) = (self.clone(), present.id());
-                self.inner.opener.spawn(Box::pin(async move { host.evict_unused(group, id).await }));
+                self.inner.opener.spawn(Box::pin(async move { host.evict_unused(group, id, inviter).await }));
             }
             Some(present) => {
                 if lock(&self.inner.blocked).insert(group, nodes.to) != Some(nodes.to) {

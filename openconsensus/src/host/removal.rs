@@ -9,9 +9,10 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 
 use crate::driver::panic_text;
+use crate::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
 use crate::sync::lock;
-use crate::types::{GroupId, TypeConfig};
+use crate::types::{ClusterId, GroupId, Term, TypeConfig};
 
 use super::{Host, Inner, Stored};
 
@@ -70,13 +71,14 @@ impl<C: TypeConfig> Host<C> {
 
     /// Deletes node `id` if it is still [unused](is_unused), so that an invited node can replace it. The inviting
     /// leader retries.
-    pub(super) async fn evict_unused(self, group: GroupId, id: C::NodeId) {
+    pub(super) async fn evict_unused(self, group: GroupId, id: C::NodeId, inviter: Inviter) {
         let held = self.inner.hold(group).await;
-        let is_evictable = |raft: &Raft<C>| raft.id() == id && is_unused(raft) && !self.has_stopped();
+        let is_evictable =
+            |raft: &Raft<C>| raft.id() == id && is_unused(raft, inviter) && !self.has_stopped();
         let Some(raft) = self.get(group).filter(is_evictable).and_then(|_| held.unlist()) else { return };
         raft.shutdown().await;
         // Check again: only the final metrics prove that it has acknowledged nothing.
-        if !is_unused(&raft) {
+        if !is_unused(&raft, inviter) {
             held.reopen(id);
         } else if let Err(error) = held.delete().await {
             tracing::warn!(
@@ -87,10 +89,30 @@ impl<C: TypeConfig> Host<C> {
     }
 }
 
-/// Whether a node has never heard from a leader or candidate, so that it holds no vote and no entry.
-pub(super) fn is_unused<C: TypeConfig>(node: &Raft<C>) -> bool {
+/// The sender of an invitation. It has no cluster if it is bootstrapping one.
+#[derive(Clone, Copy)]
+pub(super) struct Inviter {
+    pub(super) cluster: ClusterId,
+    pub(super) term: Term,
+}
+
+/// Whether a node has never joined its group, and holds no vote or entry that the group needs.
+pub(super) fn is_unused<C: TypeConfig>(node: &Raft<C>, inviter: Inviter) -> bool {
     let metrics = node.metrics().latest();
-    metrics.term == 0 && metrics.membership.membership.is_empty()
+    let membership = &metrics.membership.membership;
+    if metrics.term == 0 && membership.is_empty() {
+        return true;
+    }
+    let is_same_cluster =
+        !inviter.cluster.is_none() && (membership.is_empty() || membership.cluster() == inviter.cluster);
+    // A leader invites only after committing an entry of its term. A quorum without this node therefore has every committed entry.
+    let is_left_over = membership.store(metrics.id).is_none() && metrics.term < inviter.term;
+    is_same_cluster && (is_left_over || is_discarded(&metrics))
+}
+
+/// Whether a node knows that a leader change has discarded its addition. Only then is an outsider named in its own log.
+pub(super) fn is_discarded<C: TypeConfig>(metrics: &RaftMetrics<C>) -> bool {
+    metrics.standing == Standing::Outsider && metrics.membership.membership.names(metrics.id, metrics.store)
 }
 
 /// An exclusive hold on a group. It blocks other opens and removals of the group, and delays a shutdown.
