@@ -38,7 +38,7 @@ pub enum JoinError<C: TypeConfig> {
         /// The mismatch.
         reason: String,
     },
-    /// The node belongs to a cluster already. It would lose its data.
+    /// The node belongs to a cluster already, or has the store of a current or former member. It would lose its data.
     #[error("node {id} belongs to cluster {cluster}{}", advice(*cluster, *ours))]
     NotEmpty {
         /// The node.
@@ -76,8 +76,8 @@ fn advice(cluster: ClusterId, ours: ClusterId) -> String {
             .to_owned();
     }
     if cluster == ours {
-        return " (this cluster) but is not a member: its addition was not committed, or it has another member's data. If its \
-                address is right, start it with empty stores, under an id that was never used"
+        return " (this cluster) and cannot join: it has the data of a current or former member, or it runs version 0.1.2 or earlier \
+                and its addition was interrupted. If its address is right, start it with empty stores, under an id that was never used"
             .to_owned();
     }
     format!(

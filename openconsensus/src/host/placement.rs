@@ -13,12 +13,13 @@ use futures::{StreamExt, TryFutureExt, stream};
 
 use crate::driver::watchers::Unread;
 use crate::error::{ChangeMembershipError, TransferError};
-use crate::metrics::Standing;
+use crate::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
 use crate::sync::lock;
 use crate::types::{GroupId, Membership, MembershipChange, TypeConfig};
 
 use super::Host;
+use super::removal::is_discarded;
 
 /// Reports which groups of a host have changed. Created by [`Host::changes`].
 #[derive(Debug)]
@@ -74,7 +75,8 @@ impl<C: TypeConfig> Host<C> {
 
     /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time. It deletes a node's stores once its
     /// removal is [committed](crate::RaftMetrics::is_removed). For each group, `successor` returns an unused node id on a host without
-    /// a replica of it, and its address, or `None` to shrink the group.
+    /// a replica of it, and its address, or `None` to shrink the group. If a leader change interrupts a replacement, the next call may
+    /// name the same successor or another. A node on this host whose own addition was discarded is deleted.
     ///
     /// Returns every group that still has stores here, with the reason: for example a sole member without a successor, a node that is
     /// not running, or a replacement that did not finish within `timeout`. Replacements continue, so call it again.
@@ -119,13 +121,14 @@ impl<C: TypeConfig> Host<C> {
             return Err(AnyError::error("the node is not running: open it, then drain again"));
         };
         let (id, metrics) = (raft.id(), raft.metrics().latest());
-        if metrics.standing == Standing::Outsider {
+        if metrics.standing == Standing::Outsider && !is_discarded(&metrics) {
             return Err(AnyError::error(format!(
                 "node {id} is in no membership that it knows, but may be catching up: check the leader's, then drain again or \
                  remove the node from the host"
             )));
         }
-        if !metrics.is_removed(id) {
+        let is_deletable = move |metrics: &RaftMetrics<C>| metrics.is_removed(id) || is_discarded(metrics);
+        if !is_deletable(&metrics) {
             // A node that has missed its removal is notified after an election timeout.
             let grace = 2 * self.inner.timeout;
             let membership = &metrics.membership.membership;
@@ -136,10 +139,11 @@ impl<C: TypeConfig> Host<C> {
                 pending::<Result<(), AnyError>>().await
             };
             let wait = raft.wait(timeout.saturating_add(grace));
-            let removed = wait.removed(id).map_err(AnyError::error);
+            let condition = format!("the removal of node {id} to be committed");
+            let removed = wait.until(&condition, is_deletable).map_ok(drop).map_err(AnyError::error);
             let (outcome, _) = select(pin!(removed), pin!(request)).await.factor_first();
             // A concurrent drain may have stopped the removed node.
-            if !raft.metrics().latest().is_removed(id) {
+            if !is_deletable(&raft.metrics().latest()) {
                 outcome?;
             }
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{
     Body, ChangeMembershipError, ClusterId, Config, HardState, InitializeError, Introduction, JoinError,
-    LogId, MembershipChange, Message, Recipient, RoleName, StoreId,
+    LogId, MembershipChange, Message, Recipient, RoleName, Standing, StoreId,
 };
 use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, Test, What, nodes};
 use tracing::span::{Attributes, Id, Record};
@@ -267,25 +267,122 @@ fn node_of_another_cluster_is_not_added() {
     assert_eq!(other.role(4), RoleName::Leader);
 }
 
-#[test]
-fn node_needs_new_id_after_its_addition_is_truncated() {
+/// Node 1 adds node 4 while the two are partitioned from the other voters, which elect a leader. Returns that leader, after the heal.
+fn with_truncated_addition() -> (Cluster, u64) {
     let mut cluster = bootstrapped();
-    place_store(&mut cluster, 4, 4);
+    place_store(&mut cluster, 4, 40);
     cluster.isolate(&[1, 4]);
     add(&mut cluster, 1, 4);
     assert!(cluster.membership(4).is_member(4));
     cluster.run(4 * ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.metrics(4).standing, Standing::Learner, "nothing is decided for node 4 yet");
     cluster.heal();
-    cluster.run(2 * ELECTION_TIMEOUT_MS);
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
     let leader = cluster.leader().unwrap();
     assert!(!cluster.membership(leader).is_member(4));
+    (cluster, leader)
+}
 
-    let request = add(&mut cluster, leader, 4);
-    let text = join_error(&cluster, request).to_string();
-    assert!(text.contains("its addition was not committed") && text.contains("never used"), "{text}");
-    place_store(&mut cluster, 5, 5);
-    add(&mut cluster, leader, 5);
-    assert!(cluster.membership(5).is_member(5));
+fn assert_joins(cluster: &mut Cluster, leader: u64, id: u64) {
+    let request = add(cluster, leader, id);
+    let reply = cluster.reply(request);
+    assert!(matches!(reply, Some(Reply::MembershipChanged { .. })), "{reply:?}");
+    cluster.change(leader, MembershipChange::Promote(BTreeSet::from([id])));
+    cluster.settle();
+    cluster.write(leader, 7);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    assert_eq!((cluster.metrics(id).standing, cluster.commands(id)), (Standing::Voter, vec![7]));
+}
+
+#[test]
+fn truncated_addition_is_repeated_with_the_same_node() {
+    for restarts in [false, true] {
+        let (mut cluster, leader) = with_truncated_addition();
+        assert_eq!(cluster.metrics(4).standing, Standing::Outsider);
+        if restarts {
+            cluster.crash(4);
+            cluster.restart(4);
+        }
+        assert_joins(&mut cluster, leader, 4);
+    }
+}
+
+/// The operator first removes the old leader, so node 4 gets a removal notice.
+#[test]
+fn truncated_addition_is_repeated_after_another_change() {
+    let (mut cluster, leader) = with_truncated_addition();
+    cluster.change(leader, MembershipChange::Remove(BTreeSet::from([1])));
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.metrics(4).standing, Standing::Removed);
+    assert_joins(&mut cluster, leader, 4);
+}
+
+/// A host deletes a node whose addition is discarded. A follower that merely lags must not cause that.
+#[test]
+fn addition_in_flight_is_not_reported_as_discarded() {
+    let mut cluster = bootstrapped();
+    cluster.write(1, 7);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    place_store(&mut cluster, 4, 40);
+    cluster.crash(2);
+    cluster.isolate(&[1, 4]);
+    add(&mut cluster, 1, 4);
+    cluster.crash(1);
+    cluster.heal();
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
+    let metrics = cluster.metrics(4);
+    assert!(0 < metrics.counters.received.removals, "node 3 does not know node 4");
+    assert_eq!(metrics.standing, Standing::Learner);
+}
+
+/// Starts node 5 from `disk`, and asserts that it is rejected for having a member's data.
+fn assert_copy_is_rejected(cluster: &mut Cluster, disk: Disk) {
+    cluster.place(5, disk);
+    cluster.restart(5);
+    let (request, ours) = (add(cluster, 1, 5), ClusterId::new(70));
+    assert_eq!(join_error(cluster, request), JoinError::NotEmpty { id: 5, cluster: ours, ours });
+}
+
+#[test]
+fn store_of_a_current_or_former_member_does_not_join_under_a_new_id() {
+    let mut cluster = bootstrapped();
+    place_store(&mut cluster, 4, 40);
+    add(&mut cluster, 1, 4);
+    let current = cluster.node(4).disk.clone();
+    let with_store = |bits, entries: &[_]| {
+        let hard_state = HardState { term: 2, store: StoreId::new(bits), ..HardState::default() };
+        Disk::new(hard_state, entries.to_vec())
+    };
+    // Only the leader recognizes a copy from before the node had its addition.
+    let early = with_store(40, &current.entries()[..2]);
+    // Only the node recognizes a store that has lost data and taken the next id.
+    let mut disowned = current.clone();
+    disowned.hard_state.store = StoreId::new(41);
+    disowned.hard_state.commit = disowned.last().index;
+    for is_removed in [false, true] {
+        if is_removed {
+            cluster.change(1, MembershipChange::Remove(BTreeSet::from([4])));
+            cluster.settle();
+        }
+        for disk in [&current, &early, &disowned] {
+            assert_copy_is_rejected(&mut cluster, disk.clone());
+            cluster.crash(5);
+        }
+    }
+}
+
+/// A recovered or restored cluster has a new id. The node may have entries that the survivor or the backup lacked.
+#[test]
+fn node_with_a_truncated_addition_joins_no_other_cluster() {
+    let (mut cluster, _) = with_truncated_addition();
+    for inviter in [ClusterId::new(80), ClusterId::NONE] {
+        let mut request = Message::new(2, Body::IdentityRequest { question: 9 });
+        request.recipient.cluster = inviter;
+        cluster.receive(4, 1, request);
+        let response = cluster.intercept(|msg| msg.from == 4).pop().expect("node 4 responds");
+        let Some(Body::IdentityResponse { who, .. }) = response.body() else { panic!("{response:?}") };
+        assert_eq!(who.cluster, ClusterId::new(70));
+    }
 }
 
 #[test]

@@ -47,6 +47,10 @@ impl Before {
 impl System {
     /// Checks a node that has taken a step, both alone and against the others.
     pub(crate) fn check(&self, state: &mut State, id: u64, before: &Before) {
+        if self.is_outside(state, id) {
+            return;
+        }
+        self.note_rejoined(state, id);
         self.check_leader(state, id, before);
         self.check_log(state, id);
         self.check_committed(state, id);
@@ -118,7 +122,7 @@ impl System {
             (start..=same).find(|index| one.at(*index) != other.at(*index))
         };
         let view = &state.node(id).view;
-        let others = state.nodes.iter().filter(|other| other.id != id);
+        let others = state.nodes.iter().filter(|other| other.id != id && !self.is_outside(state, other.id));
         let found = others.filter_map(|other| Some((other.id, differs(view, &other.view)?))).next();
         if let Some((other, index)) = found {
             state.violate(Rule::LogMatching, || {

@@ -59,6 +59,7 @@ impl System {
                 if self.fault == Fault::LeaderIgnoresPriorities {
                     crate::priority::unmark(&mut message);
                 }
+                self.weaken_identity_guard(state, to, &mut message);
                 let input = Input::Receive { from, message };
                 if late {
                     self.step_late(state, to, input);
@@ -141,6 +142,8 @@ impl System {
             | Fault::RestartForgetsPromise
             | Fault::NetworkGarblesCommands
             | Fault::LeaderIgnoresPriorities
+            | Fault::LeaderTrustsClusterId
+            | Fault::NewcomerTrustsEveryLeader
             | Fault::SnapshotLacksLastCommand => {}
         }
         if self.loses_disk {
@@ -304,6 +307,7 @@ impl System {
                     self.send(state, id, arrival.from, packet);
                 }
             }
+            Reply::ChangeMembershipFailed(error) => self.check_rejection(state, &error),
             // The outcomes of other requests are checked in the log.
             _ => {}
         }

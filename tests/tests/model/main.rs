@@ -55,6 +55,7 @@
 mod check;
 mod driver;
 mod envelope;
+mod join;
 mod node;
 mod priority;
 mod quiesce;
@@ -102,6 +103,9 @@ explore! {
     split_off_group_is_safe: split_off;
     figure_8_of_the_paper_is_safe: figure_8;
     adding_a_learner_is_safe: add_learner;
+    repeating_a_truncated_addition_is_safe: repeated_addition;
+    newcomer_of_another_cluster_is_rejected: newcomer_of_another_cluster;
+    member_of_a_copied_cluster_is_rejected: member_of_a_copied_cluster;
     promoting_a_learner_is_safe: promote;
     demoting_a_voter_is_safe: demote;
     removing_the_leader_is_safe: remove_leader;
@@ -201,6 +205,18 @@ fn finds_commands_corrupted_in_transit() {
 fn finds_priority_transfer_during_membership_change() {
     let system = System { ignored_rules: &[], ..systems::priority_and_older_leader(Bound::Small) };
     find("yields to priority", system);
+}
+
+#[test]
+fn finds_divergence_if_the_cluster_id_suffices_to_join() {
+    let system = systems::member_of_a_copied_cluster(Bound::Small);
+    find("Log Matching", with_fault(Fault::LeaderTrustsClusterId, &[], system));
+}
+
+#[test]
+fn finds_divergence_if_an_unfinished_addition_suffices_to_join() {
+    let system = systems::newcomer_of_another_cluster(Bound::Small);
+    find("Log Matching", with_fault(Fault::NewcomerTrustsEveryLeader, &[], system));
 }
 
 // ---- rules that only a faulty engine could violate are checked on corrupted states

@@ -65,7 +65,7 @@ fn fold(one: u64, other: u64) -> u64 {
 }
 
 /// A permutation of the nodes, indexed by node id.
-pub(crate) type Permutation = [u64; 4];
+pub(crate) type Permutation = [u64; 5];
 
 /// A received snapshot that has not been installed or rejected yet.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use crate::system::System;
 use crate::systems::Bound;
 
 /// The names of the events, in the order of `Event`.
-const EVENTS: [&str; 11] = [
+const EVENTS: [&str; 13] = [
     "elections",
     "commits",
     "truncations",
@@ -23,6 +23,8 @@ const EVENTS: [&str; 11] = [
     "restarts",
     "quiesced states",
     "transfers by priority",
+    "repeated additions",
+    "rejected additions",
 ];
 
 /// The result of an exploration.

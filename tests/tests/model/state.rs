@@ -9,7 +9,7 @@ use openconsensus::engine::RequestId;
 use openconsensus::{Index, LogId, RoleName, Term};
 
 use crate::envelope::Envelope;
-use crate::node::{Folded, Node};
+use crate::node::{Folded, Node, Permutation};
 
 /// An invariant. Each is a property of the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +26,7 @@ pub(crate) enum Rule {
     NoAssertionFails,
     RespondsInTime,
     YieldsToPriority,
+    AdditionIsRepeatable,
 }
 
 /// An event that must occur at least once, so that a vacuous exploration fails. Each is a bit of [`State::events`] and
@@ -44,6 +45,8 @@ pub(crate) enum Event {
     Restarted,
     Quiesced,
     Yielded,
+    Rejoined,
+    JoinRejected,
 }
 
 /// How many more actions of each kind may occur. This bounds the exploration.
@@ -140,7 +143,7 @@ impl State {
     }
 
     /// The fingerprint under the permutation `names`, which has the index `permutation`.
-    fn fingerprint(&self, permutation: usize, names: &[u64; 4]) -> u64 {
+    fn fingerprint(&self, permutation: usize, names: &Permutation) -> u64 {
         let mut hasher = Folded::default();
         let mut nodes: Vec<_> =
             self.nodes.iter().map(|node| (names[node.id as usize], node.fingerprints[permutation])).collect();
@@ -162,7 +165,7 @@ impl State {
     }
 
     /// The minimum fingerprint over the permutations `permutations`.
-    pub(crate) fn canonical(&self, permutations: &[[u64; 4]]) -> u64 {
+    pub(crate) fn canonical(&self, permutations: &[Permutation]) -> u64 {
         permutations
             .iter()
             .enumerate()

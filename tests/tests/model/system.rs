@@ -14,6 +14,7 @@ use openconsensus_tests::engines::{Disk, Priorities, Test, log_of, nodes, split_
 use stateright::{Model, Property};
 
 use crate::envelope::{Envelope, Packet};
+use crate::join::Newcomer;
 use crate::node::{Node, Permutation};
 use crate::state::{Budget, Event, History, Rule, State};
 use openconsensus_tests::panics;
@@ -38,6 +39,10 @@ pub(crate) enum Fault {
     NetworkGarblesCommands,
     /// The leader treats a voter's request by priority as an operator's, as older versions do.
     LeaderIgnoresPriorities,
+    /// The leader admits every node that reports the leader's own cluster id.
+    LeaderTrustsClusterId,
+    /// A node that has never joined reports no cluster to the leader of any cluster.
+    NewcomerTrustsEveryLeader,
 }
 
 /// A cluster, and the bounds of its exploration.
@@ -69,6 +74,8 @@ pub(crate) struct System {
     /// Only node 2 crashes, and it restarts with an empty disk. The cluster is bootstrapped as in production, so that
     /// its membership has store ids.
     pub loses_disk: bool,
+    /// The last node has entries before it is added. The cluster is bootstrapped as in production.
+    pub newcomer: Option<Newcomer>,
     /// The group has just been split off from another, with node 1 as its leader.
     pub is_split_off: bool,
     /// Hosts monitor each other, and all nodes start quiesced.
@@ -96,22 +103,22 @@ pub(crate) struct System {
     /// Set after the exploration. It lifts the limits, so that the checker can reconstruct whole paths.
     pub is_explored: AtomicBool,
     /// How often each event occurred.
-    pub counts: [AtomicU64; 11],
+    pub counts: [AtomicU64; 13],
 }
 
 /// All permutations of three nodes.
 pub(crate) fn permute_all() -> Vec<Permutation> {
-    vec![[0, 1, 2, 3], [0, 1, 3, 2], [0, 2, 1, 3], [0, 2, 3, 1], [0, 3, 1, 2], [0, 3, 2, 1]]
+    vec![[0, 1, 2, 3, 4], [0, 1, 3, 2, 4], [0, 2, 1, 3, 4], [0, 2, 3, 1, 4], [0, 3, 1, 2, 4], [0, 3, 2, 1, 4]]
 }
 
 /// Nodes 2 and 3 are interchangeable, while node 1 has a distinct role.
 pub(crate) fn permute_followers() -> Vec<Permutation> {
-    vec![[0, 1, 2, 3], [0, 1, 3, 2]]
+    vec![[0, 1, 2, 3, 4], [0, 1, 3, 2, 4]]
 }
 
 /// No nodes are interchangeable.
 pub(crate) fn permute_none() -> Vec<Permutation> {
-    vec![[0, 1, 2, 3]]
+    vec![[0, 1, 2, 3, 4]]
 }
 
 /// Widely separated timeouts: the heartbeat interval is a millisecond, and all others are minutes.
@@ -189,6 +196,7 @@ impl System {
             first_heartbeats: false,
             torn_writes: false,
             loses_disk: false,
+            newcomer: None,
             is_split_off: false,
             may_quiesce: false,
             volatile_machine: false,
@@ -217,6 +225,7 @@ impl System {
 
     /// The initial state.
     fn first_state(&self) -> State {
+        let has_store_ids = self.loses_disk || self.newcomer.is_some();
         let split = self.is_split_off.then(|| split_off(self.size));
         let node = |id: u64| {
             let is_member = self.voters.contains(&id) || self.learners.contains(&id);
@@ -226,7 +235,7 @@ impl System {
                         HardState { term: *term, voted_for: *voted_for, commit: 1, ..HardState::default() };
                     Disk::new(hard_state, log_of(self.size, terms))
                 }
-                None if self.loses_disk => empty_disk(id),
+                None if has_store_ids => empty_disk(id),
                 None if self.is_split_off => Disk::default(),
                 None if is_member => self.first_log(),
                 None => Disk::default(),
@@ -239,7 +248,7 @@ impl System {
             in_flight: BTreeMap::new(),
             history: Arc::new(History {
                 leaders: self.leaders.iter().copied().collect(),
-                committed: if self.loses_disk { Vec::new() } else { vec![(LogId::new(1, 1), None, 1)] },
+                committed: if has_store_ids { Vec::new() } else { vec![(LogId::new(1, 1), None, 1)] },
                 ..History::default()
             }),
             left: Budget::default(),
@@ -256,6 +265,8 @@ impl System {
         }
         if self.loses_disk {
             self.bootstrap(&mut state);
+        } else if let Some(newcomer) = self.newcomer {
+            self.prepare_newcomer(&mut state, newcomer);
         } else if let Some(leader) = self.led_by {
             self.step_late(&mut state, leader, Input::Timeout);
             self.settle(&mut state);
@@ -285,17 +296,21 @@ impl System {
         state
     }
 
-    /// Bootstraps the cluster on node 1 until all nodes are voters. Then commits a command on nodes 1 and 2 that node 3
-    /// never receives.
-    fn bootstrap(&self, state: &mut State) {
+    /// Bootstraps `cluster` on node 1, and runs it until all voters are promoted.
+    pub(crate) fn initialize(&self, state: &mut State, cluster: ClusterId) {
         let request = openconsensus::engine::RequestId(5000);
         let nodes = nodes(self.voters.iter().copied());
-        self.step(state, 1, Input::Initialize { request, cluster: ClusterId::new(7), nodes });
+        self.step(state, 1, Input::Initialize { request, cluster, nodes });
         self.settle(state);
-        while state.node(3).engine.membership().voters() != &self.voters {
+        while self.voters.iter().any(|id| state.node(*id).engine.membership().voters() != &self.voters) {
             self.heartbeat(state, 1);
             self.settle(state);
         }
+    }
+
+    /// Bootstraps the cluster. Then commits a command on nodes 1 and 2 that node 3 never receives.
+    fn bootstrap(&self, state: &mut State) {
+        self.initialize(state, ClusterId::new(7));
         let request = openconsensus::engine::RequestId(5001);
         self.step(state, 1, Input::Write { request, commands: vec![100].into() });
         while !state.in_flight.is_empty() {
@@ -478,7 +493,8 @@ impl System {
 
 /// The disk of a node that has never run.
 pub(crate) fn empty_disk(store: u64) -> Disk {
-    Disk::new(HardState { store: StoreId::new(store.into()), ..HardState::default() }, Vec::new())
+    // Not consecutive, because a store that has lost data takes the next id.
+    Disk::new(HardState { store: StoreId::new(u128::from(store) << 96), ..HardState::default() }, Vec::new())
 }
 
 /// The number of parts in a write: the hard state, the truncation, the purge, and each entry.
@@ -597,6 +613,9 @@ impl Model for System {
                 state.keeps(Rule::RespondsInTime)
             }),
             Property::always("yields to priority", |_, state: &State| state.keeps(Rule::YieldsToPriority)),
+            Property::always("an addition is repeatable", |_, state: &State| {
+                state.keeps(Rule::AdditionIsRepeatable)
+            }),
         ];
         let mut may = |is_possible: bool, property| properties.extend(is_possible.then_some(property));
         let budget = &self.budget;
@@ -621,7 +640,7 @@ impl Model for System {
             Property::sometimes("a snapshot is installed", |_, s: &State| s.saw(Event::SnapshotInstalled)),
         );
         may(
-            0 < budget.changes,
+            0 < budget.changes && self.newcomer.is_none_or(|newcomer| !newcomer.is_foreign()),
             Property::sometimes("a membership commits", |_, s: &State| s.saw(Event::MembershipCommitted)),
         );
         let is_joint = matches!(self.change, Some(MembershipChange::SetVoters(_)));
@@ -642,6 +661,7 @@ impl Model for System {
             !self.priorities.is_empty(),
             Property::sometimes("a leader yields", |_, s: &State| s.saw(Event::Yielded)),
         );
+        properties.extend(self.newcomer.map(Newcomer::expected_outcome));
         properties
     }
 }

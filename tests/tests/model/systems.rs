@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use openconsensus::{Config, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Test, nodes};
 
+use crate::join::Newcomer;
 use crate::state::{Budget, Rule};
 use crate::system::{Fault, System, config, permute_all, permute_followers, permute_none};
 
@@ -254,6 +255,30 @@ fn change(
 pub(crate) fn add_learner(bound: Bound) -> System {
     let to = MembershipChange::AddLearners(nodes([3]));
     change("add a learner", &[1, 2], &[], to, bound.pick([of(1, 0), of(1, 1), of(2, 2)]))
+}
+
+/// Adds the node after the last voter, which already has entries.
+fn add_newcomer(name: &'static str, voters: &[u64], newcomer: Newcomer, budget: Budget) -> System {
+    let size = voters.len() as u64 + 1;
+    let to = MembershipChange::AddLearners(nodes([size]));
+    System { size, newcomer: Some(newcomer), ..change(name, voters, &[], to, budget) }
+}
+
+/// Only the new node has received its addition. A leader is elected, and repeats it. With three voters the old leader is still running.
+pub(crate) fn repeated_addition(bound: Bound) -> System {
+    let voters: &[u64] = if bound == Bound::Small { &[1, 2] } else { &[1, 2, 3] };
+    let budget = bound.pick([of(1, 0), of(1, 0), Budget { crashes: 1, ..of(2, 1) }]);
+    add_newcomer("repeat a truncated addition", voters, Newcomer::Truncated, budget)
+}
+
+pub(crate) fn newcomer_of_another_cluster(bound: Bound) -> System {
+    let budget = bound.pick([of(0, 0), of(1, 0), of(1, 1)]);
+    add_newcomer("add a newcomer of another cluster", &[1, 2], Newcomer::JoiningAnotherCluster, budget)
+}
+
+pub(crate) fn member_of_a_copied_cluster(bound: Bound) -> System {
+    let budget = bound.pick([of(0, 0), of(1, 0), of(1, 1)]);
+    add_newcomer("add a member of a copied cluster", &[1, 2], Newcomer::MemberOfCopy, budget)
 }
 
 pub(crate) fn promote(bound: Bound) -> System {

@@ -70,7 +70,7 @@ impl<C: TypeConfig> Engine<C> {
             );
         }
         if message.body.is_from_leader_or_candidate() {
-            self.on_identity_request(from, 0);
+            self.announce_identity(from);
         }
     }
 
@@ -151,7 +151,7 @@ impl<C: TypeConfig> Engine<C> {
         self.store = self.store.next();
         self.removal = Removal::default();
         self.writes.stage_hard_state();
-        self.on_identity_request(leader, 0);
+        self.announce_identity(leader);
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Each new node is asked for its store id, and must belong to no cluster. In a membership change the driver may then
 //! check its schema. Only after that is the membership appended, with the store ids in it.
+//!
+//! A leader change can discard that entry after the new node has received entries. The addition can then be repeated:
+//! `docs/design/identity.md` explains why that is safe.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -144,14 +147,34 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Join, next.min(deadline));
     }
 
-    pub(in crate::engine) fn on_identity_request(&mut self, from: C::NodeId, question: u64) {
-        let response = Body::IdentityResponse { question, who: self.introduction() };
-        if question == 0 {
-            // Unsolicited: it only makes the leader stop counting this node.
-            return self.send(from, response);
+    /// Responds to a node of the cluster `inviter`. If this node's entries stem from an unfinished addition to that same cluster, it
+    /// reports no cluster, so that a leader of any version can repeat the addition.
+    pub(in crate::engine) fn on_identity_request(
+        &mut self,
+        from: C::NodeId,
+        question: u64,
+        inviter: ClusterId,
+    ) {
+        let mut who = self.introduction();
+        if who.cluster == inviter && self.has_never_joined() {
+            who.cluster = ClusterId::NONE;
+            // The stores are needed again, so the application must not delete them.
+            self.removal.revoke();
         }
         // The store id may go into a membership, so it must survive a crash.
-        self.send_after(self.writes.of_hard_state(), from, response);
+        self.send_after(self.writes.of_hard_state(), from, Body::IdentityResponse { question, who });
+    }
+
+    /// Sends this node's identity unsolicited, which only makes the leader stop counting it.
+    pub(super) fn announce_identity(&mut self, leader: C::NodeId) {
+        self.send(leader, Body::IdentityResponse { question: 0, who: self.introduction() });
+    }
+
+    /// Whether the committed membership, as far as this node knows it, records its store under no node id. A store that has
+    /// [lost data](Self::disown_store) is recognized by its former id. Without a store id there is no evidence.
+    pub(super) fn has_never_joined(&self) -> bool {
+        let mut recorded = self.log.committed_membership().membership.stores();
+        !self.store.is_none() && recorded.all(|store| ![store, store.next()].contains(&self.store))
     }
 
     /// This node's identity.
@@ -175,9 +198,14 @@ impl<C: TypeConfig> Engine<C> {
         if joining.pending.remove(&from).is_none() {
             return;
         }
-        let ours = self.log.membership().cluster();
+        let membership = self.log.membership();
+        let ours = membership.cluster();
+        // A copy of a member that is still catching up does not know yet that its store is recorded.
+        let is_recorded = !who.store.is_none() && membership.stores().any(|store| store == who.store);
         if !who.cluster.is_none() {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: who.cluster, ours });
+        } else if is_recorded {
+            self.reject_join(JoinError::NotEmpty { id: from, cluster: ours, ours });
         } else if who.is_founding {
             self.reject_join(JoinError::Founding { id: from });
         } else {
