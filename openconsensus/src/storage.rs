@@ -1,6 +1,7 @@
 //! The log storage and state machine traits, and their contracts.
 
 mod batch;
+mod position;
 
 use std::fmt;
 use std::future::Future;

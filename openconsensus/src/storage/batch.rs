@@ -9,6 +9,7 @@ use crate::session::{Decisions, SessionRow, Sessions};
 use crate::types::{LogId, MembershipAt, Payload, Stamp, TypeConfig};
 
 use super::AppliedState;
+use super::position::{ApplyPosition, Cursor, Tracked};
 
 /// Consecutive committed entries, and the metadata to store with their effects.
 #[derive(Clone, Debug)]
@@ -22,6 +23,8 @@ pub struct ApplyBatch<C: TypeConfig> {
     applied_state: AppliedState<C>,
     /// The deduplication decisions. `None` if the batch does not change the session table.
     decisions: Option<Arc<Decisions<C>>>,
+    /// Set if the driver [tracks](Self::track) the commands.
+    cursor: Option<Cursor>,
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
@@ -87,17 +90,28 @@ impl<C: TypeConfig> ApplyBatch<C> {
             (Some(id), None) => return Err(id),
         };
         commands -= decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
-        Ok(Self { entries, commands, schema_version, schema_version_before, applied_state, decisions })
+        Ok(Self {
+            entries,
+            commands,
+            schema_version,
+            schema_version_before,
+            applied_state,
+            decisions,
+            cursor: None,
+        })
     }
 
     /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session
     /// writes.
     ///
     /// Batch boundaries differ between nodes, so use each command's timestamp, never the batch's.
+    ///
+    /// If `apply` fails or panics, the node's error [names the entry](crate::guide::state_machine#when-apply-fails) that this
+    /// iterator returned last. So apply each command before you take the next.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (Stamp, &C::Command)> {
         let mut skipped = self.decisions.as_ref().map_or(&[][..], |decisions| &decisions.skipped);
         let mut entries = self.entries.iter();
-        (0..self.commands).map(move |_| {
+        let commands = (0..self.commands).map(move |_| {
             loop {
                 let entry = entries.next().expect("the commands were counted");
                 match (entry.payload.command(), skipped) {
@@ -106,7 +120,8 @@ impl<C: TypeConfig> ApplyBatch<C> {
                     (None, _) => {}
                 }
             }
-        })
+        });
+        Tracked { commands, cursor: self.cursor.as_deref() }
     }
 
     /// The number of [`commands`](Self::commands).
@@ -132,6 +147,12 @@ impl<C: TypeConfig> ApplyBatch<C> {
     /// None at present. A response that the codec cannot read back is marked as not stored.
     pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
         Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
+    }
+
+    /// Starts recording which command the state machine is applying, on any thread. A single entry needs no cursor.
+    pub(crate) fn track(&mut self) -> ApplyPosition {
+        self.cursor = (1 < self.entries.len()).then(Cursor::default);
+        ApplyPosition { entries: self.entries.range(), cursor: self.cursor.clone() }
     }
 
     /// Whether the batch changes the session table.

@@ -8,8 +8,8 @@ use std::panic::resume_unwind;
 use std::{io, mem, thread};
 
 use openconsensus::{MessagePackOptions, StateDigest};
+use openconsensus_store_state::catch_panic;
 
-use crate::encoding::catch_panic;
 use crate::state::State;
 
 /// How deep the state of a snapshot may be nested.

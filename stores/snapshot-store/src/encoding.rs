@@ -2,10 +2,9 @@
 
 use std::any::type_name;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use openconsensus::{CodecError, MessagePackOptions, TypeConfig, UnknownFields};
-use openconsensus_store_state::{misuse, unsupported};
+use openconsensus_store_state::{catch_panic, misuse, unsupported};
 
 use crate::deep::{Deep, on_large_stack};
 use crate::difference::{differing_field, print_alike};
@@ -135,15 +134,6 @@ impl Encoded {
         }
         Err(describe_difference(state, &decoded, "`#[serde(skip)]` or `untagged`"))
     }
-}
-
-/// Turns a panic in the application's code into a message.
-pub(crate) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        format!("the application panicked: {}", text.unwrap_or("no message"))
-    })
 }
 
 pub(crate) fn does_not_survive<S>(cause: &str) -> io::Error {

@@ -7,11 +7,11 @@ use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
-use openconsensus_store_state::{Codec, SendConfig, misuse};
+use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
 
 use crate::contents::{Contents, SessionRows, load_sessions};
 use crate::deep::Deep;
-use crate::encoding::{catch_panic, does_not_survive};
+use crate::encoding::does_not_survive;
 use crate::format_file::FormatFile;
 use crate::reader::{Applied, StateReader};
 use crate::state::State;

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
 
@@ -16,4 +17,17 @@ pub fn unsupported(what: impl Into<String>) -> io::Error {
 /// The error for a call that the state machine's contract forbids, or an application that breaks its own.
 pub fn misuse(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what.into())
+}
+
+/// Turns a panic in the application's code into a message.
+///
+/// # Errors
+///
+/// `call` panicked. The caller must not rely on what it was changing.
+pub fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        format!("the application panicked: {}", text.unwrap_or("no message"))
+    })
 }

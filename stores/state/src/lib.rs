@@ -19,6 +19,6 @@ pub mod thread;
 pub use backup::Backup;
 pub use codec::Codec;
 pub use config::{SendConfig, StoredConfig};
-pub use error::{BoxError, misuse, unsupported};
+pub use error::{BoxError, catch_panic, misuse, unsupported};
 pub use kind::StoreKind;
 pub use opened::Opened;

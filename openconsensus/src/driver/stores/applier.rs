@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use crate::driver::snapshot;
 use crate::driver::state::event::{Event, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
-use crate::driver::state::task::spawn;
+use crate::driver::state::task::{panic_text, spawn};
 use crate::driver::write::responders::{Responder, respond_to_applied};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
@@ -222,7 +223,7 @@ where
             prefix
         };
         left.start = range.end;
-        let batch = ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
+        let mut batch = ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
             Fatal::StateMachine(AnyError::error(format!(
                 "the command of entry {entry} belongs to a session, and the state machine of this node keeps none"
             )))
@@ -232,17 +233,24 @@ where
         // Safe to do before the call, because an error stops the node.
         batch.advance(&mut self.applied);
         let kept = (batch.has_sessions() || !responders.is_empty()).then(|| batch.clone());
-        let responses = self.state_machine.apply(batch).await.map_err(|error| {
-            let what = format!("applying entries {}..{}", range.start, range.end);
-            Fatal::StateMachine(AnyError::new(&error).add_context(|| what))
-        })?;
+        let (position, state_machine) = (batch.track(), &mut self.state_machine);
+        let responses = AssertUnwindSafe(async move { state_machine.apply(batch).await })
+            .catch_unwind()
+            .await
+            // The unwinding continues, so that the state machine's `Drop` does not take this for a clean shutdown.
+            .unwrap_or_else(|panic| {
+                resume_unwind(Box::new(format!("{} while: {position}", panic_text(&*panic))))
+            })
+            .map_err(|error| {
+                Fatal::StateMachine(AnyError::new(&error).add_context(|| position.to_string()))
+            })?;
         if responses.len() != commands {
             return Err(Fatal::StateMachine(AnyError::error(format!(
-                "apply returned {} responses for the {commands} commands of entries {}..{}; it must return one for \
+                "apply returned {} responses for the {commands} commands of entries {} to {}; it must return one for \
                  each",
                 responses.len(),
                 range.start,
-                range.end
+                range.end - 1
             ))).into());
         }
         if 1 < version {

@@ -9,7 +9,7 @@ use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
-use openconsensus_store_state::{Codec, SendConfig, misuse};
+use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
 
 use crate::application::{Application, Transaction};
 use crate::database::Database;
@@ -83,11 +83,12 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         let tables =
             Tables { is_applying: true, ..self.tree.layers().at(batch.applied_state().last_applied.index) };
         let mut transaction = Transaction::new(&tables);
-        let responses = self.application.apply(&mut transaction, batch);
+        let responses = catch_panic(|| self.application.apply(&mut transaction, batch));
         // The application may have ignored a failed read.
         tables.layers.health.check()?;
-        let responses =
-            responses.map_err(|error| error.downcast().map_or_else(io::Error::other, |error| *error))?;
+        let responses = responses
+            .map_err(io::Error::other)?
+            .map_err(|error| error.downcast().map_or_else(io::Error::other, |error| *error))?;
         let (count, commands) = (responses.len(), batch.commands_len());
         if count != commands {
             return Err(misuse(format!("the application gave {count} responses to {commands} commands")));

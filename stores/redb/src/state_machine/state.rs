@@ -11,7 +11,7 @@ use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
-use openconsensus_store_state::{Codec, SendConfig, misuse};
+use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::application::{Application, StateTable, Transaction, apply_batch};
@@ -105,10 +105,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             None => self.begin_volatile()?,
         };
         let tables = Transaction::new(&transaction, &self.tables);
-        let responses = apply_batch(&self.application, &tables, batch);
+        let responses = catch_panic(|| apply_batch(&self.application, &tables, batch));
         // The application may have ignored a failed read.
         self.integrity.check()?;
-        let responses = responses?;
+        let responses = responses.map_err(io::Error::other)??;
         let rows = (self.codec.session_rows)(batch, &responses)?;
         self.session_rows.extend(rows.into_iter().map(|row| (row.key, row.value)));
         self.applied = batch.applied_state().clone();

@@ -97,7 +97,10 @@ fn application_error_rolls_back_and_stops() {
 #[test]
 fn application_panic_rolls_back_and_stops() {
     let error = failed_apply(|_, _| panic!("a bug of the application"));
-    assert!(error.to_string().contains("state.redb: the store is closed, or its thread panicked"), "{error}");
+    assert!(
+        error.to_string().ends_with("state.redb: the application panicked: a bug of the application"),
+        "{error}"
+    );
 }
 
 #[test]

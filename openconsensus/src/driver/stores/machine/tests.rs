@@ -197,9 +197,9 @@ fn missing_committed_entry_stops_node() {
 #[test]
 fn apply_faults_stop_node_with_unknown_outcome() {
     let cases = [
-        (Fault::Error, " while: applying entries 1..3"),
+        (Fault::Error, " while: applying entries 1 to 2 (if this recurs, restart with"),
         (Fault::Wrong, "apply returned 1 responses for the 2 commands"),
-        (Fault::Panic, "the node panicked: a bug in apply"),
+        (Fault::Panic, "the node panicked: a bug in apply while: applying entries 1 to 2 ("),
     ];
     for (fault, expected) in cases {
         let fixture = Fixture::new(Config::default());
