@@ -29,7 +29,7 @@ pub enum Fatal {
     /// The state machine failed.
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
-    /// A task of the node panicked, from a bug in this crate or in a trait implementation.
+    /// A task of the node panicked, from a bug in this crate or in a trait implementation. A panic in `apply` names the entry.
     #[error("the node panicked: {0}")]
     Panicked(String),
 }

@@ -256,8 +256,8 @@ fn log_error_stops_node_with_unknown_outcome() {
 fn apply_panic_stops_node_with_unknown_outcome() {
     let node = Node::leader(Config::default());
     node.state_machine.with(|state| state.apply_fault = Some(Fault::Panic));
-    assert!(matches!(node.write(1), Err(WriteError::Unknown { log_id }) if log_id != LogId::ZERO));
-    node.check_stopped(&Fatal::Panicked("a bug in apply".to_owned()));
+    let Err(WriteError::Unknown { log_id }) = node.write(1) else { panic!("the outcome must be unknown") };
+    node.check_stopped(&Fatal::Panicked(format!("a bug in apply while: applying entry {}", log_id.index)));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A group on a `Host` must be as live as a standalone group. These tests run complete nodes in virtual time, through
 //! the public API.
 
+mod addition;
 mod cancellation;
 mod differential;
 mod fleet;
