@@ -5,9 +5,10 @@ use std::path::Path;
 use openconsensus::{CodecError, Entries, EntryCodec, HardState, LogState, StoreId, TypeConfig};
 use openconsensus_store_common::{About, OpenError};
 
+use crate::disk::Disk;
 use crate::frame::GroupMeta;
 use crate::reader::{Records, read_run};
-use crate::scan::{BLOCK_BYTES, Scan};
+use crate::scan::{BLOCK_BYTES, Scan, open_file};
 
 /// The state of a group, with its vote decoded.
 pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(meta: GroupMeta) -> Result<LogState<C>, CodecError> {
@@ -28,8 +29,8 @@ pub(crate) fn scanned_state<C: TypeConfig, K: EntryCodec<C>>(
 }
 
 /// Decodes every vote, and every entry that is neither purged nor truncated.
-pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(dir: &Path, scan: &Scan) -> Result<(), OpenError> {
-    let mut buffer = Vec::new();
+pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(disk: &impl Disk, scan: &Scan) -> Result<(), OpenError> {
+    let (dir, mut buffer) = (&disk.path(""), Vec::new());
     for (id, group) in &scan.groups {
         scanned_state::<C, K>(dir, Some(scan), *id)?;
         let mut live = group.live();
@@ -38,7 +39,7 @@ pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(dir: &Path, scan: &Scan) ->
             let segment = &scan.segments[(run.location.segment - scan.segments[0].id.number) as usize];
             let file = dir.join(segment.name());
             let mut records = Records::new(live.start, BLOCK_BYTES as u64);
-            read_run(*id, &run, segment, &mut records, &mut buffer)
+            read_run(*id, &run, segment, &open_file(disk, segment)?, &mut records, &mut buffer)
                 .map_err(|error| About(&file).io(error))?;
             if let Err(error) = Entries::<C>::decode::<K>(live.start, records.bytes.into()) {
                 let what = format!("an intact entry between {} and {}", live.start, records.next - 1);

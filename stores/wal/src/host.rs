@@ -90,7 +90,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         let dir = dir.as_ref();
         files::create_dir(dir)?;
         Self::open_if(Folder::new(dir), identity, options, |scan| {
-            scan.map_or(Ok(()), |scan| decodable::check::<C, K>(dir, scan))?;
+            scan.map_or(Ok(()), |scan| decodable::check::<C, K>(&Folder::new(dir), scan))?;
             let stored = scan.iter().flat_map(|scan| &scan.groups).filter(|(_, group)| !group.is_empty());
             let states = stored.map(|(id, _)| Ok((*id, decodable::scanned_state::<C, K>(dir, scan, *id)?)));
             check(&states.collect::<Result<_, OpenError>>()?)

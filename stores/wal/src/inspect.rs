@@ -128,7 +128,7 @@ pub fn verify_decodable<C: TypeConfig, K: EntryCodec<C>>(
     let dir = disk.path("");
     verify_with(disk, None, |scan| {
         check_codec(&dir, &scan.header, K::NAME)?;
-        decodable::check::<C, K>(&dir, scan)
+        decodable::check::<C, K>(disk, scan)
     })
 }
 

@@ -33,6 +33,7 @@
 
 mod decodable;
 pub mod disk;
+mod file_cache;
 mod format;
 mod frame;
 mod host;

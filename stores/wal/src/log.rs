@@ -25,7 +25,8 @@ use crate::shared::{Call, Group};
 /// The log and hard state of one Raft group, in its own directory or in a shared [`HostLog`].
 ///
 /// A call completes after its fsync. Three threads do the I/O: one writes, one reads, and one preallocates segments.
-/// The calling task encodes and decodes entries.
+/// The calling task encodes and decodes entries. A log of any length needs at most 22 file descriptors, plus one for each spare
+/// segment.
 ///
 /// A failed write is not retried, and all later writes return its error. Readers keep working. Reopening recovers every
 /// durable write.

@@ -3,17 +3,18 @@
 use std::io;
 use std::io::IoSlice;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use openconsensus_store_common::{About, OpenError};
 
 use crate::disk::{Disk, DiskFile};
+use crate::file_cache::FileCache;
 use crate::format::{NAMES_BYTES_MAX, SegmentHeader, is_temporary, segment_name};
 use crate::frame::{FrameHeader, Kind, begin_body, frame};
 use crate::options::WalOptions;
-use crate::scan::{End, Owner, Scan, scan};
-use crate::segment::{AnyDisk, BlockReader};
+use crate::scan::{End, Owner, Scan, open_file, scan};
+use crate::segment::{BlockReader, OpenSegment, Segment};
 use crate::segment_pool::{SegmentAllocator, SegmentPool, write_zeros};
 use crate::shared::{Group, Shared};
 use crate::writer::Writer;
@@ -89,11 +90,12 @@ pub(crate) fn open<D: Disk>(
     };
     let last = scan.segments.last().expect("a log has a segment");
     let file = disk.path(&last.name());
-    rewrite_end(&scan.end, &*last.file).map_err(|error| About(&file).io(error))?;
+    rewrite_end(&scan.end, &open_file(&*disk, last)?).map_err(|error| About(&file).io(error))?;
     for (segment, remains) in &scan.remains {
         let path = disk.path(&segment.name());
-        let erased = write_zeros(&*segment.file, remains.start, remains.end, &|| true);
-        erased.and_then(|()| segment.file.sync_data()).map_err(|error| About(&path).io(error))?;
+        let file = open_file(&*disk, segment)?;
+        let erased = write_zeros(&file, remains.start, remains.end, &|| true);
+        erased.and_then(|()| file.sync_data()).map_err(|error| About(&path).io(error))?;
     }
     let report = OpenReport {
         is_new,
@@ -107,7 +109,7 @@ pub(crate) fn open<D: Disk>(
         time: started.elapsed(),
     };
     log_report(&dir, &report);
-    Ok(resume(disk, dir.display().to_string(), scan, report, options))
+    resume(disk, scan, report, options)
 }
 
 fn check_options(owner: &Owner<'_>, options: &WalOptions) -> io::Result<()> {
@@ -136,7 +138,8 @@ fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Re
         FrameHeader { body_crc: 0, body_bytes: 0, sequence: 1, synced: 0, group: 0, kind: Kind::Begin };
     let begin = frame(header.id(), frame_header, &begin_body(0, &[]));
     let path = disk.path(&segment_name(1));
-    let created = SegmentAllocator::new(disk.clone(), header, 1).allocate(&begin, &|| true);
+    let files = Arc::new(FileCache::new(disk.clone()));
+    let created = SegmentAllocator::new(files, header, 1).allocate(&begin, &|| true);
     created.map_err(|error| About(&path).io(error))?;
     scan(&**disk, Some(owner))?.ok_or_else(|| About(&path).damaged("it disappeared after its creation"))
 }
@@ -145,7 +148,9 @@ fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Re
 /// removal unsynced, and a copy of the log may be unsynced altogether.
 fn sync_existing<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     for segment in scan.segments.iter().rev().skip(1).chain(&scan.spares) {
-        segment.file.sync_data().map_err(|error| About(&disk.path(&segment.name())).io(error))?;
+        open_file(disk, segment)?
+            .sync_data()
+            .map_err(|error| About(&disk.path(&segment.name())).io(error))?;
     }
     Disk::sync_folder(disk).map_err(|error| About(&disk.path("")).io(error))
 }
@@ -178,26 +183,33 @@ fn rewrite_end(end: &End, file: &dyn DiskFile) -> io::Result<()> {
 }
 
 /// Builds the writer and the segment pool, which continue where `scan` ends.
-fn resume(
-    disk: Arc<dyn AnyDisk>,
-    name: String,
+fn resume<D: Disk>(
+    disk: Arc<D>,
     scan: Scan,
     report: OpenReport,
     options: &WalOptions,
-) -> Opened {
+) -> Result<Opened, OpenError> {
     let Scan { header, segments, spares, groups, live_bytes, end, .. } = scan;
     let next_number = spares.last().or(segments.last()).map_or(1, |segment| segment.id.number + 1);
     // New segments use the current `segment_bytes`, which may differ from that of existing ones.
     let header = SegmentHeader { segment_bytes: options.segment_bytes, ..header };
-    let mut allocator = SegmentAllocator::new(disk, header, next_number);
+    let open =
+        |segment: Arc<Segment>| Ok(OpenSegment { file: Arc::new(open_file(&*disk, &segment)?), segment });
+    let spares = spares.into_iter().map(open).collect::<Result<_, OpenError>>()?;
+    let files = Arc::new(FileCache::new(disk.clone()));
+    let (last, older) = segments.split_last().expect("a log has a segment");
+    let active: Arc<dyn DiskFile> = Arc::new(open_file(&*disk, last)?);
+    files.preload(older);
+    files.insert(last, active.clone());
+    let mut allocator = SegmentAllocator::new(files.clone(), header, next_number);
     allocator.prepare();
     let pool = Arc::new(SegmentPool::new(allocator, spares, options));
     let group = |(id, state)| (id, Arc::new(Group { id, state: Mutex::new(state), ..Group::default() }));
     let groups = Mutex::new(groups.into_iter().map(group).collect());
-    let shared = Shared { name, segments: Mutex::new(segments.into()), groups, ..Shared::default() };
-    let shared = Arc::new(shared);
-    let writer = Writer::new(shared.clone(), pool.clone(), live_bytes, &end, options);
-    Opened { writer, pool, shared, report }
+    let (name, segments) = (disk.path("").display().to_string(), Mutex::new(segments.into()));
+    let shared = Arc::new(Shared { name, segments, files, groups, failure: OnceLock::new() });
+    let writer = Writer::new(shared.clone(), pool.clone(), active, live_bytes, &end, options);
+    Ok(Opened { writer, pool, shared, report })
 }
 
 fn log_report(dir: &Path, report: &OpenReport) {

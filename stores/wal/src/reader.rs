@@ -14,6 +14,7 @@ use openconsensus::{
 use openconsensus_store_common::invalid_data;
 use openconsensus_store_common::worker::{Call, Handle, Work};
 
+use crate::disk::DiskFile;
 use crate::frame::{FRAME_HEADER_BYTES, FrameBody, Kind};
 use crate::index::{RUN_BYTES, Run};
 use crate::queue::lock;
@@ -173,7 +174,7 @@ impl ReadWorker {
         bytes_max: u64,
         truncations: Option<u64>,
     ) -> io::Result<Chunk> {
-        let Some(plan) = self.plan(group, range) else {
+        let Some(plan) = self.plan(group, range.clone()) else {
             return Ok(Chunk { is_last: true, is_stale: truncations.is_some(), ..Chunk::default() });
         };
         if truncations.is_some_and(|truncations| truncations != plan.truncations) {
@@ -182,7 +183,12 @@ impl ReadWorker {
         let mut records = Records::new(plan.range.start, bytes_max);
         for (run, segment) in plan.runs {
             let run = Run { end: run.end.min(plan.range.end), ..run };
-            read_run(group.id, &run, &segment, &mut records, &mut self.buffer)
+            let file = self.shared.files.open(&segment);
+            if file.is_err() && self.shared.segment(segment.id.number).is_none() {
+                // The entries have been purged, truncated or relocated since the plan was made.
+                return self.read(group, range, bytes_max, truncations);
+            }
+            file.and_then(|file| read_run(group.id, &run, &segment, &*file, &mut records, &mut self.buffer))
                 .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", segment.name())))?;
             if records.is_full() || records.next == plan.range.end {
                 break;
@@ -208,7 +214,7 @@ impl ReadWorker {
         let range = range.start..range.end.min(live.end);
         let runs = state.runs_from(range.start, RUNS_MAX).into_iter();
         let runs = runs.take_while(|run| run.first < range.end).map(|run| {
-            let segment = self.shared.segment(run.location.segment).expect("a live segment is open");
+            let segment = self.shared.segment(run.location.segment).expect("a live segment is in use");
             (run, segment)
         });
         Some(Plan { runs: runs.collect(), range, truncations: state.truncations() })
@@ -266,12 +272,13 @@ pub(crate) fn read_run(
     group: u64,
     run: &Run,
     segment: &Segment,
+    file: &dyn DiskFile,
     records: &mut Records,
     buffer: &mut Vec<u8>,
 ) -> io::Result<()> {
     let block_bytes = records.bytes_max.saturating_add(RUN_BYTES / 2).clamp(RUN_BYTES / 2, BLOCK_BYTES_MAX);
     let memory = std::mem::take(buffer);
-    let mut reader = BlockReader::growing(&*segment.file, block_bytes as usize, memory)?;
+    let mut reader = BlockReader::growing(file, block_bytes as usize, memory)?;
     let mut offset = run.location.offset;
     while records.next < run.end && !records.is_full() {
         let Some(header) = reader.header(offset, segment.id)? else { return Err(corrupt_frame(offset)) };

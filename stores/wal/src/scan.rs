@@ -2,7 +2,7 @@
 //! missing.
 //!
 //! Replay stops at the first invalid frame. [`crate::torn_tail`] then decides whether that is the true end or
-//! corruption.
+//! corruption. At most two segments are open at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -99,7 +99,7 @@ pub(crate) fn scan<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Optio
     let mut headers = Vec::new();
     let mut segments = Vec::new();
     for number in numbers {
-        let (header, segment) = open_segment(disk, number, owner, headers.last())?;
+        let (header, segment) = check_segment(disk, number, owner, headers.last())?;
         headers.push(header);
         segments.push(Arc::new(segment));
     }
@@ -126,7 +126,13 @@ pub(crate) fn scan<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Optio
     Ok(Some(scan))
 }
 
-fn open_segment<D: Disk>(
+/// Opens the file of `segment`.
+pub(crate) fn open_file<D: Disk>(disk: &D, segment: &Segment) -> Result<D::File, OpenError> {
+    let name = segment.name();
+    disk.open(&name).map_err(|error| About(&disk.path(&name)).io(error))
+}
+
+fn check_segment<D: Disk>(
     disk: &D,
     number: u64,
     owner: Option<&Owner<'_>>,
@@ -156,7 +162,7 @@ fn open_segment<D: Disk>(
         return Err(about.damaged(format!("it is truncated: it had {expected} bytes, and has {len_bytes}")));
     }
     let (bytes, is_blank) = (header.segment_bytes, header.is_blank);
-    let segment = Segment { id: header.id(), file: Arc::new(file), bytes, is_blank };
+    let segment = Segment { id: header.id(), bytes, is_blank };
     Ok((header, segment))
 }
 
@@ -206,14 +212,16 @@ struct Replayer {
 impl Replayer {
     /// Replays the segments up to the first without a valid frame, and returns how many are in use.
     fn replay_segments<D: Disk>(&mut self, disk: &D, segments: &[Arc<Segment>]) -> Result<usize, OpenError> {
+        let mut prefetched = None;
         for (position, segment) in segments.iter().enumerate() {
+            let file = prefetched.take().map_or_else(|| open_file(disk, segment), Ok)?;
             // Prefetch the next segment while this one is verified.
             if let Some(next) = segments.get(position + 1) {
-                next.file.will_read();
+                prefetched.insert(open_file(disk, next)?).will_read();
             }
             let path = disk.path(&segment.name());
             let previous = position.checked_sub(1).map(|previous| disk.path(&segments[previous].name()));
-            if self.replay_segment(&path, segment, previous.as_deref())? {
+            if self.replay_segment(&path, segment, &file, previous.as_deref())? {
                 continue;
             }
             if position == 0 {
@@ -233,10 +241,11 @@ impl Replayer {
         &mut self,
         path: &Path,
         segment: &Segment,
+        file: &dyn DiskFile,
         previous: Option<&Path>,
     ) -> Result<bool, OpenError> {
         let about = About(path);
-        let mut reader = BlockReader::new(&*segment.file, BLOCK_BYTES).map_err(|error| about.io(error))?;
+        let mut reader = BlockReader::new(file, BLOCK_BYTES).map_err(|error| about.io(error))?;
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         while let Some((header, body)) = reader.frame(offset, segment.id).map_err(|error| about.io(error))? {
             let is_first = offset == SEGMENT_HEADER_BYTES as u64;

@@ -1,4 +1,4 @@
-//! An open segment file, and a buffered reader for its frames.
+//! A segment, and a buffered reader for its frames.
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use crate::disk::{Disk, DiskFile};
 use crate::format::segment_name;
 use crate::frame::{ALIGN, FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SegmentId};
 
-/// The object-safe subset of [`Disk`] that segment allocation needs.
+/// The object-safe subset of [`Disk`] that an open log needs.
 pub(crate) trait AnyDisk: Send + Sync {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     fn sync_folder(&self) -> io::Result<()>;
@@ -20,6 +21,10 @@ pub(crate) trait AnyDisk: Send + Sync {
 impl<D: Disk> AnyDisk for D {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(Disk::create(self, name)?))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(Disk::open(self, name)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -35,11 +40,10 @@ impl<D: Disk> AnyDisk for D {
     }
 }
 
-/// An open segment whose header is known to be valid.
+/// A segment whose header is known to be valid.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) id: SegmentId,
-    pub(crate) file: Arc<dyn DiskFile>,
     /// The preallocated length. An oversized entry extends the file beyond it.
     pub(crate) bytes: u64,
     /// Whether the file was zero-filled. If so, only a torn write leaves nonzero bytes after the last frame.
@@ -50,6 +54,12 @@ impl Segment {
     pub(crate) fn name(&self) -> String {
         segment_name(self.id.number)
     }
+}
+
+/// A segment that is or will be written, with its file.
+pub(crate) struct OpenSegment {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) file: Arc<dyn DiskFile>,
 }
 
 /// The initial block size of [`BlockReader::growing`].

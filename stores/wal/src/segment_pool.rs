@@ -6,10 +6,11 @@ use std::io::IoSlice;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use crate::disk::DiskFile;
+use crate::file_cache::FileCache;
 use crate::format::{SegmentHeader, segment_name, temporary_name};
 use crate::options::WalOptions;
 use crate::queue::lock;
-use crate::segment::{AnyDisk, Segment};
+use crate::segment::{AnyDisk, OpenSegment, Segment};
 
 /// The size of each write when zero-filling.
 const ZEROS_BYTES: usize = 256 << 10;
@@ -24,6 +25,7 @@ const ZEROS_SYNC_BYTES: u64 = 512 << 10;
 /// acknowledged.
 pub(crate) struct SegmentAllocator {
     disk: Arc<dyn AnyDisk>,
+    files: Arc<FileCache>,
     /// The template for new segment headers.
     header: SegmentHeader,
     next_number: u64,
@@ -36,24 +38,28 @@ pub(crate) struct SegmentAllocator {
 const TEMPORARY_NUMBER: u64 = 0;
 
 impl SegmentAllocator {
-    pub(crate) fn new(disk: Arc<dyn AnyDisk>, header: SegmentHeader, next_number: u64) -> Self {
-        Self { disk, header, next_number, prepared: None }
+    pub(crate) fn new(files: Arc<FileCache>, header: SegmentHeader, next_number: u64) -> Self {
+        Self { disk: files.disk().clone(), files, header, next_number, prepared: None }
     }
 
     /// Tries to open the file for the next segment. A failure matters only once the file is needed.
     pub(crate) fn prepare(&mut self) {
         if self.prepared.is_none() {
-            self.prepared = self.create().ok();
+            // Closes no cached file, which a reader may need first.
+            self.prepared = self.create(|name| self.disk.create(name)).ok();
         }
     }
 
-    fn create(&self) -> io::Result<Arc<dyn DiskFile>> {
+    fn create(
+        &self,
+        create: impl Fn(&str) -> io::Result<Arc<dyn DiskFile>>,
+    ) -> io::Result<Arc<dyn DiskFile>> {
         let name = temporary_name(TEMPORARY_NUMBER);
-        match self.disk.create(&name) {
+        match create(&name) {
             // Left by a failed attempt.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 self.disk.remove(&name)?;
-                self.disk.create(&name)
+                create(&name)
             }
             created => created,
         }
@@ -65,7 +71,7 @@ impl SegmentAllocator {
         &mut self,
         first_frame: &[u8],
         is_wanted: &dyn Fn() -> bool,
-    ) -> io::Result<Segment> {
+    ) -> io::Result<OpenSegment> {
         let allocated = self.fill(first_frame, is_wanted);
         if allocated.is_err() {
             // Free the space of the partial file, since the disk may be full.
@@ -74,10 +80,10 @@ impl SegmentAllocator {
         allocated
     }
 
-    fn fill(&mut self, first_frame: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<Segment> {
+    fn fill(&mut self, first_frame: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<OpenSegment> {
         let file = match self.prepared.take() {
             Some(file) => file,
-            None => self.create()?,
+            None => self.create(|name| self.files.create(name))?,
         };
         let header = SegmentHeader { number: self.next_number, is_blank: true, ..self.header.clone() };
         let bytes = [&header.encode(), first_frame].concat();
@@ -88,13 +94,16 @@ impl SegmentAllocator {
 
     /// Recycles `old` if a spare `is_wanted` and it has the standard size, and otherwise deletes it. On success, the
     /// removal of its old name is durable.
-    fn retire(&mut self, old: &Arc<Segment>, is_wanted: bool) -> io::Result<Option<Segment>> {
+    fn retire(&mut self, old: &Arc<Segment>, is_wanted: bool) -> io::Result<Option<OpenSegment>> {
         // A reader that still holds the segment must not see it overwritten.
         let is_unshared = Arc::strong_count(old) == 1;
-        let has_standard_size = old.bytes == self.header.segment_bytes
-            && old.file.len_bytes().is_ok_and(|bytes| bytes == old.bytes);
-        if is_wanted && is_unshared && has_standard_size {
-            match self.recycle(old) {
+        if is_wanted
+            && is_unshared
+            && old.bytes == self.header.segment_bytes
+            && let Ok(file) = self.files.open(old)
+            && file.len_bytes().is_ok_and(|bytes| bytes == old.bytes)
+        {
+            match self.recycle(old, file) {
                 Ok(segment) => return Ok(Some(segment)),
                 // Fall back to deleting the file, under whichever name it has now.
                 Err(error) => {
@@ -115,15 +124,15 @@ impl SegmentAllocator {
     }
 
     /// Gives `old` the next segment number. Its stale frames remain, but fail their checksums, which cover that number.
-    fn recycle(&mut self, old: &Segment) -> io::Result<Segment> {
+    fn recycle(&mut self, old: &Segment, file: Arc<dyn DiskFile>) -> io::Result<OpenSegment> {
         let temporary = temporary_name(self.next_number);
         self.disk.rename(&old.name(), &temporary)?;
         // The old name must be durably gone before the header changes, and before the next segment is removed.
         // Otherwise a crash could leave a mismatched header or a gap.
         self.disk.sync_folder()?;
         let header = SegmentHeader { number: self.next_number, is_blank: false, ..self.header.clone() };
-        old.file.write_at(0, &[IoSlice::new(&header.encode())])?;
-        self.publish(&temporary, old.file.clone(), &header)
+        file.write_at(0, &[IoSlice::new(&header.encode())])?;
+        self.publish(&temporary, file, &header)
     }
 
     fn publish(
@@ -131,13 +140,13 @@ impl SegmentAllocator {
         temporary: &str,
         file: Arc<dyn DiskFile>,
         header: &SegmentHeader,
-    ) -> io::Result<Segment> {
+    ) -> io::Result<OpenSegment> {
         file.sync_data()?;
         self.disk.rename(temporary, &segment_name(header.number))?;
         self.disk.sync_folder()?;
         self.next_number = header.number + 1;
         let SegmentHeader { segment_bytes: bytes, is_blank, .. } = *header;
-        Ok(Segment { id: header.id(), file, bytes, is_blank })
+        Ok(OpenSegment { segment: Arc::new(Segment { id: header.id(), bytes, is_blank }), file })
     }
 }
 
@@ -183,7 +192,7 @@ pub(crate) struct SegmentPool {
 #[derive(Default)]
 struct State {
     /// Sorted by segment number.
-    spares: VecDeque<Arc<Segment>>,
+    spares: VecDeque<OpenSegment>,
     /// Oldest first. Each is durably removed before the next, so that a crash leaves no gap in the segment numbers.
     obsolete: VecDeque<Arc<Segment>>,
     /// Preallocation failed. It is retried when a spare is taken.
@@ -201,7 +210,7 @@ impl State {
 }
 
 impl SegmentPool {
-    pub(crate) fn new(allocator: SegmentAllocator, spares: Vec<Arc<Segment>>, options: &WalOptions) -> Self {
+    pub(crate) fn new(allocator: SegmentAllocator, spares: Vec<OpenSegment>, options: &WalOptions) -> Self {
         Self {
             allocator: Mutex::new(allocator),
             state: Mutex::new(State { spares: spares.into(), ..State::default() }),
@@ -252,14 +261,15 @@ impl SegmentPool {
                 let what = format!("cannot allocate log segment {number}: {error}");
                 io::Error::new(error.kind(), what)
             });
-            lock(&self.state).spares.push_back(Arc::new(allocated?));
+            lock(&self.state).spares.push_back(allocated?);
             allocator.prepare();
             return Ok(());
         };
         let retire = allocator.retire(&old, is_wanted);
+        allocator.files.close(&old);
         let mut state = lock(&self.state);
         match retire {
-            Ok(recycled) => state.spares.extend(recycled.map(Arc::new)),
+            Ok(recycled) => state.spares.extend(recycled),
             Err(error) => {
                 tracing::warn!(name: "wal.segment.stuck", segment = old.id.number, %error, "cannot remove an old segment; will retry");
                 state.obsolete.push_front(old);
@@ -270,7 +280,7 @@ impl SegmentPool {
     }
 
     /// Takes the next segment. If there is no spare, allocates one, and retries once on failure.
-    pub(crate) fn take(&self) -> io::Result<Arc<Segment>> {
+    pub(crate) fn take(&self) -> io::Result<OpenSegment> {
         if let Some(segment) = self.take_spare() {
             return Ok(segment);
         }
@@ -293,7 +303,7 @@ impl SegmentPool {
         !lock(&self.state).spares.is_empty()
     }
 
-    fn take_spare(&self) -> Option<Arc<Segment>> {
+    fn take_spare(&self) -> Option<OpenSegment> {
         let mut state = lock(&self.state);
         let segment = state.spares.pop_front()?;
         (state.allocation_failed, state.removal_failed) = (false, false);

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use openconsensus::{EncodedEntries, Index, LogId};
 
+use crate::file_cache::FileCache;
 use crate::frame::RawHardState;
 use crate::index::GroupState;
 use crate::queue::{Failure, Progress, lock};
@@ -21,12 +22,12 @@ pub(crate) struct Group {
 }
 
 /// The shared state of one log.
-#[derive(Default)]
 pub(crate) struct Shared {
     /// The directory, for error messages.
     pub(crate) name: String,
     /// The segments in use, with consecutive numbers.
     pub(crate) segments: Mutex<VecDeque<Arc<Segment>>>,
+    pub(crate) files: Arc<FileCache>,
     /// The groups that have stored data or are open. Lock this map before the mutexes of any group.
     pub(crate) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
     /// Why the writer stopped.

@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 use openconsensus_store_common::{About, OpenError};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskFile};
 use crate::format::SEGMENT_HEADER_BYTES;
 use crate::frame::{ALIGN, FRAME_HEADER_BYTES, FrameHeader, SegmentId};
-use crate::scan::BLOCK_BYTES;
+use crate::scan::{BLOCK_BYTES, open_file};
 use crate::segment::{BlockReader, Segment};
 
 /// The unit of the crash model of [`Disk`]: a crash keeps all, none or one contiguous piece of each written sector.
@@ -57,7 +57,8 @@ pub(crate) fn check_tail<D: Disk>(
     let spare_starts = spares.iter().map(|spare| (spare, SEGMENT_HEADER_BYTES as u64));
     for (segment, from) in std::iter::once((active, end)).chain(spare_starts) {
         let path = disk.path(&segment.name());
-        let found = tail.scan_segment(segment, from, last).map_err(|error| About(&path).io(error))?;
+        let file = open_file(disk, segment)?;
+        let found = tail.scan_segment(segment, &file, from, last).map_err(|error| About(&path).io(error))?;
         let Some(Corruption { offset, proof }) = found else { continue };
         let active = disk.path(&active.name());
         return Err(match proof {
@@ -87,10 +88,11 @@ impl Tail {
     fn scan_segment(
         &mut self,
         segment: &Arc<Segment>,
+        file: &dyn DiskFile,
         from: u64,
         last: u64,
     ) -> io::Result<Option<Corruption>> {
-        let mut reader = BlockReader::new(&*segment.file, BLOCK_BYTES)?;
+        let mut reader = BlockReader::new(file, BLOCK_BYTES)?;
         let mut next = from;
         while let Some((offset, header)) = reader.find_header(next, segment.id)? {
             if last < header.synced {

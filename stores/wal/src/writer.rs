@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openconsensus::{EncodedEntries, Index, LogId};
 
+use crate::disk::DiskFile;
 use crate::format::SEGMENT_HEADER_BYTES;
 use crate::frame::{
     BODY_BYTES_MAX, ENTRIES_PREFIX_BYTES, FRAME_HEADER_BYTES, FrameHeader, GroupMeta, Kind, PAGE_BYTES,
@@ -21,7 +22,7 @@ use crate::queue::{Failure, Progress, lock};
 use crate::records::{RecordSplitter, Span, Summary};
 use crate::replay::{check_purge, check_truncate};
 use crate::scan::End;
-use crate::segment::Segment;
+use crate::segment::{OpenSegment, Segment};
 use crate::segment_pool::SegmentPool;
 use crate::shared::{Call, Group, Request, Shared};
 use crate::write_buffer::WriteBuffer;
@@ -55,6 +56,8 @@ pub(crate) struct Writer {
     shared: Arc<Shared>,
     pool: Arc<SegmentPool>,
     active: Arc<Segment>,
+    /// The file of `active`.
+    file: Arc<dyn DiskFile>,
     end: u64,
     next_sequence: u64,
     synced: u64,
@@ -100,10 +103,11 @@ struct Frame<'a> {
 }
 
 impl Writer {
-    /// Resumes at `end`, up to which recovery has made the log durable.
+    /// Resumes at `end` of the last segment's `file`, up to which recovery has made the log durable.
     pub(crate) fn new(
         shared: Arc<Shared>,
         pool: Arc<SegmentPool>,
+        file: Arc<dyn DiskFile>,
         live_bytes: LiveBytes,
         end: &End,
         options: &WalOptions,
@@ -113,6 +117,7 @@ impl Writer {
             shared,
             pool,
             active,
+            file,
             end: end.offset,
             // Leftover frames of torn writes have lower sequence numbers, so replay never accepts one after a new
             // frame.
@@ -156,7 +161,7 @@ impl Writer {
         } else if 0 < fill_bytes && fill_bytes < FRAME_HEADER_BYTES as u64 {
             fill_bytes += PAGE_BYTES;
         }
-        if self.active.file.len_bytes()? < self.end + fill_bytes + FRAME_HEADER_BYTES as u64 {
+        if self.file.len_bytes()? < self.end + fill_bytes + FRAME_HEADER_BYTES as u64 {
             // Torn writes and the marks after them have used up the reserve. Skipping this mark loses no data.
             self.last_kind = kind;
             return Ok(());
@@ -389,10 +394,11 @@ impl Writer {
     /// Switches to the next segment and stages its `Begin` frame. That frame repeats the metadata of every group, so
     /// older segments can be removed without being read. Nothing may be staged, so that a write never spans segments.
     fn begin_segment(&mut self) -> io::Result<()> {
-        let segment = self.pool.take()?;
+        let OpenSegment { segment, file } = self.pool.take()?;
         let body = begin_body(self.end, &self.meta());
+        self.shared.files.insert(&segment, file.clone());
         lock(&self.shared.segments).push_back(segment.clone());
-        self.active = segment;
+        (self.active, self.file) = (segment, file);
         self.end = SEGMENT_HEADER_BYTES as u64;
         self.push_frame(
             &Frame { kind: Kind::Begin, group: 0, body: &body, records: Span::EMPTY },
@@ -420,8 +426,8 @@ impl Writer {
             };
             let slices = self.staged.buffer.slices();
             self.is_in_doubt = true;
-            self.active.file.write_at(self.end, &slices).map_err(with_context)?;
-            self.active.file.sync_data().map_err(with_context)?;
+            self.file.write_at(self.end, &slices).map_err(with_context)?;
+            self.file.sync_data().map_err(with_context)?;
             self.is_in_doubt = false;
             self.end += self.staged.buffer.bytes();
             self.bytes_since_relocation += self.staged.buffer.bytes();

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::{WriteError, Writer};
+use crate::disk::DiskFile;
 use crate::frame::Kind;
 use crate::queue::lock;
 use crate::reader::{Records, read_run};
@@ -92,7 +93,10 @@ impl Writer {
             };
             let first = next.max(run.first);
             let mut records = Records::new(first, run.location.bytes);
-            if let Err(error) = read_run(group.id, &run, segment, &mut records, &mut Vec::new()) {
+            let read = |file: Arc<dyn DiskFile>| {
+                read_run(group.id, &run, segment, &*file, &mut records, &mut Vec::new())
+            };
+            if let Err(error) = self.shared.files.open(segment).and_then(read) {
                 tracing::error!(
                     name: "wal.segment.unreadable", segment = segment.id.number, group = group.id, %error,
                     "cannot relocate the entries of an old segment"
