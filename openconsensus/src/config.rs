@@ -2,12 +2,15 @@
 
 mod check;
 mod memory;
+mod options;
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node's timeouts and limits. Advanced settings are in [`tuning`](Self::tuning).
+pub use options::NodeOptions;
+
+/// A node's timeouts and limits. Advanced settings are in [`tuning`](Self::tuning) and [`NodeOptions`].
 ///
 /// The defaults suit one data centre. Use the same values on all nodes; [the guide](crate::guide::limits) explains how
 /// to choose them. [`Raft::reconfigure`](crate::Raft::reconfigure) changes them at run time.
@@ -122,7 +125,7 @@ pub struct Tuning {
     /// [`u64::MAX`] means no limit. Default 128 MiB.
     pub log_keep_bytes: u64,
     /// How many entries that the snapshot covers may be retained for a slow peer that still responds or is receiving a
-    /// snapshot. At least `log_keep_entries`; default 1,000,000.
+    /// snapshot. [`NodeOptions::log_hold_bytes_max`] limits their size. At least `log_keep_entries`; default 1,000,000.
     pub log_hold_entries_max: u64,
     /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An
     /// interrupted transfer resumes if the leader reconnects within it. 100 to 3,600,000; default 10,000.
@@ -169,6 +172,8 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const TIB: u64 = 1 << 40;
 
+const SNAPSHOT_AFTER_BYTES: u64 = 256 * MIB;
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -178,7 +183,7 @@ impl Default for Config {
             uncommitted_bytes_max: 64 * MIB,
             forward_writes: true,
             snapshot_after_entries: Some(100_000),
-            snapshot_after_bytes: Some(256 * MIB),
+            snapshot_after_bytes: Some(SNAPSHOT_AFTER_BYTES),
             log_keep_entries: 10_000,
             tuning: Tuning::default(),
         }
@@ -228,29 +233,30 @@ impl Config {
     pub fn heartbeat_interval_ms(&self) -> u64 {
         self.tuning.heartbeat_interval_ms.unwrap_or(self.election_timeout_ms / 5)
     }
-
-    /// Whether any setting depends on the size of the log in bytes.
-    pub(crate) fn limits_log_bytes(&self) -> bool {
-        self.snapshot_after_bytes.is_some() || self.tuning.log_keep_bytes < u64::MAX
-    }
 }
 
 /// A validated configuration, from [`Config::validate`] or [`change`](Self::change). Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ValidConfig(Arc<Config>);
+pub struct ValidConfig(Arc<Settings>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Settings {
+    config: Config,
+    options: NodeOptions,
+}
 
 impl Deref for ValidConfig {
     type Target = Config;
 
     fn deref(&self) -> &Config {
-        &self.0
+        &self.0.config
     }
 }
 
 impl From<ValidConfig> for Config {
     /// Returns the settings, to modify them for [`ValidConfig::change`].
     fn from(valid: ValidConfig) -> Self {
-        Arc::unwrap_or_clone(valid.0)
+        Arc::unwrap_or_clone(valid.0).config
     }
 }
 
@@ -264,6 +270,6 @@ impl ValidConfig {
 impl Default for ValidConfig {
     /// [`Config::default`], which is valid.
     fn default() -> Self {
-        Self(Arc::new(Config::default()))
+        Self(Arc::default())
     }
 }

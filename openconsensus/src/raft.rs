@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use crate::config::Config;
+use crate::config::{Config, NodeOptions};
 use crate::driver::{self, Event, Shared};
 use crate::engine::Input;
 use crate::error::{Fatal, StartError};
@@ -82,7 +82,30 @@ impl<C: TypeConfig> Raft<C> {
         L: RaftLogStorage<C>,
         S: RaftStateMachine<C>,
     {
-        let config = config.validate()?;
+        Self::start_with(id, config, runtime, network, log, state_machine, NodeOptions::default()).await
+    }
+
+    /// Like [`start`](Self::start), with options.
+    ///
+    /// # Errors
+    ///
+    /// As for `start`.
+    pub async fn start_with<R, N, L, S>(
+        id: C::NodeId,
+        config: Config,
+        runtime: R,
+        network: N,
+        log: L,
+        state_machine: S,
+        options: NodeOptions,
+    ) -> Result<Self, StartError>
+    where
+        R: AsyncRuntime,
+        N: RaftNetwork<C>,
+        L: RaftLogStorage<C>,
+        S: RaftStateMachine<C>,
+    {
+        let config = config.validate()?.with_options(options);
         driver::start_standalone(id, config, runtime, network, (log, state_machine)).await.map(Self::new)
     }
 

@@ -2,6 +2,7 @@
 
 mod batch;
 mod position;
+mod free_space;
 
 use std::fmt;
 use std::future::Future;
@@ -17,6 +18,7 @@ use crate::session::Sessions;
 use crate::types::{HardState, Index, LogId, LogTime, MembershipAt, TypeConfig};
 
 pub use batch::ApplyBatch;
+pub use free_space::FreeSpace;
 
 /// The state of a log storage when it is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +123,13 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start. The default,
     /// `None`, suits a store that does not encode. A wrapper must forward it.
     fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
+    }
+
+    /// A gauge of the free space on this store's disk, from which the node derives the default of
+    /// [`log_hold_bytes_max`](crate::NodeOptions::log_hold_bytes_max). Called once, at start; update the gauge as the log grows and
+    /// shrinks. With the default, `None`, the limit follows from the configuration. A wrapper should forward it.
+    fn free_space(&self) -> Option<FreeSpace> {
         None
     }
 }

@@ -6,7 +6,7 @@ use crate::error::ConfigError;
 
 use std::sync::Arc;
 
-use super::{Config, KIB, PIECE_BYTES_MAX, TIB, Tuning, ValidConfig};
+use super::{Config, KIB, NodeOptions, PIECE_BYTES_MAX, Settings, TIB, Tuning, ValidConfig};
 
 impl Config {
     /// Checks every value, and the relations between them.
@@ -17,7 +17,7 @@ impl Config {
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
         self.check_timeouts()?;
         self.check_limits()?;
-        Ok(ValidConfig(Arc::new(self)))
+        Ok(ValidConfig(Arc::new(Settings { config: self, options: NodeOptions::default() })))
     }
 
     fn check_timeouts(&self) -> Result<(), ConfigError> {
@@ -168,7 +168,7 @@ impl ValidConfig {
             let allowed = self.election_timeout_ms.to_string();
             return Err(fixed("election_timeout_ms", next.election_timeout_ms, allowed));
         }
-        Ok(next)
+        Ok(next.with_options(self.options().clone()))
     }
 }
 

@@ -20,6 +20,7 @@ use super::hosting::host_context::HostContext;
 use super::recovery::log_sizes;
 use super::recovery::recover::{corruption, load, recover, state_machine_error};
 use super::replica::Replica;
+use super::state::log_hold::LogHold;
 use super::state::shared::{Budgets, Shared};
 use super::stores::applier::Applier;
 use super::stores::catch_up::catch_up;
@@ -152,6 +153,9 @@ async fn start<C: TypeConfig>(
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
     engine.enforce_schemas();
+    let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
+    let log_hold = LogHold::new(host_held, log.free_space());
+    engine.limit_held_bytes(log_hold.bytes_max(&config));
     engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
 
     let admission = Admission::new(&log, network);
@@ -161,7 +165,8 @@ async fn start<C: TypeConfig>(
     let catch_up = catch_up(reader.clone());
     let machine =
         Machine::new(Applier { state_machine, reader, applied, sessions, runtime, shared: shared.clone() });
-    let replica = Replica::new(engine, shared.clone(), context, LogWriter::new(log), machine, catch_up);
+    let replica =
+        Replica::new(engine, shared.clone(), context, LogWriter::new(log), machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
 }

@@ -1,6 +1,7 @@
 //! Snapshot policy and log compaction: when to build a snapshot, how to recover from a failed build or transfer, and
 //! how much of the log to purge.
 
+mod hold;
 mod install;
 
 use std::time::Instant;
@@ -15,6 +16,7 @@ use crate::types::{Index, LogId, TypeConfig};
 use super::progress::{Progress, ProgressState};
 use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
+use hold::Hold;
 use install::Installing;
 
 /// The back-off after a failed build. It doubles with each further failure.
@@ -44,13 +46,16 @@ pub(super) struct Snapshots<C: TypeConfig> {
     seed: u64,
     /// No entries are applied during an installation.
     pub(super) installing: Option<Box<Installing<C>>>,
+    hold: Hold,
 }
 
 fingerprint! { Snapshots<C> {
     value: last, building, failures, seed;
     past: since;
     deadline: not_before;
-    parts: meta, installing
+    parts: meta, installing;
+    // Only the built-in driver sets or reads it.
+    nothing: hold
 } }
 
 #[derive(Clone, Debug, Hash)]
@@ -70,6 +75,7 @@ impl<C: TypeConfig> Snapshots<C> {
             not_before: None,
             seed,
             installing: None,
+            hold: Hold::default(),
         }
     }
 
@@ -121,6 +127,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Builds a snapshot if one is due, and purges the entries that are no longer needed.
     pub(super) fn compact(&mut self, now: Instant) {
+        self.snapshots.hold.for_peers_bytes = 0;
         if !self.may_compact() {
             return self.timers.stop(Timer::Snapshot);
         }
@@ -254,7 +261,13 @@ impl<C: TypeConfig> Engine<C> {
                 if matches!(progress.state(), ProgressState::Snapshot { .. }) {
                     // The peer still needs purged entries, so it will get another snapshot.
                     progress.probe();
-                    if !has_all {
+                    if has_all {
+                        tracing::warn!(
+                            name: "raft.snapshot.outdated", node = %self.id, %peer, installed, purged,
+                            "the entries after the peer's new snapshot exceeded log_hold_bytes_max or log_hold_entries_max, \
+                             so it needs another snapshot; raise the limit if this repeats"
+                        );
+                    } else {
                         // The peer has already committed this snapshot's entries, and is waiting for its disk.
                         // Resending at once would not help.
                         progress.not_before = Some(now + millis(retry_ms));
@@ -269,6 +282,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Purges the log up to the snapshot, except for the entries retained for lagging peers.
+    ///
+    /// The limits of the held log win over a transfer in progress. That transfer continues, and the peer then needs another.
     pub(super) fn purge(&mut self, now: Instant) {
         if self.snapshots.installing.is_some() {
             return;
@@ -280,18 +295,19 @@ impl<C: TypeConfig> Engine<C> {
         if wanted <= purged {
             return;
         }
-        let bound = snapshot.saturating_sub(self.config.tuning.log_hold_entries_max);
+        let bound = self.hold_bound(wanted);
         let timeout_ms = 2 * self.config.election_timeout_ms_max();
         let needed = self.needed_by_peers(|progress| progress.is_alive_within(timeout_ms, now));
         let upto = wanted.min(needed.max(bound)).min(self.log.applied().index);
         // Each purge costs a write, so do not purge for every entry that a lagging peer acknowledges.
         let is_worthwhile = upto == wanted || upto == bound || purged + PURGE_ENTRIES_MIN <= upto;
-        if upto <= purged || !is_worthwhile {
-            return;
-        }
-        if let Some(upto) = self.log.log_id_at(upto) {
+        if purged < upto
+            && is_worthwhile
+            && let Some(upto) = self.log.log_id_at(upto)
+        {
             self.purge_to(upto);
         }
+        self.snapshots.hold.for_peers_bytes = self.log.sizes().between(self.log.purged().index, wanted);
     }
 
     fn purge_to(&mut self, upto: LogId) {

@@ -61,6 +61,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// The path of a file, for error messages.
     fn path(&self, name: &str) -> PathBuf;
 
+    /// The free space, if it is known. Called whenever a segment has been allocated, recycled or removed.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// A unique id for a new log. Tests may return a constant.
     fn unique_number(&self) -> u64 {
         // `RandomState` is seeded by the operating system.

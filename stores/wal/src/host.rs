@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use openconsensus::{EntryCodec, LogState, TypeConfig};
+use openconsensus::{EntryCodec, FreeSpace, LogState, TypeConfig};
 use openconsensus_store_common::worker::Worker;
 use openconsensus_store_common::{About, Identity, OpenError, files};
 
@@ -183,6 +183,7 @@ struct OpenLog {
     shared: Arc<Shared>,
     report: OpenReport,
     identity: Identity,
+    free_space: Option<FreeSpace>,
     read_worker: Worker<ReadWorker>,
     writer_thread: Option<JoinHandle<()>>,
 }
@@ -204,10 +205,18 @@ impl OpenLog {
         let read_worker = ReadWorker::new(shared.clone());
         let read_worker = Worker::spawn("wal reader", shared.name.as_str(), read_worker)
             .map_err(|error| about.io(error))?;
-        let queue = Arc::new(Queue::new());
+        let (queue, free_space) = (Arc::new(Queue::new()), pool.free_space.clone());
         let writer_thread = threads::start(queue.clone(), writer, pool, shared.clone(), options, disk_lock);
         let writer_thread = Some(writer_thread.map_err(|error| about.io(error))?);
-        Ok(Self { queue, shared, report, identity: owner.identity.clone(), read_worker, writer_thread })
+        Ok(Self {
+            queue,
+            shared,
+            report,
+            identity: owner.identity.clone(),
+            free_space,
+            read_worker,
+            writer_thread,
+        })
     }
 }
 
@@ -258,6 +267,10 @@ impl GroupHandle {
 
     pub(crate) fn owner(&self) -> openconsensus::Owner {
         openconsensus::Owner::new(&self.open_log.identity.cluster, &self.open_log.identity.node)
+    }
+
+    pub(crate) fn free_space(&self) -> Option<FreeSpace> {
+        self.open_log.free_space.clone()
     }
 
     pub(crate) fn reader<C: TypeConfig, K: EntryCodec<C>>(&self) -> WalReader<C, K> {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use futures::future::Either;
 use openconsensus::{
-    CodecError, CommandGuard, Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend,
+    CodecError, CommandGuard, Entries, EntryCodec, FreeSpace, HardState, Index, LogId, LogState, MaybeSend,
     RaftLogStorage, TypeConfig,
 };
 use openconsensus_store_common::{Identity, OpenError, files};
@@ -129,6 +129,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
 
     fn command_guard(&self) -> Option<CommandGuard<C>> {
         Some(CommandGuard::of::<K>())
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        self.handle.free_space()
     }
 
     // Each write method queues its request before it returns, so a write does not depend on its future being polled.

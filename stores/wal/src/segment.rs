@@ -16,6 +16,7 @@ pub(crate) trait AnyDisk: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     fn sync_folder(&self) -> io::Result<()>;
+    fn free_bytes(&self) -> Option<u64>;
 }
 
 impl<D: Disk> AnyDisk for D {
@@ -37,6 +38,10 @@ impl<D: Disk> AnyDisk for D {
 
     fn sync_folder(&self) -> io::Result<()> {
         Disk::sync_folder(self)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        Disk::free_bytes(self)
     }
 }
 

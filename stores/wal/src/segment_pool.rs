@@ -5,6 +5,8 @@ use std::io;
 use std::io::IoSlice;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
+use openconsensus::FreeSpace;
+
 use crate::disk::DiskFile;
 use crate::file_cache::FileCache;
 use crate::format::{SegmentHeader, segment_name, temporary_name};
@@ -187,6 +189,8 @@ pub(crate) struct SegmentPool {
     changed: Condvar,
     spares_min: usize,
     spares_max: usize,
+    /// Measured after each step.
+    pub(crate) free_space: Option<FreeSpace>,
 }
 
 #[derive(Default)]
@@ -212,6 +216,7 @@ impl State {
 impl SegmentPool {
     pub(crate) fn new(allocator: SegmentAllocator, spares: Vec<OpenSegment>, options: &WalOptions) -> Self {
         Self {
+            free_space: allocator.disk.free_bytes().map(FreeSpace::new),
             allocator: Mutex::new(allocator),
             state: Mutex::new(State { spares: spares.into(), ..State::default() }),
             changed: Condvar::new(),
@@ -248,8 +253,16 @@ impl SegmentPool {
         true
     }
 
-    /// Recycles or removes the oldest obsolete segment. If there is none, allocates a new one.
     fn step(&self, allocator: &mut SegmentAllocator) -> io::Result<()> {
+        let result = self.retire_or_allocate(allocator);
+        if let Some((gauge, bytes)) = self.free_space.as_ref().zip(allocator.disk.free_bytes()) {
+            gauge.set(bytes);
+        }
+        result
+    }
+
+    /// Recycles or removes the oldest obsolete segment. If there is none, allocates a new one.
+    fn retire_or_allocate(&self, allocator: &mut SegmentAllocator) -> io::Result<()> {
         let mut state = lock(&self.state);
         let old = if state.removal_failed { None } else { state.obsolete.pop_front() };
         let is_wanted = state.spares.len() < self.spares_max;

@@ -1,6 +1,6 @@
-//! Starts and cancels the building, sending and installing of snapshots.
+//! Starts and cancels the building, sending and installing of snapshots, and limits the log that is held for them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
 
@@ -18,7 +18,11 @@ use super::Replica;
 impl<C: TypeConfig> Replica<C> {
     pub(super) fn execute_snapshot(&mut self, round: &Round<C>, effect: SnapshotEffect<C>) {
         let work = match effect {
-            SnapshotEffect::Build { id } => Work::BuildSnapshot { id, cancel: self.cancel(id) },
+            SnapshotEffect::Build { id } => {
+                // The purge after this build needs a current limit, even if the node holds nothing now.
+                self.limit_held_log();
+                Work::BuildSnapshot { id, cancel: self.cancel(id) }
+            }
             SnapshotEffect::Send { id, peer, term, recipient } => {
                 let Some(node) = self.peers.address(&self.engine, peer).cloned() else {
                     // The peer has no known address, so it was never a member.
@@ -59,6 +63,20 @@ impl<C: TypeConfig> Replica<C> {
             }
         };
         self.machine.push(work);
+    }
+
+    /// Updates the node's part of the held log, and its limit.
+    #[inline]
+    pub(super) fn track_held_log(&mut self, now: Instant) {
+        let bytes = self.engine.held_bytes(now);
+        if 0 < bytes || !self.log_hold.is_empty() {
+            self.log_hold.set(bytes);
+            self.limit_held_log();
+        }
+    }
+
+    fn limit_held_log(&mut self) {
+        self.engine.limit_held_bytes(self.log_hold.bytes_max(self.engine.config()));
     }
 
     fn cancel(&mut self, id: SnapshotId) -> oneshot::Receiver<()> {

@@ -6,7 +6,7 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use openconsensus_store_common::files;
+use openconsensus_store_common::{files, room};
 
 use super::{Disk, DiskFile};
 
@@ -98,6 +98,12 @@ impl Disk for Folder {
 
     fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        // Some network file systems report a size of 0, and other platforms than Unix report `u64::MAX`.
+        let is_known = room::disk_bytes(&self.path).is_ok_and(|bytes| 0 < bytes && bytes < u64::MAX);
+        room::free_bytes(&self.path).ok().filter(|_| is_known)
     }
 }
 

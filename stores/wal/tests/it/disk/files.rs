@@ -343,6 +343,11 @@ impl Disk for SimDisk {
         Path::new("disk").join(name)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        let inner = self.lock_state();
+        inner.faults.space.map(|space| space.saturating_sub(inner.state.used_bytes()))
+    }
+
     fn unique_number(&self) -> u64 {
         let mut inner = self.lock_state();
         inner.state.uniques += 1;

@@ -1,0 +1,104 @@
+//! The settings that are not part of the exhaustive `Config`.
+
+use std::sync::Arc;
+
+use super::{Config, SNAPSHOT_AFTER_BYTES, Settings, ValidConfig};
+
+/// Without a report of the free space, a node may hold this many snapshot intervals.
+const HELD_INTERVALS: u64 = 4;
+
+/// Settings of a node in addition to its [`Config`].
+///
+/// Pass them to [`Raft::start_with`](crate::Raft::start_with), to [`HostOptions::nodes`](crate::HostOptions::nodes), or for an
+/// engine to [`ValidConfig::with_options`].
+///
+/// ```
+/// use openconsensus::{NodeOptions, ValidConfig};
+///
+/// let options = NodeOptions::default().log_hold_bytes_max(20 << 30);
+/// assert_eq!(ValidConfig::default().with_options(options.clone()).options(), &options);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    pub(crate) log_hold_bytes_max: Option<u64>,
+}
+
+impl NodeOptions {
+    /// Limits the [log that slow nodes keep on this disk](crate::guide::limits#disk), for a node or for all nodes of a
+    /// [`Host`](crate::Host) together. Any number; [`u64::MAX`] means no limit.
+    ///
+    /// A leader retains at most this much for lagging peers, in addition to
+    /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes). A follower whose apply lags by more, and by an election timeout, accepts no
+    /// entries until it has caught up that far.
+    ///
+    /// The default is a quarter of the sum of the held bytes and the [free space](crate::RaftLogStorage::free_space). If the log does
+    /// not report that, it is four times the larger of [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and
+    /// `log_keep_bytes`, which makes 1 GiB.
+    #[must_use]
+    pub fn log_hold_bytes_max(mut self, bytes: u64) -> Self {
+        self.log_hold_bytes_max = Some(bytes);
+        self
+    }
+}
+
+impl ValidConfig {
+    /// This configuration with other options. [`change`](Self::change) keeps them.
+    #[must_use]
+    pub fn with_options(self, options: NodeOptions) -> Self {
+        Self(Arc::new(Settings { config: self.into(), options }))
+    }
+
+    /// The options, which are the default unless set [`with_options`](Self::with_options).
+    pub fn options(&self) -> &NodeOptions {
+        &self.0.options
+    }
+
+    /// The limit of the held log, if the free space is unknown.
+    pub(crate) fn log_hold_bytes_max(&self) -> u64 {
+        self.options().log_hold_bytes_max.unwrap_or_else(|| self.default_log_hold_bytes())
+    }
+
+    /// Whether a setting depends on the size of the log in bytes. The default limit of the held log is ignored if nothing else does:
+    /// it is then 1 GiB, which no model checker reaches.
+    pub(crate) fn limits_log_bytes(&self) -> bool {
+        self.snapshot_after_bytes.is_some()
+            || self.tuning.log_keep_bytes < u64::MAX
+            || self.options().log_hold_bytes_max.is_some()
+    }
+}
+
+impl Config {
+    /// A disk must fit these two sizes anyway, so they indicate its scale.
+    fn default_log_hold_bytes(&self) -> u64 {
+        let kept = if self.tuning.log_keep_bytes == u64::MAX { 0 } else { self.tuning.log_keep_bytes };
+        self.snapshot_after_bytes.unwrap_or(SNAPSHOT_AFTER_BYTES).max(kept).saturating_mul(HELD_INTERVALS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Tuning;
+
+    #[test]
+    fn default_hold_limit_scales_with_the_log_and_is_never_unlimited() {
+        for (snapshot_after_bytes, log_keep_bytes, expected) in [
+            (Some(256 << 20), 128 << 20, 1 << 30),
+            (Some(1000), 0, 4000),
+            (Some(1000), 2000, 8000),
+            (None, u64::MAX, 1 << 30),
+        ] {
+            let tuning = Tuning { log_keep_bytes, ..Tuning::default() };
+            let config = Config { snapshot_after_bytes, tuning, ..Config::default() };
+            assert_eq!(config.validate().unwrap().log_hold_bytes_max(), expected);
+        }
+    }
+
+    #[test]
+    fn options_survive_a_change_of_the_configuration() {
+        let config = ValidConfig::default().with_options(NodeOptions::default().log_hold_bytes_max(7));
+        let changed = config.change(Config { log_keep_entries: 1, ..Config::default() }).unwrap();
+        assert_eq!((changed.log_keep_entries, changed.log_hold_bytes_max()), (1, 7));
+    }
+}

@@ -1,0 +1,72 @@
+//! Limits the held log: the entries that stay on disk only because a peer or the local state machine is slow.
+
+use std::time::Instant;
+
+use crate::engine::{Engine, millis};
+use crate::types::{Index, TypeConfig};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Hold {
+    /// Replaces the configured limit, if the driver knows the disk or shares it among groups.
+    bytes_max: Option<u64>,
+    /// The size of the entries that only lagging peers kept from the latest purge.
+    pub(super) for_peers_bytes: u64,
+    /// A pause has been logged, and the state machine has not caught up since.
+    has_logged_pause: bool,
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// The size of the held log, as of the latest collection of effects.
+    #[inline]
+    pub(crate) fn held_bytes(&self, now: Instant) -> u64 {
+        self.snapshots.hold.for_peers_bytes + self.overdue_bytes(now)
+    }
+
+    /// Replaces the configured limit of the held log, from the next purge or append on.
+    pub(crate) fn limit_held_bytes(&mut self, bytes_max: u64) {
+        self.snapshots.hold.bytes_max = Some(bytes_max);
+    }
+
+    fn held_bytes_max(&self) -> u64 {
+        self.snapshots.hold.bytes_max.unwrap_or_else(|| self.config.log_hold_bytes_max())
+    }
+
+    /// The index up to which the log is purged even if peers need it. Without them it would be purged up to `wanted`.
+    pub(super) fn hold_bound(&self, wanted: Index) -> Index {
+        let by_entries = self.snapshots.last.index.saturating_sub(self.config.tuning.log_hold_entries_max);
+        by_entries.max(self.log.sizes().start_of(self.held_bytes_max(), wanted))
+    }
+
+    /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state machine that keeps up
+    /// thus holds nothing, and its node accepts entries however little of the limit other groups have left.
+    #[inline]
+    fn overdue_bytes(&self, now: Instant) -> u64 {
+        if self.apply_delay.backlog().is_none()
+            || self.apply_delay.current(now) < millis(self.config.election_timeout_ms)
+        {
+            return 0;
+        }
+        self.log.sizes().between(self.log.applied().index, self.log.committed())
+    }
+
+    /// Whether this follower must drop new entries, because it can neither apply nor purge those that it has.
+    ///
+    /// To the leader that looks like message loss, so it backs off and retries. The pause ends without it: the state machine needs
+    /// no further entry to work off those that are committed.
+    #[inline]
+    pub(in crate::engine) fn pauses_appends(&mut self, now: Instant) -> bool {
+        let bytes = self.overdue_bytes(now);
+        if bytes == 0 {
+            self.snapshots.hold.has_logged_pause = false;
+            return false;
+        }
+        let (node, limit) = (self.id, self.held_bytes_max());
+        if limit < bytes && !std::mem::replace(&mut self.snapshots.hold.has_logged_pause, true) {
+            tracing::warn!(
+                name: "raft.log.paused", %node, bytes, limit,
+                "the unapplied log exceeds log_hold_bytes_max; accepting no entries until the state machine catches up"
+            );
+        }
+        limit < bytes
+    }
+}
