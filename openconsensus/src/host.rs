@@ -135,7 +135,7 @@ impl<C: TypeConfig> Host<C> {
         N: RaftNetwork<C>,
         G: Groups<C>,
     {
-        let config = config.validate()?;
+        let config = config.validate()?.with_options(options.nodes);
         let failed =
             |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
         let listed = groups.load().await.map_err(failed)?;

@@ -64,7 +64,7 @@ pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use compare::{Comparison, NoDigest, StateDigest};
-pub use config::{Config, Tuning, ValidConfig};
+pub use config::{Config, NodeOptions, Tuning, ValidConfig};
 pub use driver::repair::{
     LatestLog, latest_log, recover_cluster, recover_cluster_with, restore_cluster, restore_cluster_with,
 };
@@ -102,7 +102,7 @@ pub use runtime::{
 pub use session::{NumberedWrite, SessionNumbers, SessionRow, Sessions};
 pub use split::begin_split_off;
 pub use storage::{
-    AppliedState, ApplyBatch, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
+    AppliedState, ApplyBatch, FreeSpace, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
 pub use types::{
     ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, HostIdentity, Index,

@@ -24,6 +24,7 @@ use futures::future::join;
 use crate::driver::hosting::host_context::HostContext;
 use crate::driver::hosting::presence::Presence;
 use crate::driver::round::Round;
+use crate::driver::state::log_hold::LogHold;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::{guarded, supervised};
 use crate::driver::stores::catch_up::CatchUp;
@@ -53,6 +54,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     log: LogWriter<C>,
     machine: Machine<C>,
     catch_up: Arc<dyn CatchUp<C>>,
+    log_hold: LogHold,
     requests: Requests<C>,
     pending: Pending<C>,
     /// Dropping a sender cancels the work on that snapshot.
@@ -103,6 +105,7 @@ impl<C: TypeConfig> Replica<C> {
         log: LogWriter<C>,
         machine: Machine<C>,
         catch_up: Arc<dyn CatchUp<C>>,
+        log_hold: LogHold,
     ) -> Self {
         let now = shared.clock.now();
         let presence = context.as_ref().map(Presence::new);
@@ -112,6 +115,7 @@ impl<C: TypeConfig> Replica<C> {
             log,
             machine,
             catch_up,
+            log_hold,
             requests: Requests::new(shared.id, engine.applied().index),
             pending: Pending::new(),
             cancels: Vec::new(),
@@ -173,6 +177,7 @@ impl<C: TypeConfig> Replica<C> {
             self.start_store_calls(round)?;
         }
         self.orphan_writes(round.now, self.engine.leading_term());
+        self.track_held_log(round.now);
         self.peers.update(self.engine.membership_at());
         if is_due {
             self.pending.expire(round.now);

@@ -5,6 +5,7 @@ pub(super) mod event;
 pub(super) mod incoming;
 pub(super) mod integrity;
 pub(super) mod leadership;
+pub(super) mod log_hold;
 pub(super) mod shared;
 pub(super) mod task;
 pub(super) mod throttle;

@@ -6,8 +6,7 @@ use openconsensus_wal::WalOptions;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Options {
-    /// The options of the log. The default has segments of 4 MiB and one spare, so a new node takes 8 MiB. Each segment holds a file
-    /// descriptor: use larger ones for a log of more than a few hundred MiB.
+    /// The options of the log. The default has segments of 4 MiB and one spare, so a new node takes 8 MiB.
     pub wal: WalOptions,
     /// Disk space to leave for the log, which stops the node if it runs out. The store builds and receives no snapshot that would use
     /// this space. Default 16 MiB.

@@ -1,6 +1,7 @@
 //! The context of a node that runs on a host.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use crate::message::{Between, Message};
@@ -16,6 +17,8 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) watchers: Watchers,
     /// The groups whose log write has stalled.
     pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
+    /// The log that the groups hold for slow peers and state machines.
+    pub(crate) held_log_bytes: Arc<AtomicU64>,
 }
 
 /// A hosted node's id and group, and the state of its host.
@@ -31,6 +34,7 @@ impl<C: TypeConfig> HostState<C> {
             monitor: Mutex::new(monitor),
             watchers: Watchers::default(),
             stalled: Mutex::default(),
+            held_log_bytes: Arc::default(),
         })
     }
 

@@ -61,6 +61,9 @@ impl<C: TypeConfig> Engine<C> {
             let result = AppendResult::Conflict { rejected: prev.index, hint };
             return self.send(from, Body::AppendResponse { result });
         }
+        if !entries.is_empty() && self.pauses_appends(now) {
+            return;
+        }
         self.append_from_leader(entries.starting_at(committed + 1));
         self.acknowledge(from, last_sent, commit);
     }
