@@ -130,10 +130,11 @@ pub struct Tuning {
     /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An
     /// interrupted transfer resumes if the leader reconnects within it. 100 to 3,600,000; default 10,000.
     pub snapshot_progress_timeout_ms: u64,
-    /// How long a peer may take to install a snapshot after its last byte. 100 to 86,400,000; default 300,000.
+    /// How long the leader waits for the response to a snapshot after its last byte. It then probes the peer, and waits again if
+    /// that is still installing. Otherwise the transfer fails. 100 to 86,400,000; default 300,000.
     pub snapshot_install_timeout_ms: u64,
-    /// The maximum concurrent snapshot sends, and separately installs, per node or [`Host`](crate::Host). 1 to 1000;
-    /// default 8.
+    /// The maximum concurrent snapshot sends, and separately installs, per node or [`Host`](crate::Host). Voters go first, and
+    /// one may exceed a limit that learners alone fill. 1 to 1000; default 8.
     pub snapshots_max: u64,
     /// The same limit for each peer or peer host. At least 1; default 4.
     pub snapshots_per_peer_max: u64,

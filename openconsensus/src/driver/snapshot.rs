@@ -15,7 +15,7 @@ use tracing::Instrument;
 use crate::clock::reached;
 use crate::driver::state::event::Event;
 use crate::driver::state::shared::Shared;
-use crate::driver::state::throttle::Permit;
+use crate::driver::state::throttle::{Permit, Priority};
 use crate::engine::{Input, SnapshotId};
 use crate::error::Fatal;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotMeta, SnapshotPart};
@@ -31,6 +31,7 @@ pub(crate) struct Transfer<C: TypeConfig> {
     pub(super) id: SnapshotId,
     pub(super) peer: C::NodeId,
     pub(super) node: C::Node,
+    pub(super) priority: Priority,
     pub(super) term: Term,
     pub(super) recipient: Recipient,
     /// Resolves when the transfer is cancelled.
@@ -47,10 +48,10 @@ where
     C: TypeConfig,
     N: RaftNetwork<C>,
 {
-    let Transfer { id, peer, node, term, recipient, cancel } = transfer;
+    let Transfer { id, peer, node, priority, term, recipient, cancel } = transfer;
     let tuning = shared.config().tuning;
     let sending = async {
-        let Some((permit, opened)) = open(C::host(peer), &shared).await else {
+        let Some((permit, opened)) = open(C::host(peer), priority, &shared).await else {
             return Input::SnapshotSent { id, response: None };
         };
         let Snapshot { meta, data } = match opened {
@@ -86,10 +87,11 @@ where
 /// Acquires a permit to send to `host`, and opens the current snapshot. Returns `None` if the node stops.
 async fn open<C: TypeConfig>(
     host: C::NodeId,
+    priority: Priority,
     shared: &Shared<C>,
 ) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
     let config = shared.config().clone();
-    let permit = shared.throttle.sending.acquire(host, config.tuning).await;
+    let permit = shared.throttle.sending.acquire(host, priority, config.tuning).await;
     let (reader, opened) = oneshot::channel();
     shared.inbox.push(Event::OpenSnapshot(reader)).ok()?;
     let mut opened = opened.fuse();
@@ -101,7 +103,7 @@ async fn open<C: TypeConfig>(
     // The state machine is busy or hung, so release the permit to other groups until it responds.
     drop(permit);
     let opened = opened.await.ok()?;
-    Some((shared.throttle.sending.acquire(host, config.tuning).await, opened))
+    Some((shared.throttle.sending.acquire(host, priority, config.tuning).await, opened))
 }
 
 /// Logs that the current snapshot is unreadable, and returns the input that makes the engine build another.
@@ -153,7 +155,7 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
         }
     }
 
-    /// Sends parts, each from the peer's current offset, for as long as the peer makes progress.
+    /// Sends parts, each from the peer's current offset, for as long as the peer makes progress or is installing.
     async fn send_all(&mut self) -> Result<InstallSnapshotResponse, String> {
         let clock = self.shared.clock.clone();
         // The peer's highest offset so far, and when it was first reported.
@@ -204,8 +206,8 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
         }
     }
 
-    /// Resolves when the network has stopped consuming data, so that the connection may be dead, or when the install
-    /// times out after the last byte.
+    /// Resolves when the network has stopped consuming data, so that the connection may be dead, or when the
+    /// response is overdue after the last byte.
     async fn timed_out(&self, began: Instant) -> PartError {
         let clock = &*self.shared.clock;
         loop {
@@ -213,7 +215,7 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
             let last_progress = progress.last.max(began);
             let install_ms = self.shared.config().tuning.snapshot_install_timeout_ms;
             let deadline = if progress.reached_end {
-                progress.last + Duration::from_millis(install_ms)
+                last_progress + Duration::from_millis(install_ms)
             } else {
                 // The peer waits one progress timeout in total, so leave half of it for reconnecting.
                 last_progress + self.progress_timeout() / 2
@@ -221,7 +223,12 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
             if clock.now() < deadline {
                 reached(clock, deadline).await;
             } else if progress.reached_end {
-                return PartError::Permanent("not installed within snapshot_install_timeout_ms".into());
+                // The transfer continues if the peer is still installing. It would reject another snapshot until it is done, and by
+                // then the leader would have purged the entries after this one.
+                return PartError::Resumable(
+                    clock.now(),
+                    "no response within snapshot_install_timeout_ms".into(),
+                );
             } else {
                 return PartError::Resumable(
                     last_progress,

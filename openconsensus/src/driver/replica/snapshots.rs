@@ -8,6 +8,7 @@ use crate::driver::round::Round;
 use crate::driver::snapshot::Transfer;
 use crate::driver::state::event::Event;
 use crate::driver::state::incoming::Incoming;
+use crate::driver::state::throttle::Priority;
 use crate::driver::stores::applier::Work;
 use crate::engine::{Input, SnapshotEffect, SnapshotId};
 use crate::sync::lock;
@@ -32,7 +33,9 @@ impl<C: TypeConfig> Replica<C> {
                 };
                 let recipient =
                     self.hosted.as_ref().map_or(recipient, |(context, _)| context.recipient(recipient));
-                let transfer = Transfer { id, peer, node, term, recipient, cancel: self.cancel(id) };
+                let priority = Priority::of(self.engine.membership(), peer);
+                let transfer =
+                    Transfer { id, peer, node, priority, term, recipient, cancel: self.cancel(id) };
                 return round.environment.send_snapshot(transfer, &self.shared);
             }
             SnapshotEffect::Install { id, request, snapshot } => {

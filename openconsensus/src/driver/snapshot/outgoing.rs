@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::try_unfold;
+use futures::stream::{empty, try_unfold};
 
 use crate::clock::reached;
 use crate::config::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
@@ -138,7 +138,8 @@ impl Source {
             }
             match ready!(self.data.poll_next_unpin(cx)).transpose() {
                 Ok(Some(chunk)) => self.unsent = chunk,
-                Ok(None) => self.has_ended = true,
+                // Close the snapshot now, so that a long install does not keep its disk space here.
+                Ok(None) => (self.has_ended, self.data) = (true, snapshot_stream(empty())),
                 Err(error) => {
                     self.progress.failure = Some(error.to_string());
                     return Poll::Ready(Err(error));
@@ -173,7 +174,7 @@ impl Source {
     }
 
     fn taken(&mut self, at: Instant, is_end: bool) {
-        // Reaching the end again after a resume is not progress, and must not extend the install timeout.
+        // Reaching the end again after a resume is not progress.
         if !self.progress.reached_end {
             self.progress.last = at;
             self.progress.reached_end = is_end;

@@ -11,7 +11,7 @@ use futures::{FutureExt, select_biased};
 use crate::clock::{Clock, reached};
 use crate::config::Tuning;
 use crate::sync::lock;
-use crate::types::TypeConfig;
+use crate::types::{Membership, TypeConfig};
 
 /// Separate concurrency limits for sending and installing, and one bandwidth limit for both.
 pub(crate) struct Throttle<C: TypeConfig> {
@@ -39,20 +39,37 @@ impl<C: TypeConfig> Throttle<C> {
     }
 }
 
-/// A semaphore with a total limit and a limit per peer host. Permits are granted in FIFO order, but a waiter whose peer
-/// is at its limit does not block the waiters after it.
+/// The role of a snapshot's receiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    Voter,
+    Learner,
+}
+
+impl Priority {
+    pub(crate) fn of<C: TypeConfig>(membership: &Membership<C>, receiver: C::NodeId) -> Self {
+        if membership.is_voter(receiver) { Self::Voter } else { Self::Learner }
+    }
+}
+
+/// A semaphore with a total limit and a limit per peer host. Permits go to voters first, and then in FIFO order, but a waiter whose
+/// peer is at its limit does not block the waiters after it.
+///
+/// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung learner, and no transfer
+/// has to be aborted.
 pub(crate) struct Semaphore<C: TypeConfig> {
     queue: Mutex<Queue<C>>,
 }
 
 struct Queue<C: TypeConfig> {
-    /// The peer host of each outstanding permit.
-    active: Vec<C::NodeId>,
+    /// The peer host and priority of each outstanding permit.
+    active: Vec<(C::NodeId, Priority)>,
     waiters: VecDeque<Waiter<C>>,
 }
 
 struct Waiter<C: TypeConfig> {
     host: C::NodeId,
+    priority: Priority,
     /// The limits of the waiting node. They can differ between the nodes of a host after `reconfigure`.
     tuning: Tuning,
     permit: oneshot::Sender<Permit<C>>,
@@ -62,6 +79,7 @@ struct Waiter<C: TypeConfig> {
 pub(crate) struct Permit<C: TypeConfig> {
     semaphore: Arc<Semaphore<C>>,
     host: C::NodeId,
+    priority: Priority,
 }
 
 impl<C: TypeConfig> Default for Queue<C> {
@@ -72,9 +90,14 @@ impl<C: TypeConfig> Default for Queue<C> {
 
 impl<C: TypeConfig> Semaphore<C> {
     /// Waits for a permit for a transfer to or from `host`. Dropping the future leaves the queue.
-    pub(crate) async fn acquire(self: &Arc<Self>, host: C::NodeId, tuning: Tuning) -> Permit<C> {
+    pub(crate) async fn acquire(
+        self: &Arc<Self>,
+        host: C::NodeId,
+        priority: Priority,
+        tuning: Tuning,
+    ) -> Permit<C> {
         let (permit, granted) = oneshot::channel();
-        lock(&self.queue).waiters.push_back(Waiter { host, tuning, permit });
+        lock(&self.queue).waiters.push_back(Waiter { host, priority, tuning, permit });
         self.grant();
         granted.await.expect("a live waiter leaves the queue only with a permit")
     }
@@ -83,9 +106,9 @@ impl<C: TypeConfig> Semaphore<C> {
     fn grant(self: &Arc<Self>) {
         loop {
             let granted = lock(&self.queue).next();
-            let Some(Waiter { host, permit, .. }) = granted else { return };
+            let Some(Waiter { host, priority, permit, .. }) = granted else { return };
             // If the waiter has just been cancelled, dropping its permit admits the next one.
-            drop(permit.send(Permit { semaphore: self.clone(), host }));
+            drop(permit.send(Permit { semaphore: self.clone(), host, priority }));
         }
     }
 }
@@ -93,15 +116,22 @@ impl<C: TypeConfig> Semaphore<C> {
 impl<C: TypeConfig> Queue<C> {
     fn next(&mut self) -> Option<Waiter<C>> {
         self.waiters.retain(|waiter| !waiter.permit.is_canceled());
-        let active = &self.active;
-        let is_within_limits = |Waiter { host, tuning, .. }: &Waiter<C>| {
-            let with_host = active.iter().filter(|other| *other == host).count() as u64;
-            (active.len() as u64) < tuning.snapshots_max && with_host < tuning.snapshots_per_peer_max
+        let first = |priority| {
+            self.waiters.iter().position(|waiter| waiter.priority == priority && self.admits(waiter))
         };
-        let position = self.waiters.iter().position(is_within_limits)?;
+        let position = first(Priority::Voter).or_else(|| first(Priority::Learner))?;
         let granted = self.waiters.remove(position)?;
-        self.active.push(granted.host);
+        self.active.push((granted.host, granted.priority));
         Some(granted)
+    }
+
+    fn admits(&self, Waiter { host, priority, tuning, .. }: &Waiter<C>) -> bool {
+        let to_host = || self.active.iter().filter(|(other, _)| other == host);
+        let is_voter = |(_, priority): &(C::NodeId, Priority)| *priority == Priority::Voter;
+        let may_exceed = *priority == Priority::Voter;
+        let (total, with_host) = (self.active.len() as u64, to_host().count() as u64);
+        (total < tuning.snapshots_max || may_exceed && !self.active.iter().any(is_voter))
+            && (with_host < tuning.snapshots_per_peer_max || may_exceed && !to_host().any(is_voter))
     }
 }
 
@@ -136,7 +166,7 @@ impl<C: TypeConfig> Drop for Permit<C> {
     fn drop(&mut self) {
         {
             let active = &mut lock(&self.semaphore.queue).active;
-            let position = active.iter().position(|host| *host == self.host);
+            let position = active.iter().position(|permit| *permit == (self.host, self.priority));
             active.swap_remove(position.expect("a permit is active until it is dropped"));
         }
         self.semaphore.grant();
@@ -153,9 +183,13 @@ mod tests {
     type Acquire = Pin<Box<dyn Future<Output = Permit<U64>>>>;
 
     fn acquire(semaphore: &Arc<Semaphore<U64>>, host: u64) -> Acquire {
+        acquire_as(semaphore, host, Priority::Voter)
+    }
+
+    fn acquire_as(semaphore: &Arc<Semaphore<U64>>, host: u64, priority: Priority) -> Acquire {
         let tuning = Tuning { snapshots_max: 3, snapshots_per_peer_max: 2, ..Tuning::default() };
         let semaphore = semaphore.clone();
-        Box::pin(async move { semaphore.acquire(host, tuning).await })
+        Box::pin(async move { semaphore.acquire(host, priority, tuning).await })
     }
 
     #[test]
@@ -188,6 +222,22 @@ mod tests {
         assert_eq!(is_granted(&next), [true, false], "the older waiter goes first");
     }
 
+    #[test]
+    fn voters_go_first_and_one_exceeds_a_limit_that_learners_fill() {
+        let semaphore = Throttle::default().sending;
+        let learner = |host| acquire_as(&semaphore, host, Priority::Learner);
+        let mut learners = Vec::from([7, 7, 8].map(|host| learner(host).now_or_never().unwrap()));
+        let (mut queued, mut second) = (learner(9), acquire(&semaphore, 8));
+        assert!(queued.as_mut().now_or_never().is_none());
+        let first = acquire(&semaphore, 7).now_or_never().expect("learners fill both limits");
+        assert!(second.as_mut().now_or_never().is_none(), "only one voter exceeds the limit");
+        learners.truncate(1);
+        assert!(queued.as_mut().now_or_never().is_none());
+        let _second = second.now_or_never().expect("the voter overtakes the queued learner");
+        drop(first);
+        assert!(queued.now_or_never().is_some());
+    }
+
     /// Also covers a waiter that is cancelled after its permit was granted.
     #[test]
     fn cancelled_waiter_does_not_block_the_queue() {
@@ -201,7 +251,7 @@ mod tests {
         drop(granted);
         assert!(last.as_mut().now_or_never().is_some());
         drop(second);
-        assert_eq!(lock(&semaphore.queue).active, [0_u64; 0]);
+        assert!(lock(&semaphore.queue).active.is_empty());
     }
 
     #[test]
