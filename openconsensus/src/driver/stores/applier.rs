@@ -18,6 +18,7 @@ use crate::driver::state::event::{Event, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::{panic_text, spawn};
+use crate::driver::state::throttle::Priority;
 use crate::driver::write::responders::{Responder, respond_to_applied};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
@@ -300,10 +301,11 @@ where
         let (node, last) = (self.shared.id, meta.last);
         let semaphore = self.shared.throttle.installing.clone();
         let tuning = self.shared.config().tuning;
+        let priority = Priority::of(&meta.membership.membership, node);
         incoming.set_queued(true);
         let permit = select_biased! {
             _ = (&mut cancel).fuse() => return Ok(false),
-            permit = pin!(semaphore.acquire(C::host(leader), tuning).fuse()) => permit,
+            permit = pin!(semaphore.acquire(C::host(leader), priority, tuning).fuse()) => permit,
         };
         incoming.set_queued(false);
         tracing::info!(name: "raft.snapshot.install", %node, %leader, %last, "installing a snapshot");

@@ -14,6 +14,7 @@ use crate::driver::snapshot::{self, Transfer};
 use crate::driver::state::event::Event;
 use crate::driver::state::integrity::Checksum;
 use crate::driver::state::task::spawn;
+use crate::driver::state::throttle::Priority;
 use crate::engine::{Input, SnapshotId};
 use crate::message::{InstallSnapshotResponse, ReceivedSnapshot, SnapshotPart};
 use crate::network::RaftNetwork;
@@ -168,7 +169,7 @@ impl Fixture {
         let network = Network { receiver: raft, link };
         let (_cancel, cancel) = oneshot::channel();
         let (id, term, recipient) = (SnapshotId(1), metrics.term + 1, recipient_of(&receiver.raft));
-        let transfer = Transfer { id, peer: 1, node: (), term, recipient, cancel };
+        let transfer = Transfer { id, peer: 1, node: (), priority: Priority::Voter, term, recipient, cancel };
         let task = snapshot::send(transfer, Arc::new(network.clone()), sender.clone());
         spawn(&runtime, &sender, task);
         runtime.run();

@@ -17,6 +17,7 @@ use crate::driver::fakes::{
 use crate::driver::snapshot::Transfer;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::task::spawn;
+use crate::driver::state::throttle::Priority;
 use crate::driver::write::queue::tests::poll_each;
 use crate::driver::write::responders::ResponseHandle;
 use crate::driver::write::responders::tests::appended;
@@ -297,7 +298,7 @@ fn ignored_stream_error_stops_node() {
 fn send(fixture: &Fixture) -> oneshot::Sender<()> {
     let (sender, cancel) = oneshot::channel();
     let (id, recipient) = (SnapshotId(2), Recipient::default());
-    let transfer = Transfer { id, peer: 3, node: (), term: 1, recipient, cancel };
+    let transfer = Transfer { id, peer: 3, node: (), priority: Priority::Voter, term: 1, recipient, cancel };
     let network = Arc::new(fixture.network.clone());
     spawn(&fixture.runtime, &fixture.shared, snapshot::send(transfer, network, fixture.shared.clone()));
     fixture.runtime.run();
@@ -441,7 +442,7 @@ fn cancelled_transfer_is_reported() {
 fn install_waits_indefinitely_for_permit() {
     let tuning = Tuning { snapshots_max: 1, snapshot_progress_timeout_ms: 100, ..Tuning::default() };
     let fixture = Fixture::new(Config { tuning, ..Config::default() });
-    let other = fixture.shared.throttle.installing.acquire(5, tuning).now_or_never();
+    let other = fixture.shared.throttle.installing.acquire(5, Priority::Voter, tuning).now_or_never();
     let _cancel = fixture.install(eight_bytes(), Some(8));
     fixture.runtime.advance(Duration::from_secs(9));
     fixture.runtime.run();
