@@ -1,5 +1,7 @@
 //! Snapshot transfer and log compaction.
 
+mod slow_peers;
+
 use std::time::Duration;
 
 use openconsensus::{Config, ProgressName, PurgeError, SnapshotError, Tuning};

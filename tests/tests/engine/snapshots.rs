@@ -1,7 +1,7 @@
 //! Snapshot policy beyond the paper: when snapshots are built, build and read failures, and log purging.
 
 use openconsensus::engine::{Input, Reply, SnapshotId};
-use openconsensus::{Config, Index, LogId, MembershipChange, PurgeError, SnapshotError, Tuning};
+use openconsensus::{Config, Index, LogId, MembershipChange, NodeOptions, PurgeError, SnapshotError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
 /// Builds snapshots only on request, and purges the whole log up to them.
@@ -363,4 +363,80 @@ fn retained_log_respects_entry_and_byte_limits() {
     cluster.build_snapshot(1);
     let matched = cluster.metrics(1).peers[&3].matched;
     assert!(cluster.metrics(1).purged.index <= matched, "{matched}");
+}
+
+/// The size of an entry with a command.
+const ENTRY_BYTES: u64 = 56;
+
+/// Limits the held log to the size of 20 entries, and not by their number.
+fn limit_held_log(cluster: &mut Cluster, id: u64) {
+    let config = Config { tuning: Tuning::default(), ..manual() }.validate().unwrap();
+    let config = config.with_options(NodeOptions::default().log_hold_bytes_max(20 * ENTRY_BYTES));
+    cluster.step(id, Input::Reconfigure { config: Box::new(config) });
+}
+
+fn held_entries(cluster: &Cluster) -> u64 {
+    let metrics = cluster.metrics(1);
+    metrics.snapshot.index - metrics.purged.index
+}
+
+#[test]
+fn log_held_for_a_slow_peer_is_limited_in_bytes_by_default() {
+    let tuning = Tuning { log_keep_bytes: 0, snapshot_jitter_percent: 0, ..Tuning::default() };
+    let config = Config { snapshot_after_bytes: Some(10 * ENTRY_BYTES), tuning, ..manual() };
+    let mut cluster = with_commands(3, config, 5, &[]);
+    for command in 0..100 {
+        cluster.write(1, command);
+        cluster.settle_but(|msg| msg.to == 3 && (msg.is_append() || msg.is_snapshot()));
+    }
+    assert_eq!(held_entries(&cluster), 40, "four snapshot intervals");
+}
+
+#[test]
+fn install_is_repeated_only_if_it_outlasts_the_held_log() {
+    for (written, installs) in [(15, 1), (40, 2)] {
+        let mut cluster = with_commands(3, manual(), 5, &[3]);
+        cluster.build_snapshot(1);
+        limit_held_log(&mut cluster, 1);
+        cluster.heal();
+        cluster.node_mut(3).is_installing_slow = true;
+        cluster.run_until(1000, "a snapshot to arrive", |cluster| cluster.node(3).installing.is_some());
+        write(&mut cluster, written);
+        cluster.build_snapshot(1);
+        assert_eq!(held_entries(&cluster), written.min(20));
+        cluster.recover();
+        assert_eq!(cluster.metrics(3).counters.snapshots_installed, installs);
+        assert_eq!(cluster.metrics(1).counters.snapshots_unsent, 0, "no transfer is aborted");
+        assert_eq!(held_entries(&cluster), 0);
+    }
+}
+
+#[test]
+fn follower_with_stuck_apply_accepts_entries_only_up_to_the_limit() {
+    let mut cluster = with_commands(3, manual(), 5, &[]);
+    limit_held_log(&mut cluster, 3);
+    cluster.node_mut(3).is_machine_slow = true;
+    let term = cluster.term(1);
+    for _ in 0..60 {
+        write(&mut cluster, 1);
+        cluster.run(30);
+    }
+    let stuck = cluster.metrics(3);
+    assert_eq!(stuck.last.index - stuck.applied.index, 21);
+    assert_eq!(cluster.commands(1).len(), 65, "the others carry on");
+    // It resumes by itself, also if nothing can commit without it.
+    cluster.isolate(&[2]);
+    write(&mut cluster, 1);
+    cluster.speed_up(3);
+    cluster.run_until(1000, "node 3 to catch up", |cluster| cluster.commands(3).len() == 66);
+    assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term));
+}
+
+#[test]
+fn brief_apply_backlog_pauses_no_follower() {
+    let mut cluster = with_commands(3, manual(), 5, &[]);
+    limit_held_log(&mut cluster, 3);
+    cluster.node_mut(3).is_machine_slow = true;
+    write(&mut cluster, 40);
+    assert_eq!(cluster.metrics(3).last, cluster.metrics(1).last);
 }

@@ -137,3 +137,21 @@ fn idle_log_is_marked_only_once() {
     idle();
     assert!(disk.bytes("00000000000000000001.segment") == marked, "the idle log was written again");
 }
+
+#[test]
+fn free_space_follows_allocation_and_removal() {
+    const SEGMENT: u64 = SEGMENT_BYTES as u64;
+    let disk = SimDisk::default();
+    disk.leave_space(20 * SEGMENT);
+    let Opened { mut log, .. } = open(&disk, SEGMENT_BYTES).unwrap();
+    let gauge = log.free_space().unwrap();
+    assert_eq!(gauge.bytes(), 18 * SEGMENT);
+    let wait_for = |segments: u64| {
+        let check = || Some(gauge.bytes()).filter(|bytes| *bytes != segments * SEGMENT).map_or(Ok(()), Err);
+        eventually_blocking("the gauge to change", check);
+    };
+    (1..=10).for_each(|index| append(&mut log, index, 40_000).unwrap());
+    wait_for(9);
+    block_on(log.purge(LogId::new(1, 10))).unwrap();
+    wait_for(18);
+}

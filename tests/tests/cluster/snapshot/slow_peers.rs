@@ -1,0 +1,211 @@
+//! Peers that receive or install snapshots slowly, and what they cost the leader.
+
+use std::io;
+use std::sync::Arc;
+
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, Config, Entries, FreeSpace, HardState, Host, HostOptions, Index,
+    LogId, LogState, NodeOptions, ProgressName, Raft, RaftLogStorage, RaftStateMachine, Snapshot,
+    SnapshotMeta, TokioRuntime,
+};
+use openconsensus_memstore::kv::{Kv, Response};
+use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
+use openconsensus_tests::{Cluster, ClusterOptions, MemNetwork, SnapshotFaults, StateKind, eventually, put};
+
+use super::{check_converged, with_lagging_follower};
+use crate::{run_for_ms, write_bulk};
+
+/// Snapshots often, keeps nothing for its own sake, and is patient with a stalled transfer.
+fn config() -> Config {
+    let mut config =
+        Config { snapshot_after_entries: Some(50), log_keep_entries: 0, ..ClusterOptions::config() };
+    config.tuning.heartbeat_interval_ms = None;
+    config.tuning.snapshot_progress_timeout_ms = 3_600_000;
+    config
+}
+
+fn stall_snapshots(network: &MemNetwork<Kv>) {
+    network.set_snapshot_faults(SnapshotFaults { stall_after_bytes: Some(0), ..SnapshotFaults::default() });
+}
+
+/// Takes 700 seconds for an install, after it has read the snapshot.
+struct SlowInstall(MemStateMachine);
+
+impl RaftStateMachine<Kv> for SlowInstall {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
+        self.0.applied_state().await
+    }
+
+    async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
+        self.0.apply(batch).await
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {
+        self.0.build_snapshot()
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
+        self.0.current_snapshot().await
+    }
+
+    async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
+        self.0.install_snapshot(snapshot).await?;
+        run_for_ms(700_000).await;
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn install_that_outlasts_its_timeout_catches_up_under_load() {
+    let mut config = config();
+    config.tuning.snapshot_progress_timeout_ms = 10_000;
+    let cluster =
+        Cluster::of_voters(1, ClusterOptions { config: config.clone(), ..ClusterOptions::default() }).await;
+    write_bulk(&cluster, 1, "k", 100).await;
+    run_for_ms(10).await;
+    let (network, machine) = (cluster.network(), SlowInstall(MemStateMachine::volatile(&KvDisk::new())));
+    let learner =
+        Raft::start(2, config, TokioRuntime, network.node(2), MemLog::new(), machine).await.unwrap();
+    network.connect(learner.clone());
+    cluster.raft(1).add_learner(2, Cluster::address(2), None).await.unwrap();
+    for _ in 0..40 {
+        write_bulk(&cluster, 1, "k", 25).await;
+        run_for_ms(20_000).await;
+    }
+    let (leader, learner) = (cluster.metrics(1), learner.metrics().latest());
+    assert_eq!((learner.applied, learner.counters.snapshots_installed), (leader.applied, 1));
+    assert_eq!(leader.purged, leader.snapshot, "the held log is released");
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_gets_its_snapshot_while_learners_hang() {
+    let (cluster, leader, lagging) = with_lagging_follower(StateKind::Volatile).await;
+    cluster.reconfigure(leader, |config| {
+        config.tuning.snapshots_max = 2;
+        config.tuning.snapshot_progress_timeout_ms = 3_600_000;
+    });
+    stall_snapshots(cluster.network());
+    for id in 4..=6 {
+        cluster.start(id).await.pause_elections(true).unwrap();
+        cluster.raft(leader).add_learner(id, Cluster::address(id), None).await.unwrap();
+    }
+    run_for_ms(500).await;
+    assert_eq!(cluster.network().traffic().snapshots_started, 2, "learners hold both permits");
+    cluster.network().calm();
+    cluster.start(lagging).await;
+    check_converged(&cluster, lagging).await;
+    assert_eq!(cluster.metrics(6).counters.snapshots_installed, 0, "the third learner still waits");
+}
+
+/// Writes about 100 kB, which triggers a snapshot.
+async fn write_interval(raft: &Raft<Kv>) {
+    raft.write_many(vec![put("k", "x".repeat(2000)); 50]).await.unwrap();
+    run_for_ms(10).await;
+}
+
+/// Bootstraps a group on node 1, and adds node 2 as a learner whose snapshot never arrives.
+async fn lead_with_stalled_learner(raft: &Raft<Kv>) {
+    raft.initialize([(1, Cluster::address(1))].into()).await.unwrap();
+    write_interval(raft).await;
+    raft.add_learner(2, Cluster::address(2), None).await.unwrap();
+    eventually("a transfer", || {
+        let progress = raft.metrics().latest().peers.get(&2).map(|peer| peer.progress);
+        if progress == Some(ProgressName::Snapshot) { Ok(()) } else { Err(progress) }
+    })
+    .await;
+}
+
+/// The size of the values that the snapshot covers and the log still has.
+fn held_bytes(raft: &Raft<Kv>) -> u64 {
+    let metrics = raft.metrics().latest();
+    (metrics.snapshot.index - metrics.purged.index) * 2000
+}
+
+/// A log that reports its free space.
+struct Gauged(MemLog<Kv>, FreeSpace);
+
+impl RaftLogStorage<Kv> for Gauged {
+    type Reader = <MemLog<Kv> as RaftLogStorage<Kv>>::Reader;
+
+    fn reader(&self) -> Self::Reader {
+        self.0.reader()
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        Some(self.1.clone())
+    }
+
+    async fn load(&mut self) -> io::Result<LogState<Kv>> {
+        self.0.load().await
+    }
+
+    async fn save_hard_state(&mut self, state: HardState<Kv>) -> io::Result<()> {
+        self.0.save_hard_state(state).await
+    }
+
+    async fn append(&mut self, entries: Entries<Kv>, commit: Index) -> io::Result<()> {
+        self.0.append(entries, commit).await
+    }
+
+    async fn truncate(&mut self, from: Index) -> io::Result<()> {
+        self.0.truncate(from).await
+    }
+
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.0.purge(upto).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_log_fits_the_free_space_unless_a_limit_is_set() {
+    let explicit = NodeOptions::default().log_hold_bytes_max(500_000);
+    for (options, limits) in [(NodeOptions::default(), [400_000, 100_000]), (explicit, [500_000; 2])] {
+        let cluster = Cluster::new(ClusterOptions { config: config(), ..ClusterOptions::default() });
+        let (network, free) = (cluster.network(), FreeSpace::new(0));
+        let (log, machine) = (Gauged(MemLog::new(), free.clone()), MemStateMachine::volatile(&KvDisk::new()));
+        let raft = Raft::start_with(1, config(), TokioRuntime, network.node(1), log, machine, options)
+            .await
+            .unwrap();
+        network.connect(raft.clone());
+        stall_snapshots(network);
+        cluster.start(2).await;
+        lead_with_stalled_learner(&raft).await;
+        // The disk had no space at the start, then has some, and then another program takes most of it.
+        for (free_bytes, limit) in [1_200_000, 300_000].into_iter().zip(limits) {
+            free.set(free_bytes);
+            for _ in 0..10 {
+                write_interval(&raft).await;
+            }
+            let held = held_bytes(&raft);
+            assert!(limit * 9 / 10 < held && held <= limit, "{held} bytes are held, with {free_bytes} free");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_of_a_host_share_the_limit_of_the_held_log() {
+    const LIMIT: u64 = 1_000_000;
+    let (network, mut hosts) = (MemNetwork::new(1), Vec::new());
+    stall_snapshots(&network);
+    for id in 1..=2 {
+        let options = HostOptions::default().nodes(NodeOptions::default().log_hold_bytes_max(LIMIT));
+        let host = Host::start_with(id, config(), TokioRuntime, network.node(id), MemGroups::new(), options)
+            .await
+            .unwrap();
+        network.connect_receiver(id, Arc::new(host.clone()));
+        hosts.push(host);
+    }
+    let mut leaders = Vec::new();
+    for group in 1..=4 {
+        hosts[1].open(group, 2).await.unwrap();
+        leaders.push(hosts[0].open(group, 1).await.unwrap());
+        lead_with_stalled_learner(leaders.last().unwrap()).await;
+    }
+    for _ in 0..10 {
+        for raft in &leaders {
+            write_interval(raft).await;
+        }
+    }
+    let held: Vec<u64> = leaders.iter().map(held_bytes).collect();
+    assert!(held.iter().sum::<u64>() <= LIMIT && held.iter().all(|bytes| LIMIT / 10 < *bytes), "{held:?}");
+}
