@@ -4,8 +4,8 @@ use std::io;
 use std::ops::Range;
 
 use openconsensus::{
-    CommandGuard, Entries, HardState, Index, LogId, LogState, MembershipAt, PostcardCodec, RaftLogReader,
-    RaftLogStorage,
+    CommandGuard, Entries, FreeSpace, HardState, Index, LogId, LogState, MembershipAt, PostcardCodec,
+    RaftLogReader, RaftLogStorage,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::RedbLog;
@@ -38,6 +38,13 @@ impl RaftLogStorage<Kv> for Log {
         match self {
             Self::Wal(log) => log.command_guard(),
             Self::Redb(log) => log.command_guard(),
+        }
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        match self {
+            Self::Wal(log) => log.free_space(),
+            Self::Redb(log) => log.free_space(),
         }
     }
 
