@@ -417,13 +417,16 @@ fn stalled_transfer_fails_after_progress_timeout() {
 }
 
 #[test]
-fn slow_install_fails_after_install_timeout() {
+fn install_fails_if_peer_ignores_probes_after_install_timeout() {
     let fixture = fixture_with_snapshot();
     fixture.network.with(|state| state.reads_snapshots = true);
     let _cancel = send(&fixture);
-    fixture.runtime.advance(Duration::from_millis(999));
-    fixture.runtime.run();
-    assert!(fixture.reported().is_empty());
+    // The install timeout, then all but 1 ms of the progress timeout.
+    for ms in [999, 1, 99] {
+        fixture.runtime.advance(Duration::from_millis(ms));
+        fixture.runtime.run();
+        assert!(fixture.reported().is_empty());
+    }
     fixture.runtime.advance(Duration::from_millis(1));
     fixture.runtime.run();
     assert_eq!(fixture.reported(), ["sent None"]);
