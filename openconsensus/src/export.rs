@@ -1,7 +1,7 @@
 //! Exports a node's metrics through the `metrics` facade, for Prometheus, OpenTelemetry or StatsD.
 //!
 //! Series names are stable, and every series has the label `node`. [`SERIES`] and [the guide](crate::guide::names) list
-//! them.
+//! them. For a [`Host`](crate::Host), [`HostExporter`] aggregates the health of all groups.
 //!
 //! ```
 //! # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>) {
@@ -11,6 +11,7 @@
 //! # }
 //! ```
 
+mod host;
 mod out;
 mod series;
 
@@ -21,13 +22,15 @@ use std::time::Duration;
 use metrics_facade::with_recorder;
 
 use crate::clock::deadline_after;
-use crate::metrics::{PeerMetrics, RaftMetrics};
+use crate::health::Health;
+use crate::metrics::RaftMetrics;
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
 use crate::types::TypeConfig;
 
+pub use host::HostExporter;
 use out::{Out, ROLES, STANDINGS, flag, seconds};
-pub use series::{SERIES, Series, SeriesKind};
+pub use series::{HOST_SERIES, SERIES, Series, SeriesKind};
 
 /// Records a node's metrics now and every `interval` until it stops. Spawn it as a task; it does not keep the node
 /// alive.
@@ -75,15 +78,25 @@ impl MetricsExporter {
     pub fn record_latest<C: TypeConfig>(&mut self, watch: &MetricsWatch<C>) -> Arc<RaftMetrics<C>> {
         let metrics = watch.latest();
         self.has_diverged = watch.has_diverged();
-        self.record(&metrics);
+        self.record_with(&metrics, Some(&watch.health()));
         metrics
     }
 
-    /// Records `metrics`. They lack [`has_diverged`](MetricsWatch::has_diverged), so prefer [`record_latest`](Self::record_latest).
+    /// Records `metrics`. They lack [`health`](MetricsWatch::health) and [`has_diverged`](MetricsWatch::has_diverged), so prefer
+    /// [`record_latest`](Self::record_latest).
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
-        let node = metrics.id.to_string();
-        let out = Out { node: &node };
+        self.record_with(metrics, None);
+    }
+
+    fn record_with<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>, health: Option<&Health<C>>) {
+        let out = Out { source: ("node", &metrics.id.to_string()) };
         out.divergence(self.has_diverged);
+        out.own_health(health.map(Health::own));
+        self.peers(&out, metrics, health);
+        self.node(&out, metrics);
+    }
+
+    fn node<C: TypeConfig>(&mut self, out: &Out<'_>, metrics: &RaftMetrics<C>) {
         // The pattern is exhaustive, so that a new field must be exported or excluded here.
         let RaftMetrics {
             id: _,
@@ -111,7 +124,8 @@ impl MetricsExporter {
             membership,
             standing,
             transfer_to: _,
-            peers,
+            // Exported by `Self::peers`.
+            peers: _,
             quorum_contact_ms,
             leader_contact_ms,
             lease_ms,
@@ -126,7 +140,7 @@ impl MetricsExporter {
         } = metrics;
         out.choice("openconsensus_role", "role", &ROLES, role);
         out.choice("openconsensus_standing", "standing", &STANDINGS, standing);
-        self.leader(&out, leader.map(|leader| leader.to_string()));
+        self.leader(out, leader.map(|leader| leader.to_string()));
         out.gauge("openconsensus_term", &[], *term as f64);
         out.positions(&[
             ("last", last.index),
@@ -144,7 +158,6 @@ impl MetricsExporter {
         out.gauge("openconsensus_lease_seconds", &[], seconds(*lease_ms));
         out.conditions(metrics);
         out.members(&membership.membership);
-        self.peers(&out, peers.iter().map(|(id, peer)| (id.to_string(), peer)));
         out.queues(queues);
         out.counters(counters);
         out.histograms(histograms);
@@ -158,14 +171,19 @@ impl MetricsExporter {
         }
     }
 
-    fn peers<'a>(&mut self, out: &Out<'_>, peers: impl Iterator<Item = (String, &'a PeerMetrics)>) {
+    fn peers<C: TypeConfig>(&mut self, out: &Out<'_>, metrics: &RaftMetrics<C>, health: Option<&Health<C>>) {
         let mut removed = self.peers.clone();
-        for (id, peer) in peers {
-            out.peer(&id, Some(peer));
-            removed.remove(&id);
-            self.peers.insert(id);
+        for (id, peer) in &metrics.peers {
+            let label = id.to_string();
+            out.peer(&label, Some(peer));
+            out.peer_health(&label, health.and_then(|health| health.peer(*id)));
+            removed.remove(&label);
+            self.peers.insert(label);
         }
-        removed.iter().for_each(|id| out.peer(id, None));
+        for label in &removed {
+            out.peer(label, None);
+            out.peer_health(label, None);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use metrics_facade::{Key, Label, Level, Metadata, with_recorder};
 
+use crate::health::{HealthFault, NodeHealth};
 use crate::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, WriteTimes,
@@ -27,16 +28,25 @@ pub(super) fn flag(holds: bool) -> f64 {
     f64::from(u8::from(holds))
 }
 
-/// Writes series with one node's label to the installed recorder.
+fn has_fault(health: Option<NodeHealth>, fault: HealthFault) -> f64 {
+    health.map_or(f64::NAN, |health| flag(health.fault == Some(fault)))
+}
+
+/// NaN for a peer that has sent no report.
+fn apply_delay(health: Option<NodeHealth>) -> f64 {
+    seconds(health.and_then(|health| health.applied.map(|_| health.apply_delay_ms)))
+}
+
+/// Writes series with the label of one node or host to the installed recorder.
 pub(super) struct Out<'a> {
-    pub(super) node: &'a str,
+    pub(super) source: (&'static str, &'a str),
 }
 
 const METADATA: Metadata<'static> = Metadata::new("openconsensus", Level::INFO, None);
 
 impl Out<'_> {
     fn key(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Key {
-        let mut all = vec![Label::new("node", self.node.to_owned())];
+        let mut all = vec![Label::new(self.source.0, self.source.1.to_owned())];
         all.extend(labels.iter().map(|(label, value)| Label::new(*label, (*value).to_owned())));
         Key::from_parts(name, all)
     }
@@ -82,6 +92,39 @@ impl Out<'_> {
 
     pub(super) fn divergence(&self, has_diverged: Option<bool>) {
         self.gauge("openconsensus_replica_diverged", &[], has_diverged.map_or(f64::NAN, flag));
+    }
+
+    /// Records one gauge per fault.
+    pub(super) fn faults(
+        &self,
+        name: &'static str,
+        labels: &[(&'static str, &str)],
+        value: impl Fn(HealthFault) -> f64,
+    ) {
+        for fault in HealthFault::ALL {
+            self.gauge(name, &[labels, &[("fault", fault.name())]].concat(), value(*fault));
+        }
+    }
+
+    /// Records the texts in a series of their own, so that rewording one does not end the history of a fault.
+    pub(super) fn fault_info(&self, name: &'static str) {
+        for fault in HealthFault::ALL {
+            let cause = fault.to_string();
+            self.gauge(name, &[("fault", fault.name()), ("cause", &cause), ("remedy", fault.remedy())], 1.0);
+        }
+    }
+
+    pub(super) fn own_health(&self, health: Option<NodeHealth>) {
+        self.fault_info("openconsensus_fault_info");
+        self.faults("openconsensus_fault", &[], |fault| has_fault(health, fault));
+        self.gauge("openconsensus_apply_delay_seconds", &[], apply_delay(health));
+    }
+
+    pub(super) fn peer_health(&self, id: &str, health: Option<NodeHealth>) {
+        let (peer, applied) = ([("peer", id)], health.and_then(|health| health.applied));
+        self.faults("openconsensus_peer_fault", &peer, |fault| has_fault(health, fault));
+        self.gauge("openconsensus_peer_applied_index", &peer, or_nan(applied));
+        self.gauge("openconsensus_peer_apply_delay_seconds", &peer, apply_delay(health));
     }
 
     pub(super) fn log_bytes(&self, parts: &[(&str, u64)]) {

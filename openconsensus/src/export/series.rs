@@ -2,14 +2,14 @@
 
 use metrics_facade::{KeyName, Recorder, Unit};
 
-/// A series that [`MetricsExporter`](super::MetricsExporter) records.
+/// A series that [`MetricsExporter`](super::MetricsExporter) or [`HostExporter`](super::HostExporter) records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
     /// The name. A histogram adds the suffixes `_bucket` (with the label `le`), `_sum` and `_count`.
     pub name: &'static str,
     /// The metric type.
     pub kind: SeriesKind,
-    /// Its labels besides `node`.
+    /// Its labels besides `node`, or besides `host` in [`HOST_SERIES`].
     pub labels: &'static [&'static str],
     /// The help text.
     pub help: &'static str,
@@ -73,7 +73,7 @@ const fn histogram(name: &'static str, labels: &'static [&'static str], help: &'
     Series { name, kind: SeriesKind::Histogram, labels, help }
 }
 
-/// All series, in documentation order. A gauge without a value is NaN.
+/// All series of a node, in documentation order. A gauge without a value is NaN.
 pub const SERIES: &[Series] = &[
     gauge("openconsensus_role", &["role"], "1 for the role of the node, 0 for the others"),
     gauge("openconsensus_standing", &["standing"], "1 for the node's membership status, 0 for the others"),
@@ -84,6 +84,17 @@ pub const SERIES: &[Series] = &[
         "openconsensus_replica_diverged",
         &[],
         "1 if the latest replica comparison found this node diverged; NaN before the first",
+    ),
+    gauge("openconsensus_fault", &["fault"], "1 for the node's most serious health fault, 0 for the others"),
+    gauge(
+        "openconsensus_fault_info",
+        &["fault", "cause", "remedy"],
+        "Always 1; gives alerts the cause and remedy of each fault",
+    ),
+    gauge(
+        "openconsensus_apply_delay_seconds",
+        &[],
+        "Time from commit to apply, of the current or else the latest entries",
     ),
     gauge("openconsensus_members", &["kind"], "Voters and learners in the effective membership"),
     gauge("openconsensus_log_index", &["position"], "Log index of each position"),
@@ -119,6 +130,17 @@ pub const SERIES: &[Series] = &[
         "openconsensus_peer_replaced",
         &["peer"],
         "1 if a peer lost data and must be replaced under a new id, else 0",
+    ),
+    gauge(
+        "openconsensus_peer_fault",
+        &["peer", "fault"],
+        "1 for a peer's most serious health fault, 0 for the others",
+    ),
+    gauge("openconsensus_peer_applied_index", &["peer"], "Applied index that a peer last reported"),
+    gauge(
+        "openconsensus_peer_apply_delay_seconds",
+        &["peer"],
+        "Time from commit to apply that a peer last reported",
     ),
     counter("openconsensus_elections_started_total", &[], "Elections that this node started"),
     counter("openconsensus_elections_won_total", &[], "Elections that this node won"),
@@ -157,4 +179,33 @@ pub const SERIES: &[Series] = &[
     ),
     histogram("openconsensus_apply_seconds", &["call"], "Latency of state machine calls"),
     histogram("openconsensus_apply_size", &["unit"], "Entries applied by one call"),
+];
+
+/// All series of a [`Host`](crate::Host). Each has the label `host`, and `peer` is the id of another host.
+pub const HOST_SERIES: &[Series] = &[
+    gauge(
+        "openconsensus_host_faults",
+        &["fault"],
+        "Nodes on this host whose most serious health fault is this one",
+    ),
+    gauge(
+        "openconsensus_host_fault_info",
+        &["fault", "cause", "remedy"],
+        "Always 1; gives alerts the cause and remedy of each fault",
+    ),
+    gauge(
+        "openconsensus_host_apply_delay_seconds",
+        &[],
+        "Longest time from commit to apply among the nodes on this host",
+    ),
+    gauge(
+        "openconsensus_host_peer_faults",
+        &["peer", "fault"],
+        "Nodes on a peer host with this fault, in the groups that this host leads",
+    ),
+    gauge(
+        "openconsensus_host_peer_apply_delay_seconds",
+        &["peer"],
+        "Longest time from commit to apply on a peer host, in the groups that this host leads",
+    ),
 ];

@@ -12,7 +12,8 @@ use metrics_facade::{
 use super::*;
 use crate::config::Config;
 use crate::engine::{Engine, Recovered};
-use crate::metrics::{Histogram, Histograms, ProgressName};
+use crate::health::{HealthFault, NodeHealth};
+use crate::metrics::{Histogram, Histograms, PeerMetrics, ProgressName};
 use crate::testing::U64;
 
 /// The latest value of each series, by kind, name and labels.
@@ -124,6 +125,10 @@ fn peer() -> PeerMetrics {
     }
 }
 
+fn reported(fault: Option<HealthFault>, apply_delay_ms: u64) -> NodeHealth {
+    NodeHealth { applied: Some(5), apply_delay_ms, fault }
+}
+
 #[test]
 fn new_and_default_both_describe_all_series() {
     let described = |make: fn() -> MetricsExporter| {
@@ -142,10 +147,19 @@ fn recorded_series_match_the_catalogue() {
     let mut exporter = with_local_recorder(&recorder, MetricsExporter::new);
     let metrics = RaftMetrics { leader: Some(2), peers: [(2, peer())].into(), ..metrics() };
     recorder.record(&mut exporter, &metrics);
+    assert_matches_catalogue(&recorder, "node", SERIES);
+
+    let recorder = TestRecorder::default();
+    let health = Health::<U64> { own: reported(None, 0), peers: vec![(2, reported(None, 0))] };
+    with_local_recorder(&recorder, || HostExporter::new().record(1, [health].into_iter()));
+    assert_matches_catalogue(&recorder, "host", HOST_SERIES);
+}
+
+fn assert_matches_catalogue(recorder: &TestRecorder, source: &str, catalogue: &[Series]) {
     let mut listed = BTreeMap::new();
-    for series in SERIES {
+    for series in catalogue {
         assert!(series.name.starts_with("openconsensus_") && !series.help.is_empty());
-        let mut labels = vec!["node"];
+        let mut labels = vec![source];
         labels.extend(series.labels);
         let mut add = |suffix: &str, kind, labels: Vec<&str>| {
             let before = listed.insert(format!("{}{suffix}", series.name), (kind, labels.join(",")));
@@ -165,7 +179,7 @@ fn recorded_series_match_the_catalogue() {
     let mut recorded = BTreeMap::new();
     for (kind, name) in recorder.0.values.lock().unwrap().keys() {
         let (name, labels) = name.split_once(' ').unwrap();
-        let labels: Vec<_> = labels.split(',').map(|label| label.split_once('=').unwrap().0).collect();
+        let labels: Vec<_> = labels.split(',').filter_map(|label| Some(label.split_once('=')?.0)).collect();
         recorded.insert(name.to_owned(), (*kind, labels.join(",")));
     }
     assert_eq!(recorded, listed);
@@ -176,7 +190,11 @@ fn recorded_series_match_the_catalogue() {
 
 #[test]
 fn guide_lists_the_catalogue() {
-    let table: String = SERIES
+    [SERIES, HOST_SERIES].into_iter().for_each(assert_guide_lists);
+}
+
+fn assert_guide_lists(catalogue: &[Series]) {
+    let table: String = catalogue
         .iter()
         .map(|series| {
             let labels: Vec<_> = series.labels.iter().map(|label| format!("`{label}`")).collect();
@@ -231,4 +249,49 @@ fn buckets_of_histograms_are_cumulative_and_times_are_in_seconds() {
     assert_eq!(value("_bucket node=1,stage=stable,le=0.134217728"), 4.0);
     assert_eq!(value("_bucket node=1,stage=stable,le=+Inf"), 4.0);
     assert_eq!(value("_count node=1,stage=queued"), 0.0);
+}
+
+#[test]
+fn leader_exports_the_health_of_its_peers_until_it_steps_down() {
+    let (recorder, mut exporter) = (TestRecorder::default(), MetricsExporter::default());
+    let value = |series: &str| recorder.value(&format!("openconsensus_{series}")).unwrap();
+    let leading = RaftMetrics { peers: [(2, peer()), (3, peer())].into(), ..metrics() };
+    let peers = vec![(2, reported(Some(HealthFault::ApplyStalled), 7000)), (3, NodeHealth::default())];
+    let health = Health { own: reported(Some(HealthFault::SnapshotFailing), 250), peers };
+    with_local_recorder(&recorder, || exporter.record_with(&leading, Some(&health)));
+    assert_eq!(value("fault node=1,fault=snapshot_failing"), 1.0);
+    assert_eq!(value("fault node=1,fault=apply_stalled"), 0.0);
+    assert_eq!(value("apply_delay_seconds node=1"), 0.25);
+    assert_eq!(value("peer_fault node=1,peer=2,fault=apply_stalled"), 1.0);
+    assert_eq!(value("peer_applied_index node=1,peer=2"), 5.0);
+    assert_eq!(value("peer_apply_delay_seconds node=1,peer=2"), 7.0);
+    // Node 3 has sent no report.
+    assert_eq!(value("peer_fault node=1,peer=3,fault=apply_stalled"), 0.0);
+    assert!(value("peer_applied_index node=1,peer=3").is_nan());
+    assert!(value("peer_apply_delay_seconds node=1,peer=3").is_nan());
+
+    with_local_recorder(&recorder, || exporter.record_with(&metrics(), Some(&Health::default())));
+    assert!(value("peer_fault node=1,peer=2,fault=apply_stalled").is_nan());
+    assert!(value("peer_applied_index node=1,peer=2").is_nan());
+}
+
+#[test]
+fn host_counts_faults_over_its_groups_and_resets_former_peers() {
+    let (recorder, mut exporter) = (TestRecorder::default(), HostExporter::default());
+    let value = |series: &str| recorder.value(&format!("openconsensus_host_{series}")).unwrap();
+    let groups = (0..100).map(|group| Health::<U64> {
+        own: reported((group < 3).then_some(HealthFault::DiskSlow), group),
+        peers: vec![(2, reported((group < 40).then_some(HealthFault::ApplyStalled), 9000 - group))],
+    });
+    with_local_recorder(&recorder, || exporter.record(1, groups));
+    assert_eq!(value("faults host=1,fault=disk_slow"), 3.0);
+    assert_eq!(value("apply_delay_seconds host=1"), 0.099);
+    assert_eq!(value("peer_faults host=1,peer=2,fault=apply_stalled"), 40.0);
+    assert_eq!(value("peer_apply_delay_seconds host=1,peer=2"), 9.0);
+    assert_eq!(recorder.0.values.lock().unwrap().len(), 3 * HealthFault::ALL.len() + 2);
+
+    with_local_recorder(&recorder, || exporter.record(1, [Health::<U64>::default()].into_iter()));
+    assert_eq!(value("faults host=1,fault=disk_slow"), 0.0);
+    assert_eq!(value("peer_faults host=1,peer=2,fault=apply_stalled"), 0.0);
+    assert!(value("peer_apply_delay_seconds host=1,peer=2").is_nan());
 }
