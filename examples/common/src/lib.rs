@@ -16,5 +16,6 @@ pub mod new_directory;
 pub mod outcome;
 pub mod program;
 pub mod progress;
+mod recording;
 pub mod signals;
 pub mod stderr;

@@ -4,14 +4,27 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cli_common::metrics::Scrape;
 use metrics_facade::atomics::AtomicU64;
-use metrics_facade::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
-use openconsensus::export::{SERIES, Series, SeriesKind};
+use metrics_facade::{
+    Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit, with_local_recorder,
+};
+use openconsensus::export::{HOST_SERIES, SERIES, Series, SeriesKind};
+
+use crate::metrics::Scrape;
+
+impl Scrape {
+    /// Calls `export`, and adds the samples that the library's exporters record meanwhile.
+    pub fn record<T>(&mut self, export: impl FnOnce() -> T) -> T {
+        let recording = Recording::default();
+        let output = with_local_recorder(&recording, export);
+        recording.add_to(self);
+        output
+    }
+}
 
 /// The exporter sets every series once per pass, to an absolute value, so nothing is kept between scrapes.
 #[derive(Default)]
-pub(super) struct Recording {
+struct Recording {
     samples: Mutex<BTreeMap<String, Vec<Sample>>>,
 }
 
@@ -23,9 +36,9 @@ struct Sample {
 
 impl Recording {
     /// Adds the recorded series to `scrape`. The exporter records a histogram as separate series, which are joined here.
-    pub(super) fn add_to(&self, scrape: &mut Scrape) {
+    fn add_to(&self, scrape: &mut Scrape) {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
-        for Series { name, kind, help, .. } in SERIES {
+        for Series { name, kind, help, .. } in SERIES.iter().chain(HOST_SERIES) {
             let named = |suffix: &str| samples.get(&format!("{name}{suffix}")).into_iter().flatten();
             match kind {
                 SeriesKind::Gauge => {
@@ -79,7 +92,7 @@ impl Sample {
 }
 
 impl Recorder for Recording {
-    // `SERIES` has the descriptions.
+    // The catalogues have the descriptions.
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}

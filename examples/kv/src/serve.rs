@@ -11,7 +11,6 @@ mod log;
 mod plan;
 mod ports;
 mod proxy;
-mod recording;
 mod stop;
 mod stores;
 mod usage;

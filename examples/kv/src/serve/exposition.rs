@@ -4,7 +4,6 @@ use std::sync::{Mutex, PoisonError};
 
 use cli_common::metrics::Scrape;
 use hyper::StatusCode;
-use metrics_facade::with_local_recorder;
 use openconsensus::Raft;
 use openconsensus::export::MetricsExporter;
 use openconsensus_memstore::kv::Kv;
@@ -12,7 +11,6 @@ use openconsensus_network_grpc::Tls;
 use serde_json::json;
 
 use super::health::Health;
-use super::recording::Recording;
 use super::usage::{Usage, add_tls};
 use crate::http::{Pages, Reply, reply, text};
 use crate::service::DiskBytes;
@@ -52,10 +50,8 @@ impl Exposition {
     /// Runs the exporter for each scrape, so that the samples are the latest that the node has published.
     fn collect(&self, disk: DiskBytes) -> Scrape {
         let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
-        let recording = Recording::default();
-        let metrics = with_local_recorder(&recording, || exporter.record_latest(&self.raft.metrics()));
         let mut scrape = Scrape::default();
-        recording.add_to(&mut scrape);
+        let metrics = scrape.record(|| exporter.record_latest(&self.raft.metrics()));
         self.usage.add_to(&mut scrape, metrics.id, disk);
         scrape
     }
