@@ -19,3 +19,4 @@ pub mod progress;
 mod recording;
 pub mod signals;
 pub mod stderr;
+mod watchdog;

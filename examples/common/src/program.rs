@@ -4,6 +4,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io;
 use std::panic::PanicHookInfo;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
@@ -12,6 +13,8 @@ use crate::format::printable;
 use crate::outcome::{Exit, Failure, Result};
 use crate::{logging, signals, stderr};
 
+static NAME: OnceLock<String> = OnceLock::new();
+
 /// Runs `command` with private files, signal handlers and a log, and prints its error after `name`. Call it once per process.
 pub fn run(
     name: &str,
@@ -19,6 +22,7 @@ pub fn run(
     runtime: impl FnOnce() -> io::Result<Runtime>,
     command: impl Future<Output = Result<Exit>>,
 ) -> ExitCode {
+    NAME.get_or_init(|| name.to_owned());
     let result = prepare(log_filter).and_then(|()| {
         let runtime =
             runtime().map_err(|error| Failure::negative(format!("cannot start threads: {error}")))?;
@@ -28,15 +32,20 @@ pub fn run(
         result
     });
     let exit = result.unwrap_or_else(|failure| {
-        if !failure.text.is_empty() {
-            let lines: Vec<String> = failure.text.lines().map(printable).collect();
-            stderr::line(format_args!("{name}: {}", lines.join("\n")));
-        }
+        report(&failure);
         failure.exit
     });
     // Wait for a slow reader only if a signal can end the wait.
     stderr::flush(if signals::is_graceful() { stderr::FLUSH_TIMEOUT } else { Duration::MAX });
     exit.into()
+}
+
+/// Prints the error that ends the process.
+pub(crate) fn report(failure: &Failure) {
+    if !failure.text.is_empty() {
+        let lines: Vec<String> = failure.text.lines().map(printable).collect();
+        stderr::line(format_args!("{}: {}", NAME.get().map_or("error", String::as_str), lines.join("\n")));
+    }
 }
 
 fn prepare(log_filter: &str) -> Result<()> {

@@ -7,15 +7,56 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
 
 use crate::outcome::{Failure, Result};
+use crate::watchdog;
 
 static IS_GRACEFUL: AtomicBool = AtomicBool::new(false);
 static TEMPORARY_FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// The signals that ask for a graceful stop. On Windows, Ctrl-C.
+/// The signals that ask a server for a graceful stop. On Windows, Ctrl-C.
+///
+/// If the process still runs 15 s after the first signal, it exits with code 6, whichever thread hangs. A second signal makes it exit
+/// at once, with code 1.
 #[derive(Debug)]
 pub struct Signals {
+    first: mpsc::Receiver<&'static str>,
+    failures: mpsc::Sender<Failure>,
+}
+
+impl Signals {
+    /// From now on the first signal does not end the process: the caller must.
+    ///
+    /// # Errors
+    ///
+    /// The handlers cannot be installed, or a thread cannot be started.
+    pub fn new() -> io::Result<Self> {
+        let ((forward, first), (failures, received)) = (mpsc::channel(1), mpsc::channel(1));
+        watchdog::start(forward, received)?;
+        IS_GRACEFUL.store(true, Ordering::SeqCst);
+        Ok(Self { first, failures })
+    }
+
+    /// Waits for the first signal, and returns its name.
+    pub async fn next(&mut self) -> &'static str {
+        match self.first.recv().await {
+            Some(signal) => signal,
+            // The watchdog is ending the process.
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Bounds a shutdown that `failure` has caused: the process exits with it after 15 s, or at the next signal.
+    pub fn limit_shutdown(&self, failure: &Failure) {
+        // The channel is full only if the timer is running already.
+        let _ = self.failures.try_send(failure.clone());
+    }
+}
+
+/// Receives the signals on the current runtime.
+#[derive(Debug)]
+pub(crate) struct Listener {
     #[cfg(unix)]
     terminate: Signal,
     #[cfg(unix)]
@@ -24,24 +65,18 @@ pub struct Signals {
     interrupt: tokio::signal::windows::CtrlC,
 }
 
-impl Signals {
-    /// From now on these signals do not end the process: the caller must.
-    ///
-    /// # Errors
-    ///
-    /// The handlers cannot be installed.
-    pub fn new() -> io::Result<Self> {
+impl Listener {
+    pub(crate) fn new() -> io::Result<Self> {
         #[cfg(unix)]
         let signals =
             Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? };
         #[cfg(windows)]
         let signals = Self { interrupt: tokio::signal::windows::ctrl_c()? };
-        IS_GRACEFUL.store(true, Ordering::SeqCst);
         Ok(signals)
     }
 
     /// Waits for a signal, and returns its name.
-    pub async fn next(&mut self) -> &'static str {
+    pub(crate) async fn next(&mut self) -> &'static str {
         #[cfg(unix)]
         tokio::select! {
             biased;
@@ -66,8 +101,8 @@ pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Res
     let mut hangup = signal(SignalKind::hangup())?;
     #[cfg(windows)]
     let mut hangup = tokio::signal::windows::ctrl_close()?;
-    let was_graceful = is_graceful();
-    let mut signals = Signals::new()?;
+    let mut signals = Listener::new()?;
+    let was_graceful = IS_GRACEFUL.swap(true, Ordering::SeqCst);
     let name = tokio::select! {
         biased;
         name = signals.next() => name,
@@ -80,7 +115,7 @@ pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Res
     Err(Failure::negative(format!("interrupted by {name}")))
 }
 
-/// Whether the command has created [`Signals`].
+/// Whether the command handles signals itself.
 pub(crate) fn is_graceful() -> bool {
     IS_GRACEFUL.load(Ordering::SeqCst)
 }
@@ -90,7 +125,7 @@ pub(crate) fn temporary_files() -> MutexGuard<'static, Vec<PathBuf>> {
     TEMPORARY_FILES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Ends the process at a signal, unless the command has created [`Signals`]. Uses a thread, because the command may be blocked on a pipe.
+/// Ends the process at a signal, unless the command handles signals itself. Uses a thread, because the command may be blocked on a pipe.
 #[cfg(unix)]
 pub(crate) fn exit_on_signal() -> io::Result<()> {
     use signal_hook::consts::{SIGINT, SIGTERM};

@@ -17,7 +17,7 @@ mod usage;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -47,9 +47,6 @@ use usage::Usage;
 pub use plan::ServeArgs;
 pub use stores::LogStore;
 pub(crate) use stores::{Stores, open as open_stores, open_without_log};
-
-/// How long a node takes to leave at most, from the signal on.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs a node until it is told to stop with SIGTERM or SIGINT.
 ///
@@ -226,35 +223,20 @@ impl Node {
         };
         let signal = tokio::select! {
             biased;
-            failure = refused => {
-                self.stop().await;
-                return Err(failure);
-            }
-            fatal = stopped(&raft) => {
-                self.stop().await;
-                return Err(Failure::fatal(format!("the node has stopped: {fatal}")));
-            }
-            successor = &mut self.fenced => {
-                let failure = fencing::mark_fenced(&plan.data_dir, successor);
-                // The process exits even if a stalled disk blocks the shutdown.
-                let _ = tokio::time::timeout(STOP_TIMEOUT, self.stop()).await;
-                return Err(failure);
-            }
-            signal = signals.next() => signal,
+            failure = refused => Err(failure),
+            fatal = stopped(&raft) => Err(Failure::fatal(format!("the node has stopped: {fatal}"))),
+            successor = &mut self.fenced => Err(fencing::mark_fenced(&plan.data_dir, successor)),
+            signal = signals.next() => Ok(signal),
         };
-        tracing::info!("{signal}: stopping");
-        let leave = async {
-            stop::leave(&raft).await;
-            self.stop().await;
-        };
-        tokio::select! {
-            biased;
-            done = tokio::time::timeout(STOP_TIMEOUT, leave) => match done {
-                Ok(()) => Ok(Exit::Done),
-                Err(_) => Err(Failure::fatal(format!("not stopped within {} s", STOP_TIMEOUT.as_secs()))),
-            },
-            signal = signals.next() => Err(Failure::negative(format!("{signal} again: stopped at once"))),
+        match &signal {
+            Ok(signal) => {
+                tracing::info!("{signal}: stopping");
+                stop::leave(&raft).await;
+            }
+            Err(failure) => signals.limit_shutdown(failure),
         }
+        self.stop().await;
+        signal.map(|_| Exit::Done)
     }
 
     /// Answers every call that waits, closes the files, and frees the port.
