@@ -29,6 +29,8 @@ use crate::store::{CACHE_MIB, Identity, Store};
 
 /// How many leaderships a host that stops gives away at a time.
 const HANDED_OVER_AT_ONCE: usize = 64;
+/// Leaves time to close the stores before [`Signals`] ends the process.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an empty host listens for hosts of an existing deployment before it bootstraps.
 const BOOTSTRAP_DELAY: Duration = Duration::from_secs(1);
@@ -153,8 +155,9 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         reason = server.rejected_as_duplicate() => Err(Failure::refused(reason)),
     };
     tracing::info!("stopping");
-    if exit.is_ok() {
-        host.hand_over(HANDED_OVER_AT_ONCE).await;
+    match &exit {
+        Ok(_) => drop(tokio::time::timeout(HAND_OVER_TIMEOUT, host.hand_over(HANDED_OVER_AT_ONCE)).await),
+        Err(failure) => signals.limit_shutdown(failure),
     }
     host.shutdown().await;
     serving.shutdown().await;
