@@ -11,6 +11,7 @@ mod control;
 mod data;
 mod identity;
 mod session;
+mod timeouts;
 mod watch;
 mod writer;
 
@@ -37,7 +38,8 @@ pub use writer::Writer;
 pub struct ClientOptions {
     /// How long one call may take, all its retries included. Default 10 s.
     pub timeout: Duration,
-    /// How long a connection may take to be made before another node is tried. Default 1 s.
+    /// How long a connection may take to be made before another node is tried. Default 1 s. If all nodes time out, a call
+    /// doubles this and `attempt_timeout`, up to three times.
     pub connect_timeout: Duration,
     /// How long to wait for a read or a session write before trying another node. Default 2 s.
     pub attempt_timeout: Duration,
@@ -159,6 +161,12 @@ impl Client {
             unknown_attempts: self.unknown_attempts.clone(),
             options: ClientOptions { timeout, ..self.options.clone() },
         }
+    }
+
+    /// The same client, whose attempts may each take the whole timeout: for calls that no other node can serve.
+    pub(crate) fn without_attempt_timeout(mut self) -> Self {
+        self.options.attempt_timeout = Duration::MAX;
+        self
     }
 
     /// How long one call may take.

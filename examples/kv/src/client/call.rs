@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::connections::Stub;
+use super::timeouts::Timeouts;
 use super::{Client, ClientError, millis};
 use crate::proto::failure::Kind;
 use crate::proto::{Answer, Failure};
@@ -161,7 +162,8 @@ impl Client {
     {
         let started = Instant::now();
         let deadline = started + plan.timeout;
-        let (mut patience, mut back_off) = (self.attempt_timeout(), self.options.back_off_min);
+        let mut timeouts = Timeouts::new(self.options.connect_timeout, self.attempt_timeout());
+        let mut back_off = self.options.back_off_min;
         // A node that names the leader is believed at once, but two that name each other are not.
         let mut may_hop = true;
         let mut rejections = Rejections::default();
@@ -170,7 +172,7 @@ impl Client {
             let Some(address) = self.address_for(plan.target) else {
                 return Err(ClientError::Refused("no endpoint is given: name at least one host:port".into()));
             };
-            let attempt = self.attempt(&address, plan, (deadline, patience), &send).await;
+            let attempt = self.attempt(&address, plan, (deadline, &mut timeouts), &send).await;
             rejections.record(&address, &attempt);
             let (reason, leader) = match attempt {
                 Attempt::Done(answer) => {
@@ -196,8 +198,7 @@ impl Client {
                     if is_open {
                         *open = Some(reason.clone());
                         self.unknown_attempts.fetch_add(1, Ordering::Relaxed);
-                        // It may only have been slow: then asking again and again would not help.
-                        patience *= 2;
+                        timeouts.on_unknown_outcome();
                     }
                     (reason, leader)
                 }
@@ -235,7 +236,7 @@ impl Client {
         &self,
         address: &str,
         Plan { target, safety, .. }: Plan<'_>,
-        (deadline, patience): (Instant, Duration),
+        (deadline, timeouts): (Instant, &mut Timeouts),
         send: &F,
     ) -> Attempt<R>
     where
@@ -243,19 +244,22 @@ impl Client {
         F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
-        let until = match safety {
-            Safety::Write | Safety::LongRead => deadline,
-            Safety::Read | Safety::Once => deadline.min(Instant::now() + patience),
-        };
+        timeouts.begin_attempt(address);
+        let until =
+            timeouts.attempt(safety).map_or(deadline, |timeout| deadline.min(Instant::now() + timeout));
         let pin = self.identity.pin_for(target);
-        let node =
-            match tokio::time::timeout_at(until, self.connections.node(address, pin.clone(), target)).await {
-                Ok(Ok(node)) => node,
-                Ok(Err(status)) if is_refusal(&status) => return Attempt::Stranger(describe(&status)),
-                Ok(Err(status)) => return Attempt::NotSent(describe(&status)),
-                Err(_) => return Attempt::NotSent("no connection in time".into()),
-            };
+        let connecting = self.connections.node_within(address, pin.clone(), target, timeouts.connect());
+        let node = match tokio::time::timeout_at(until, connecting).await {
+            Ok(Ok(node)) => node,
+            Ok(Err(status)) if is_refusal(&status) => return Attempt::Stranger(describe(&status)),
+            Ok(Err(status)) if !has_connect_timed_out(&status) => return Attempt::NotSent(describe(&status)),
+            Ok(Err(_)) | Err(_) => {
+                timeouts.on_timeout(address);
+                return Attempt::NotSent("no connection in time".into());
+            }
+        };
         let Ok(response) = tokio::time::timeout_at(until, send(node)).await else {
+            timeouts.on_timeout(address);
             return open(
                 safety,
                 format!("no response from {address} in time; `kv status` shows whether it has a leader"),
@@ -277,6 +281,7 @@ impl Client {
                 judge_status(address, safety, &status)
             }
             Ok(answer) => {
+                timeouts.on_response();
                 let mut answer = answer.into_inner();
                 match answer.failure().map(Failure::kind) {
                     None | Some(Kind::SessionOver) => Attempt::Done(answer),
@@ -346,6 +351,10 @@ pub(crate) fn is_not_sent(status: &Status) -> bool {
             // The connection ended while the request waited for its turn on it.
             || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
     })
+}
+
+pub(super) fn has_connect_timed_out(status: &Status) -> bool {
+    chain(status).any(is_connect_timeout)
 }
 
 /// tonic has no name for it. Nothing else that it waits for ends so.

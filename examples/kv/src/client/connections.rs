@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use openconsensus_network_grpc::cluster::ClusterPin;
 use openconsensus_network_grpc::{Dialer, Tls};
 use tokio::sync::OnceCell;
@@ -15,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use super::ClientOptions;
-use super::call::Target;
+use super::call::{Target, has_connect_timed_out};
 use crate::address::for_clients;
 use crate::proto::kv_client::KvClient;
 
@@ -147,7 +148,24 @@ impl Connections {
         pin: ClusterPin,
         target: Target<'_>,
     ) -> Result<Stub, Status> {
-        let channel = self.channel(address).await?;
+        self.node_within(address, pin, target, self.connect_timeout).await
+    }
+
+    /// As [`node`](Self::node), with another connect timeout. With [`Target::Once`], only the caller's deadline limits the wait.
+    pub(super) async fn node_within(
+        &self,
+        address: &str,
+        pin: ClusterPin,
+        target: Target<'_>,
+        timeout: Duration,
+    ) -> Result<Stub, Status> {
+        let channel = match self.channel_within(address, timeout).await {
+            // No other attempt follows. This connection is not shared, because its reconnects have no timeout.
+            Err(status) if matches!(target, Target::Once(_)) && has_connect_timed_out(&status) => {
+                self.connect(address, None).boxed().await?
+            }
+            channel => channel?,
+        };
         let unreachable =
             self.state().unreachable.clone().filter(|(_, since)| since.elapsed() < FORWARD_PERIOD);
         let forward = unreachable.filter(|_| matches!(target, Target::Leader)).map(|(leader, _)| leader);
@@ -162,6 +180,10 @@ impl Connections {
 
     /// The connection to `address`. It is opened before any request, so after an error nothing was sent.
     pub(crate) async fn channel(&self, address: &str) -> Result<Channel, Status> {
+        self.channel_within(address, self.connect_timeout).await
+    }
+
+    async fn channel_within(&self, address: &str, timeout: Duration) -> Result<Channel, Status> {
         let node = {
             let mut state = self.state();
             let known = state.nodes.get(address).filter(|node| !self.is_old(node.since)).cloned();
@@ -171,15 +193,17 @@ impl Connections {
                 node
             })
         };
-        node.channel.get_or_try_init(|| self.connect(address)).await.cloned()
+        node.channel.get_or_try_init(|| self.connect(address, Some(timeout))).await.cloned()
     }
 
-    async fn connect(&self, address: &str) -> Result<Channel, Status> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", for_clients(address)))
+    async fn connect(&self, address: &str, timeout: Option<Duration>) -> Result<Channel, Status> {
+        let mut endpoint = Endpoint::from_shared(format!("http://{}", for_clients(address)))
             .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
-            .connect_timeout(self.connect_timeout)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
+        if let Some(timeout) = timeout {
+            endpoint = endpoint.connect_timeout(timeout);
+        }
         self.dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
     }
 

@@ -171,14 +171,14 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
             let client = args.client()?;
             let change = client.member_move(node.id, &node.address).await?;
             args.print(&change, &format!("node {} is at {}", node.id, node.address))?;
-            check_address(&client, node).await;
+            check_address(&client.without_attempt_timeout(), node).await;
         }
         MemberCommand::List { client, json } => print_members(&client.client()?, json).await?,
     }
     Ok(Exit::Done)
 }
 
-/// Only warns, because the node may move to its new address later.
+/// Only warns, because the node may move to its new address later. A slow node gets the whole timeout.
 async fn check_address(client: &Client, NodeAddress { id, address }: NodeAddress) {
     let member = Member { id, address, ..Member::default() };
     let problem = match client.member_status(&member).await {
