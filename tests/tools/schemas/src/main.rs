@@ -26,7 +26,7 @@ fn generate() -> Result<Files, Box<dyn Error>> {
     // The CLI also prints these messages as JSON.
     let derive = "#[derive(serde::Serialize, serde::Deserialize)]";
     for message in
-        ["NodeStatus", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "Latency", "Queues"]
+        ["NodeStatus", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "Latency", "Queues", "NodeHealth", "Fault"]
     {
         kv = kv.message_attribute(format!(".kv.v1.{message}"), derive);
     }
