@@ -85,17 +85,51 @@ tests:
         eval_time: 30s
         exp_samples:
           - { labels: '{alertname="KvDiskReserveInUse", severity="critical", node="1"}', value: 1 }
+  # Node 1 stalls repeatedly, and its leader, node 3, reports that too. Node 2 stalls once.
   - name: KvApplyLags
     interval: 30s
     input_series:
-      - { series: 'openconsensus_queue_bytes{node="1", queue="apply"}', values: 17e6+0x4 }
-      - { series: 'openconsensus_queue_bytes{node="2", queue="apply"}', values: 16e6+0x4 }
+      - { series: 'openconsensus_fault{node="1", fault="apply_stalled"}', values: 1 0 1 0 1 }
+      - { series: 'openconsensus_fault{node="2", fault="apply_stalled"}', values: 1 0 0 0 0 }
+      - { series: 'openconsensus_peer_fault{node="3", peer="1", fault="apply_stalled"}', values: 1 0 1 0 1 }
+      - { series: 'openconsensus_fault_info{node="1", fault="apply_stalled", cause="it hangs", remedy="restart it"}', values: 1+0x4 }
+      - { series: 'openconsensus_fault_info{node="2", fault="apply_stalled", cause="it hangs", remedy="restart it"}', values: 1+0x4 }
+      - { series: 'openconsensus_fault_info{node="3", fault="apply_stalled", cause="it hangs", remedy="restart it"}', values: 1+0x4 }
+    alert_rule_test:
+      - { alertname: KvApplyLags, eval_time: 1m30s, exp_alerts: [] }
+      - alertname: KvApplyLags
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, node: "1", fault: apply_stalled, cause: it hangs, remedy: restart it }
+            exp_annotations:
+              summary: "Node 1 is unhealthy: it hangs"
+              description: "Its reads wait, and so do writes if it leads. Remedy: restart it."
+  - name: KvLogLags
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_peer_fault{node="3", peer="1", fault="log_lagging"}', values: 1+0x30 }
+      - { series: 'openconsensus_peer_fault{node="3", peer="2", fault="log_lagging"}', values: 1+0x9 0 1+0x19 }
+      - { series: 'openconsensus_fault_info{node="3", fault="log_lagging"}', values: 1+0x30 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="KvLogLags", severity="warning", node="1"}', value: 1 }
+  # Node 1 cannot be scraped. Node 2 is left to KvMemberSilent.
+  - name: KvNodeUnhealthy
+    interval: 30s
+    input_series:
+      - { series: 'openconsensus_peer_fault{node="3", peer="1", fault="snapshot_failing"}', values: 1+0x4 }
+      - { series: 'openconsensus_peer_fault{node="3", peer="2", fault="unreachable"}', values: 1+0x4 }
+      - { series: 'openconsensus_fault_info{node="3", fault="snapshot_failing"}', values: 1+0x4 }
+      - { series: 'openconsensus_fault_info{node="3", fault="unreachable"}', values: 1+0x4 }
     promql_expr_test:
       - { expr: *firing, eval_time: 1m30s, exp_samples: [] }
       - expr: *firing
         eval_time: 2m
         exp_samples:
-          - { labels: '{alertname="KvApplyLags", severity="warning", node="1"}', value: 1 }
+          - { labels: '{alertname="KvNodeUnhealthy", severity="warning", node="1"}', value: 1 }
   - name: KvWritesSlow
     interval: 30s
     input_series:

@@ -1,10 +1,20 @@
 # What an operator of kv must know of: rules for Prometheus that scrapes every node (`kv serve --metrics`).
 #
 # Name this file under `rule_files` in prometheus.yml. Fit the numbers to your machines where a rule says so. The tests in
-# tests/it/alerts.rs cause what each rule warns of, and see that it fires.
+# tests/it/alerts.rs and faults.rs cause what each rule warns of, and see that it fires.
 groups:
   - name: kv
     rules:
+      # 1 for each unhealthy node, with the labels fault, cause and remedy. The leader's view covers a node that cannot be scraped.
+      - record: kv:node_fault
+        expr: |
+          max without (instance, peer) (
+            label_replace(
+              (openconsensus_fault == 1 or openconsensus_peer_fault == 1)
+                * ignoring (peer, cause, remedy) group_left (cause, remedy) openconsensus_fault_info,
+              "node", "$1", "peer", "(.+)"
+            )
+          )
       - alert: KvNoLeader
         expr: openconsensus_condition{condition="leaderless"} == 1
         for: 30s
@@ -63,13 +73,32 @@ groups:
           summary: The disk of node {{ $labels.node }} is full
           description: The node is using its disk reserve. If it leads, it rejects puts and accepts deletes. Enlarge the disk, or remove other files from it.
       - alert: KvApplyLags
-        expr: openconsensus_queue_bytes{queue="apply"} > 16e6
+        # The range keeps the timer running while a node alternates between slow and stalled.
+        expr: max_over_time(kv:node_fault{fault=~"apply_.*"}[1m])
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.node }} applies entries more slowly than they come in
-          description: Its reads wait, and so do writes if it leads. Its disk or its CPU is too slow for this load.
+          summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
+          description: 'Its reads wait, and so do writes if it leads. Remedy: {{ $labels.remedy }}.'
+      - alert: KvLogLags
+        # Brief lag is normal under load. Allow for the time that a snapshot transfer takes.
+        expr: kv:node_fault{fault="log_lagging"}
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
+          description: 'The cluster may not survive the loss of another node. Remedy: {{ $labels.remedy }}.'
+      - alert: KvNodeUnhealthy
+        # A stalled or slow disk, failing snapshots, a wrong address, and any other fault that has no rule of its own.
+        expr: max_over_time(kv:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost"}[1m])
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
+          description: '`kv status` and its log have the details. Remedy: {{ $labels.remedy }}.'
       - alert: KvWritesSlow
         # In seconds. Set it to what your clients can bear.
         expr: rate(openconsensus_write_seconds_sum{stage="whole"}[5m]) / rate(openconsensus_write_seconds_count{stage="whole"}[5m]) > 0.5

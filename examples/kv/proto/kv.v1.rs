@@ -436,6 +436,35 @@ pub struct NodeStatus {
     /// The first 8 digits of the cluster id; unset if the node was never a member. The response metadata has all 32.
     #[prost(string, optional, tag = "48")]
     pub cluster_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// Unset on nodes of release 0.1.2 and earlier.
+    #[prost(message, optional, tag = "49")]
+    pub health: ::core::option::Option<NodeHealth>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHealth {
+    /// Its most serious fault; unset if it is healthy.
+    #[prost(message, optional, tag = "1")]
+    pub fault: ::core::option::Option<Fault>,
+    /// Unset for a peer that has not reported it.
+    #[prost(uint64, optional, tag = "2")]
+    pub applied_index: ::core::option::Option<u64>,
+    /// The time from commit to apply, of the current or else the latest entries.
+    #[prost(uint64, tag = "3")]
+    pub apply_delay_ms: u64,
+}
+/// Why a node is unhealthy.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fault {
+    /// A stable name, such as `apply_stalled`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Human-readable, as is the remedy.
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// A latency summary, with a relative error of at most 1/16.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -534,6 +563,9 @@ pub struct PeerStatus {
     /// It has lost data and counts towards no quorum. Replace it under a new id.
     #[prost(bool, tag = "11")]
     pub replaced: bool,
+    /// Omits lag, and the reconnects of an active peer, until the peer has been unhealthy for 5 s.
+    #[prost(message, optional, tag = "12")]
+    pub health: ::core::option::Option<NodeHealth>,
 }
 /// The last connection error of a peer.
 #[derive(serde::Serialize, serde::Deserialize)]

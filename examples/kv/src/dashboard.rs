@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::http::{Latest, Pages, Reply, reply, text};
-use crate::status::{ClusterStatus, cluster_status};
+use crate::status::{ClusterStatus, MemberFault, cluster_status};
 use attention::{Matter, matters};
 use timeline::Event;
 pub(crate) use timeline::Timeline;
@@ -40,6 +40,7 @@ struct View<'a> {
     host: &'a str,
     #[serde(flatten)]
     cluster: &'a ClusterStatus,
+    faults: Vec<MemberFault<'a>>,
     attention: Vec<Matter>,
     /// The latest comes first.
     events: Vec<Event>,
@@ -77,6 +78,7 @@ impl Dashboard {
         let view = View {
             host: &self.host,
             cluster: &cluster,
+            faults: cluster.faults(),
             attention: matters(&cluster),
             events: self.timeline.events(),
         };

@@ -4,6 +4,7 @@ mod backup;
 mod changes;
 mod control;
 mod failures;
+mod health;
 mod intake;
 mod outcomes;
 mod outgoing;
@@ -30,6 +31,7 @@ use crate::proto::{self, Answer, Failure};
 use crate::settings::Settings;
 pub use changes::Changes;
 use failures::{IntoFailure, not_ready, refused};
+use health::HealthTracker;
 use intake::Held;
 pub use intake::{Guarded, Intake};
 pub use outcomes::Outcomes;
@@ -67,11 +69,16 @@ pub struct KvService {
     info: NodeInfo,
     settings: Settings,
     outcomes: Outcomes,
+    health: Arc<HealthTracker>,
     tls: Option<Tls>,
 }
 
 impl KvService {
     /// Serves `raft`, whose state `reader` reads, and whose changes are told to `changes`. A scan may last for `scan_time_max`.
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
     pub fn new(
         raft: Raft<Kv>,
         (reader, changes): (KvReader, Arc<Changes>),
@@ -82,6 +89,7 @@ impl KvService {
     ) -> Self {
         let scans = Scans::new(reader.clone(), scan_time_max);
         Self {
+            health: HealthTracker::start(raft.metrics()),
             raft,
             reader,
             scans,
@@ -269,6 +277,7 @@ impl KvProtocol for KvService {
         let metrics = self.raft.metrics().latest();
         let mut status = status::node_status(&metrics, &self.info, &self.network, disk);
         status.conditions.extend(faults);
+        self.health.add_to(&mut status);
         Ok(Response::new(proto::StatusResponse { status: Some(status) }))
     }
 

@@ -46,6 +46,9 @@ pub struct ConfigArgs {
     /// How long a read waits for a leader to confirm it
     #[arg(long, default_value_t = 5000, value_name = "MS")]
     read_timeout_ms: u64,
+    /// A node is unhealthy if a log write, or the time from commit to apply, takes this long
+    #[arg(long, default_value_t = Tuning::default().write_stall_timeout_ms, value_name = "MS")]
+    write_stall_timeout_ms: u64,
     /// Enable leader leases for `get --lease`, with this bound on clock drift in parts per million, for example 1000.
     /// Lease reads can be stale if the drift is larger
     #[arg(long, value_name = "PPM")]
@@ -79,6 +82,7 @@ impl ConfigArgs {
                 log_hold_entries_max: self.log_hold_entries.max(self.log_keep_entries),
                 promotion_lag_entries_max: self.promotion_lag,
                 read_timeout_ms: self.read_timeout_ms,
+                write_stall_timeout_ms: self.write_stall_timeout_ms,
                 ..defaults
             },
         }

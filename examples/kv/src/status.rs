@@ -1,19 +1,21 @@
 //! `kv status`: asks every member, and shows what each says of itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
 use comfy_table::{LineStyle, Table, TableStyle};
 use futures::future::join_all;
+use openconsensus::HealthFault;
 use openconsensus_network_grpc::cluster::format_id;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::address::for_clients;
 use crate::cli::ClientArgs;
-use crate::client::{Client, ClientError, Member, NodeStatus};
+use crate::client::{Client, ClientError, Member, NodeStatus, PeerStatus};
 use crate::outcome::{Exit, Result, say};
+use crate::proto::Fault;
 
 /// `kv status`.
 #[derive(Clone, Debug, Args)]
@@ -43,6 +45,40 @@ pub struct ClusterStatus {
     pub leader: Option<u64>,
     /// In the order of their ids.
     pub members: Vec<MemberStatus>,
+}
+
+/// A fault of a member.
+#[derive(Debug, Serialize)]
+pub(crate) struct MemberFault<'a> {
+    node: u64,
+    #[serde(flatten)]
+    fault: &'a Fault,
+}
+
+impl ClusterStatus {
+    /// The faults of all members.
+    pub(crate) fn faults(&self) -> Vec<MemberFault<'_>> {
+        let members = self.members.iter();
+        members
+            .flat_map(|one| self.faults_of(one).map(|fault| MemberFault { node: one.member.id, fault }))
+            .collect()
+    }
+
+    /// The member's own fault, and the one that the leader sees if that differs.
+    fn faults_of<'a>(&'a self, one: &'a MemberStatus) -> impl Iterator<Item = &'a Fault> {
+        let own = one.status.as_ref().and_then(|status| status.health.as_ref()?.fault.as_ref());
+        let seen = self.peer(one.member.id).and_then(|peer| peer.health.as_ref()?.fault.as_ref());
+        own.into_iter().chain(seen.filter(|seen| own.is_none_or(|own| own.name != seen.name)))
+    }
+
+    fn leader_status(&self) -> Option<&NodeStatus> {
+        self.members.iter().find(|one| Some(one.member.id) == self.leader)?.status.as_ref()
+    }
+
+    /// The leader's view of member `id`.
+    fn peer(&self, id: u64) -> Option<&PeerStatus> {
+        self.leader_status()?.peers.iter().find(|peer| peer.id == id)
+    }
 }
 
 /// Asks a node for the membership, and then every member at the same time. A node has `patience` to answer.
@@ -132,14 +168,14 @@ pub async fn run(args: StatusArgs) -> Result<Exit> {
     if args.json {
         let mut json = crate::legacy::with_queue_keys(serde_json::json!(cluster));
         json["cluster_id"] = cluster_id.into();
+        json["faults"] = serde_json::json!(cluster.faults());
         say!("{json}")?;
     } else {
         say!("{}", table(&cluster).trim_fmt())?;
         if let Some(id) = cluster_id {
             say!("\ncluster id: {id}")?;
         }
-        let leader = cluster.members.iter().find(|one| Some(one.member.id) == cluster.leader);
-        if let Some(status) = leader.and_then(|one| one.status.as_ref()) {
+        if let Some(status) = cluster.leader_status() {
             if !status.latencies.is_empty() {
                 say!("\n{}\n", latency_table(status).trim_fmt())?;
             }
@@ -174,29 +210,36 @@ pub fn table(cluster: &ClusterStatus) -> Table {
         "snapshot",
         "log",
         "state",
+        "health",
     ]);
-    let last = cluster
-        .members
-        .iter()
-        .filter(|one| Some(one.member.id) == cluster.leader)
-        .find_map(|one| one.status.as_ref().map(|status| status.last_index));
-    for MemberStatus { member, status, error: _ } in &cluster.members {
+    let last = cluster.leader_status().map(|status| status.last_index);
+    let lag = |applied| last.map_or("?".into(), |last| last.saturating_sub(applied).to_string());
+    for one @ MemberStatus { member, status, error: _ } in &cluster.members {
         let start = [member.id.to_string(), member.address.clone(), member.kind.clone()];
         let rest = match status {
-            None => ["unreachable", "-", "-", "-", "-", "-", "-", "-", "-"].map(str::to_owned),
+            None => {
+                let peer = cluster.peer(member.id).filter(|peer| peer.active);
+                let reported = peer.and_then(|peer| peer.health.as_ref()?.applied_index);
+                let [applied, lag] =
+                    reported.map_or(["-".into(), "-".into()], |applied| [applied.to_string(), lag(applied)]);
+                ["unreachable", "-", "-", "-", &applied, &lag, "-", "-", "-"].map(str::to_owned)
+            }
             Some(s) => [
                 s.role.clone(),
                 s.term.to_string(),
                 s.last_index.to_string(),
                 s.committed_index.to_string(),
                 s.applied_index.to_string(),
-                last.map_or("?".into(), |last| last.saturating_sub(s.applied_index).to_string()),
+                lag(s.applied_index),
                 s.snapshot_index.to_string(),
                 size(s.log_bytes),
                 size(s.state_bytes),
             ],
         };
-        table.add_row(start.into_iter().chain(rest));
+        let is_known = status.as_ref().is_some_and(|status| status.health.is_some());
+        let health =
+            cluster.faults_of(one).next().map_or(if is_known { "ok" } else { "-" }, |fault| &fault.name);
+        table.add_row(start.into_iter().chain(rest).chain([health.to_owned()]));
     }
     table
 }
@@ -243,25 +286,14 @@ fn time(ns: u64) -> String {
 pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
     let known: BTreeMap<u64, &NodeStatus> =
         cluster.members.iter().filter_map(|one| Some((one.member.id, one.status.as_ref()?))).collect();
-    let leader = cluster.leader.and_then(|leader| known.get(&leader));
-    let peers = leader.iter().flat_map(|leader| &leader.peers);
-    let silent: BTreeSet<u64> = peers.filter(|peer| !peer.active).map(|peer| peer.id).collect();
-    let mut remarks = Vec::new();
-    for MemberStatus { member: Member { id, .. }, error, .. } in &cluster.members {
-        match (silent.contains(id), error) {
-            (true, Some(error)) => remarks.push(format!("node {id} does not respond to the leader: {error}")),
-            (true, None) => remarks.push(format!("node {id} does not respond to the leader")),
-            (false, Some(error)) => remarks.push(format!("node {id}: {error}")),
-            (false, None) => {}
-        }
-    }
+    let mut remarks: Vec<_> = cluster.members.iter().flat_map(|one| health_remarks(cluster, one)).collect();
     for (id, status) in &known {
         if let Some(fatal) = &status.fatal {
             remarks.push(format!("node {id} has stopped: {fatal}"));
         }
         remarks.extend(status.conditions.iter().map(|condition| format!("node {id}: {condition}")));
     }
-    match leader {
+    match cluster.leader_status() {
         None => remarks.push("no leader has responded".into()),
         Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
             remarks.push("a membership change is in progress".into());
@@ -269,6 +301,34 @@ pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
         Some(_) => {}
     }
     remarks
+}
+
+/// Whether the leader and this client reach a member, and its faults with their remedies.
+fn health_remarks(cluster: &ClusterStatus, one: &MemberStatus) -> Vec<String> {
+    let (id, is_active) = (one.member.id, cluster.peer(one.member.id).map(|peer| peer.active));
+    let mut contact = match (is_active, &one.error) {
+        (Some(false), Some(error)) => Some(format!("node {id} does not respond to the leader: {error}")),
+        (Some(false), None) => Some(format!("node {id} does not respond to the leader")),
+        (Some(true), Some(error)) if error.starts_with("unreachable") => {
+            Some(format!("node {id} responds to the leader, but not to this client: {error}"))
+        }
+        (_, Some(error)) => Some(format!("node {id}: {error}")),
+        (_, None) => None,
+    };
+    let mut faults = Vec::new();
+    for Fault { name, cause, remedy } in cluster.faults_of(one) {
+        // The leader's conditions explain these in more detail.
+        if [HealthFault::DataLost.name(), HealthFault::WrongAddress.name()].contains(&name.as_str()) {
+            continue;
+        }
+        match &mut contact {
+            Some(contact) if is_active == Some(false) && name == HealthFault::Unreachable.name() => {
+                *contact = format!("{contact}; {remedy}");
+            }
+            _ => faults.push(format!("node {id} is unhealthy: {cause}; {remedy}")),
+        }
+    }
+    contact.into_iter().chain(faults).collect()
 }
 
 fn size(bytes: u64) -> String {
@@ -285,7 +345,6 @@ fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::PeerStatus;
 
     fn member(id: u64, role: &str, term: u64, last: u64, applied: u64) -> MemberStatus {
         let status = NodeStatus {

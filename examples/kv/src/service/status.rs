@@ -13,7 +13,7 @@ use openconsensus_store_common::room::free_bytes;
 use super::NodeInfo;
 use crate::proto::{Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues};
 
-/// Puts together what is known.
+/// Everything but the health, which [`HealthTracker`](super::health::HealthTracker) adds.
 pub(super) fn node_status(
     metrics: &RaftMetrics<Kv>,
     info: &NodeInfo,
@@ -57,6 +57,7 @@ pub(super) fn node_status(
         // While a node gets the log of a cluster, it may come upon an earlier one there.
         cluster_id: (metrics.standing != Standing::Outsider)
             .then(|| metrics.membership.membership.cluster().to_string()),
+        health: None,
     }
 }
 
@@ -186,6 +187,7 @@ fn peers(metrics: &RaftMetrics<Kv>) -> Vec<PeerStatus> {
             inflight_bytes: peer.inflight_bytes,
             contact_ms: peer.contact_ms,
             replaced: peer.replaced,
+            health: None,
         })
         .collect()
 }

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv::client::{Client, ClientOptions};
+use openconsensus::HealthFault;
 use serde_json::json;
 
 use crate::nodes::scrape::{Scrape, ask, metrics_address};
-use crate::nodes::{Cluster, Node, PATIENCE, kv, until};
+use crate::nodes::{Cluster, Node, PATIENCE, kv, shared_library, until};
 
 /// A rule of the file.
 struct Rule {
@@ -42,12 +42,14 @@ fn rules() -> Vec<Rule> {
 }
 
 /// The scrapes of some nodes, for one rule.
-struct Watch {
+pub(crate) struct Watch {
     rule: Rule,
     nodes: Vec<String>,
     samples: Vec<BTreeMap<String, f64>>,
     /// Moves the time of evaluation into the future.
     days_ahead: u64,
+    /// The node and the fault that the alert must name.
+    names: Option<(u64, HealthFault)>,
     /// The state that was last checked, and the result.
     checked: Option<(u8, Result<(), String>)>,
 }
@@ -55,17 +57,24 @@ struct Watch {
 impl Watch {
     /// Waits until the rule is inactive on these nodes.
     #[track_caller]
-    fn new(rule: &str, nodes: &[&Node]) -> Self {
+    pub(crate) fn new(rule: &str, nodes: &[&Node]) -> Self {
         let rule = rules().into_iter().find(|one| one.name == rule).expect("a rule of the file");
         let nodes = nodes.iter().map(|node| metrics_address(node)).collect();
-        let mut watch = Self { rule, nodes, samples: Vec::new(), days_ahead: 0, checked: None };
+        let mut watch = Self { rule, nodes, samples: Vec::new(), days_ahead: 0, names: None, checked: None };
         until("a rule to be inactive", || watch.expect(INACTIVE));
         watch
     }
 
     fn scrape(&self) -> BTreeMap<String, f64> {
-        let all = self.nodes.iter().flat_map(|address| Scrape::of(address).values);
-        let used = all.filter(|(series, _)| self.rule.expr.contains(series.split('{').next().unwrap()));
+        let all = self.nodes.iter().flat_map(|address| {
+            let labelled = move |(series, value): (String, f64)| {
+                (series.replacen('{', &format!("{{instance=\"{address}\","), 1), value)
+            };
+            Scrape::of(address).values.into_iter().map(labelled)
+        });
+        let recorded = "openconsensus_fault openconsensus_peer_fault openconsensus_fault_info";
+        let inputs = self.rule.expr.replace("kv:node_fault", recorded);
+        let used = all.filter(|(series, _)| inputs.contains(series.split('{').next().unwrap()));
         // The clock of promtool starts at 0.
         let now = (std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + self.days_ahead * 86_400) as f64;
         let shift = |series: &str| if series.contains("_timestamp_") { now } else { 0.0 };
@@ -91,14 +100,22 @@ impl Watch {
                 self.samples.iter().map(|sample| sample.get(name).map_or("stale".into(), f64::to_string));
             json!({ "series": name, "values": values.collect::<Vec<_>>().join(" ") })
         });
+        let (by, labels) = self.names.map_or_else(Default::default, |(node, fault)| {
+            let (name, remedy) = (fault.name(), fault.remedy());
+            (
+                "node, fault, cause, remedy",
+                format!(r#"node="{node}", fault="{name}", cause="{fault}", remedy="{remedy}""#),
+            )
+        });
+        let rule_file = concat!(env!("CARGO_MANIFEST_DIR"), "/alerts.yml");
         // promtool loads samples only up to its last evaluation step.
-        let test = json!({ "evaluation_interval": "1s", "tests": [{
+        let test = json!({ "rule_files": [rule_file], "evaluation_interval": "1s", "tests": [{
             "interval": "1s",
             "input_series": series.collect::<Vec<_>>(),
             "promql_expr_test": [{
-                "expr": format!("group({}) or vector(0)", self.rule.expr),
+                "expr": format!("group by ({by}) ({}) or on () vector(0)", self.rule.expr),
                 "eval_time": format!("{}s", self.samples.len() - 1),
-                "exp_samples": [{ "labels": "{}", "value": state }],
+                "exp_samples": [{ "labels": format!("{{{labels}}}"), "value": state }],
             }],
         }]});
         // JSON is valid YAML.
@@ -112,6 +129,14 @@ impl Watch {
     #[track_caller]
     fn until_it_fires(&mut self) {
         until("a rule to fire", || self.expect(FIRING));
+    }
+
+    /// Waits until the rule has exactly one alert, which names `node` and the cause and remedy of `fault`.
+    #[track_caller]
+    pub(crate) fn until_it_names(&mut self, node: u64, fault: HealthFault) {
+        // Earlier faults would remain in the rule's range.
+        (self.names, self.samples, self.checked) = (Some((node, fault)), Vec::new(), None);
+        self.until_it_fires();
     }
 }
 
@@ -229,34 +254,6 @@ rules_fire! {
             watch.expect(FIRING)
         });
     };
-    a_state_machine_that_falls_behind_is_noticed: "KvApplyLags" => |rule| {
-        let cluster = single(None, &[]);
-        let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
-        // A few bytes in many places: that is dear for a state machine, and not for a log.
-        let value = "x".repeat(90);
-        let mut key = 0_u64;
-        let mut line = || {
-            key = key.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            format!("{key:016x}\t{value}\n")
-        };
-        let lines: String = (0..240_000).map(|_| line()).collect();
-        let many = ["import", "-", "--batch", "10000", "--in-flight", "64"];
-        // A fast machine may need it more than once.
-        let has_fired = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                let begin = Instant::now();
-                for _ in 0..80 {
-                    if !has_fired.load(Ordering::Relaxed) && begin.elapsed() < PATIENCE {
-                        // A node that is so far behind may be too slow for its client.
-                        cluster.kv_with_input(&many, lines.as_bytes());
-                    }
-                }
-            });
-            watch.until_it_fires();
-            has_fired.store(true, Ordering::Relaxed);
-        });
-    };
     slow_writes_are_noticed: "KvWritesSlow" => |rule| {
         let cluster = cluster(&["--election-timeout-ms", "20000"]);
         let (leader, others) = cluster.roles();
@@ -345,9 +342,9 @@ fn with_tls() -> Cluster {
 #[test]
 fn every_rule_has_been_seen_to_fire() {
     let names: Vec<String> = rules().into_iter().map(|rule| rule.name).collect();
-    let mut tried = TRIED.to_vec();
-    tried.dedup();
-    assert_eq!(names, tried, "each rule of alerts.yml needs a test here, in the order of the file");
+    let tried: BTreeSet<&str> = TRIED.iter().copied().chain(crate::faults::RULES).collect();
+    let listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+    assert_eq!(listed, tried, "each rule of alerts.yml needs a test that fires it");
     for name in names {
         assert!(
             include_str!("../../alerts.test.yml").contains(&name),
@@ -405,7 +402,6 @@ fn start_single(mut cluster: Cluster, script: Option<&str>, more: &[&str]) -> Cl
 
 /// What to add to the environment of a process so that its time of day leaps by an hour once there is a file `leap`.
 fn clock(folder: &Path, leap: &Path) -> String {
-    let (source, library) = (folder.join("clock.c"), folder.join("clock.so"));
     let text = r#"
         #define _GNU_SOURCE
         #include <stdlib.h>
@@ -418,10 +414,7 @@ fn clock(folder: &Path, leap: &Path) -> String {
             return result;
         }
     "#;
-    std::fs::write(&source, text).unwrap();
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
-    assert!(built.unwrap().success());
-    format!("LEAP={} LD_PRELOAD={}", leap.display(), library.display())
+    format!("LEAP={} LD_PRELOAD={}", leap.display(), shared_library(folder, text).display())
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -17,14 +17,14 @@ use crate::nodes::{Cluster, Node, free_address, kv, until};
 const WITH_PAGE: [&str; 2] = ["--dashboard", "127.0.0.1:0"];
 
 /// Where the node says that its page is.
-fn page_address(node: &Node) -> &str {
+pub(crate) fn page_address(node: &Node) -> &str {
     let url = node.ready.split("dashboard at http://").nth(1).unwrap_or_else(|| panic!("{}", node.ready));
     url.split('/').next().unwrap()
 }
 
 /// Waits until the data of the page are as wanted.
 #[track_caller]
-fn shows(address: &str, what: &str, is_shown: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn shows(address: &str, what: &str, is_shown: impl Fn(&Value) -> bool) -> Value {
     until(what, || {
         let (status, _, body) = ask(address, "GET /cluster.json HTTP/1.1\r\nhost: x\r\n\r\n");
         // On a busy machine it may be that no node answers in time.
@@ -185,7 +185,13 @@ fn a_browser_shows_the_cluster_and_says_when_nobody_answers() {
     );
 
     cluster.nodes[lost].kill();
-    let silent = ["2 of 3 nodes respond", "does not respond to the leader", ">no response</td>", ">no</td>"];
+    let silent = [
+        "2 of 3 nodes respond",
+        "does not respond to the leader",
+        ">no response</td>",
+        ">unreachable</td>",
+        ">no</td>",
+    ];
     displays(&browser, &address, &silent);
 
     let (_, _, text) = ask(&address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n");

@@ -9,6 +9,7 @@ mod crowds;
 mod dashboard;
 mod demo;
 mod endpoints;
+mod faults;
 mod import;
 mod legacy;
 mod log;

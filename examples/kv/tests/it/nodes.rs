@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
-use openconsensus_harness::{Child, Process, Signal, SmallDisk, free_addresses, poll_blocking};
+use openconsensus_harness::{Child, Process, Signal, SmallDisk, free_addresses, poll_blocking, send_signal};
 use tempfile::TempDir;
 
 pub(crate) const KV: &str = env!("CARGO_BIN_EXE_kv");
@@ -36,6 +36,15 @@ pub(crate) fn responded(mut command: impl FnMut() -> Ended) -> Ended {
         let ended = command();
         if ended.err.contains("no response from") { Err(ended.err) } else { Ok(ended) }
     })
+}
+
+/// Compiles C code into a library in `directory`, for `LD_PRELOAD`.
+pub(crate) fn shared_library(directory: &Path, code: &str) -> PathBuf {
+    let (source, library) = (directory.join("preload.c"), directory.join("preload.so"));
+    fs::write(&source, code).unwrap();
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+    assert!(built.unwrap().success());
+    library
 }
 
 /// A `kv` command that has ended.
@@ -238,6 +247,12 @@ impl Node {
         let mut child = self.process.take_child().unwrap();
         child.signal(Signal::Terminate).unwrap();
         child.wait(PATIENCE).unwrap()
+    }
+
+    /// Sends SIGTERM, and returns at once.
+    #[track_caller]
+    pub(crate) fn begin_to_terminate(&self) {
+        send_signal(self.process.id().expect("the node runs"), Signal::Terminate).unwrap();
     }
 
     /// Sends SIGSTOP.

@@ -210,6 +210,15 @@ sections! {
         });
     };
     certificates_are_renewed: "New certificates";
+    an_unhealthy_node_is_explained: "A node is unhealthy", |machines| {
+        let snapshots = machines.node(3).dir.join("snapshots");
+        fs::remove_dir_all(&snapshots).unwrap();
+        fs::write(&snapshots, "not a directory").unwrap();
+        until("a failed build", || {
+            let printed = machines.shell(&machines.here("kv snapshot --node node3:7001"));
+            if printed.contains("Not a directory") { Ok(()) } else { Err(printed) }
+        });
+    };
     slow_writes_are_explained: "Writes are slow";
 }
 

@@ -1,0 +1,290 @@
+//! Nodes that run but are stalled or slow: what operators see of them, and that they can be stopped.
+
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use openconsensus::HealthFault;
+use serde_json::json;
+
+use crate::alerts::Watch;
+use crate::dashboard::{page_address, shows};
+use crate::nodes::scrape::{Scrape, metrics_address};
+use crate::nodes::{Cluster, Node, free_address, kv, shared_library, until};
+
+/// The alert rules that these tests fire.
+pub(crate) const RULES: [&str; 3] = ["KvApplyLags", "KvLogLags", "KvNodeUnhealthy"];
+
+/// Blocks a node's writes to its state or its log on demand.
+struct Disk {
+    switches: PathBuf,
+    /// For [`Node::start_in_shell`].
+    script: String,
+}
+
+impl Disk {
+    fn new(directory: &Path) -> Self {
+        let code = r#"
+            #define _GNU_SOURCE
+            #include <stdio.h>
+            #include <stdlib.h>
+            #include <string.h>
+            #include <sys/syscall.h>
+            #include <unistd.h>
+            static void hold(int fd) {
+                char link[64], file[4096] = {0}, stall[4096];
+                snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+                if (readlink(link, file, sizeof file - 1) < 0) return;
+                char *part = strstr(file, "/state.redb") ? "state" : strstr(file, "/log/") ? "log" : NULL;
+                if (!part) return;
+                snprintf(stall, sizeof stall, "%s/%s", getenv("SWITCHES"), part);
+                // Tells the test that a write is blocked.
+                if (access(stall, F_OK) == 0) truncate(stall, 1);
+                while (access(stall, F_OK) == 0) usleep(20000);
+            }
+            ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
+                hold(fd);
+                return syscall(SYS_pwrite64, fd, bytes, count, at);
+            }
+            int fdatasync(int fd) {
+                hold(fd);
+                return syscall(SYS_fdatasync, fd);
+            }
+        "#;
+        let (library, switches) = (shared_library(directory, code), directory.to_owned());
+        let script = format!(
+            r#"export SWITCHES={} LD_PRELOAD={}; exec "$0" "$@""#,
+            switches.display(),
+            library.display()
+        );
+        Self { switches, script }
+    }
+
+    /// `part` is `state` or `log`.
+    fn stall(&self, part: &str) {
+        fs::write(self.switches.join(part), "").unwrap();
+    }
+
+    fn is_blocking(&self, part: &str) -> bool {
+        0 < self.switches.join(part).metadata().unwrap().len()
+    }
+
+    fn resume(&self, part: &str) {
+        fs::remove_file(self.switches.join(part)).unwrap();
+    }
+}
+
+/// Writes through `leader` until the status lists exactly `fault` for node `id`.
+#[track_caller]
+fn write_until(leader: &Node, id: u64, fault: HealthFault) {
+    let expected =
+        json!([{ "node": id, "name": fault.name(), "cause": fault.to_string(), "remedy": fault.remedy() }]);
+    until(fault.name(), || {
+        // It times out if the leader itself is stalled.
+        leader.kv(&["put", "k", "v", "--timeout", "0.5"]);
+        let out = leader.kv(&["status", "--json"]).out;
+        let status: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
+        if status["faults"] == expected { Ok(()) } else { Err(out) }
+    });
+}
+
+/// Checks that the status, the dashboard and an alert name node 3, and the cause and remedy of `fault`.
+#[track_caller]
+fn assert_is_reported(leader: &Node, alert: &mut Watch, fault: HealthFault) {
+    write_until(leader, 3, fault);
+    let remark = format!("node 3 is unhealthy: {fault}; {}", fault.remedy());
+    until("the remark", || {
+        let out = leader.kv(&["status"]).out;
+        let has_row = out.lines().any(|line| line.starts_with(" 3 ") && line.ends_with(fault.name()));
+        if has_row && out.contains(&remark) { Ok(()) } else { Err(out) }
+    });
+    shows(page_address(leader), "the fault", |data| {
+        data["faults"][0]["name"] == fault.name()
+            && data["attention"].as_array().unwrap().iter().any(|matter| matter["what"] == *remark)
+    });
+    alert.until_it_names(3, fault);
+}
+
+#[track_caller]
+fn until_healthy(leader: &Node) {
+    shows(page_address(leader), "no fault", |data| data["leader"] == 1 && data["faults"] == json!([]));
+}
+
+#[test]
+#[ignore = "needs cc and promtool"]
+fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Disk::new(folder.path());
+    let mut cluster = Cluster { nodes: (1..=3).map(|id| Node::new(folder.path(), id)).collect(), folder };
+    let list = cluster.list();
+    let args = ["--init", &list, "--metrics", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"];
+    cluster.nodes[..2].iter_mut().for_each(|node| node.start(&args));
+    cluster.nodes[2].start_in_shell(&disk.script, &args);
+    cluster.elect_first();
+    cluster.transfer(&["1"]).ok();
+    let (leader, sick) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let set_stall_timeout =
+        |ms: u64| sick.kv(&["config", "set", &format!("write-stall-timeout-ms={ms}")]).ok();
+    // Only the first rule scrapes the sick node.
+    let mut apply_lags = Watch::new(RULES[0], &[leader, sick]);
+    let [mut log_lags, mut unhealthy] = [RULES[1], RULES[2]].map(|rule| Watch::new(rule, &[leader]));
+    let of_peer = |name: &str, labels: &str| {
+        Scrape::of(&metrics_address(leader))
+            .value(&format!(r#"openconsensus_peer_{name}{{node="1",peer="3"{labels}}}"#))
+    };
+
+    set_stall_timeout(500);
+    disk.stall("state");
+    assert_is_reported(leader, &mut apply_lags, HealthFault::ApplyStalled);
+    assert!(of_peer("applied_index", "") < of_peer("matched_index", ""));
+
+    // From here on clients cannot reach node 3, so all they see is the leader's view.
+    leader.kv(&["member", "address", &format!("3={}/{}", sick.address, free_address())]).ok();
+    assert_is_reported(leader, &mut apply_lags, HealthFault::ApplyStalled);
+    until("the leader's view", || {
+        let out = leader.kv(&["status"]).out;
+        if out.contains("node 3 responds to the leader, but not to this client") { Ok(()) } else { Err(out) }
+    });
+    set_stall_timeout(600_000);
+    disk.resume("state");
+    until_healthy(leader);
+
+    // The metrics show lag at once, and the status only once it has lasted.
+    disk.stall("log");
+    let stalled = Instant::now();
+    leader.kv(&["put", "k", "v"]).ok();
+    until("lag", || {
+        (of_peer("fault", r#",fault="log_lagging""#) == 1.0).then_some(()).ok_or_else(String::new)
+    });
+    let out = leader.kv(&["status"]).out;
+    assert!(!out.contains("log_lagging") || Duration::from_secs(5) <= stalled.elapsed(), "{out}");
+    assert_is_reported(leader, &mut log_lags, HealthFault::LogLagging);
+    set_stall_timeout(500);
+    assert_is_reported(leader, &mut unhealthy, HealthFault::DiskStalled);
+    set_stall_timeout(600_000);
+    disk.resume("log");
+    until_healthy(leader);
+
+    let snapshots = sick.dir.join("snapshots");
+    fs::remove_dir_all(&snapshots).unwrap();
+    fs::write(&snapshots, "not a directory").unwrap();
+    assert_ne!(sick.kv(&["snapshot"]).code, Some(0));
+    assert_is_reported(leader, &mut unhealthy, HealthFault::SnapshotFailing);
+    fs::remove_file(&snapshots).unwrap();
+    fs::create_dir(&snapshots).unwrap();
+    sick.kv(&["snapshot"]).ok();
+    until_healthy(leader);
+}
+
+#[test]
+#[ignore = "needs cc, and 15 s for the shutdown timeout"]
+fn a_node_with_a_stalled_disk_exits_after_sigterm_and_at_once_after_a_second() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Disk::new(folder.path());
+    let mut node = Node::new(folder.path(), 1);
+    let list = format!("1={}", node.address);
+    // With one thread, the store that hangs blocks the whole runtime.
+    let args = [
+        "--init",
+        &list,
+        "--threads",
+        "1",
+        "--election-timeout-ms",
+        "200",
+        "--write-stall-timeout-ms",
+        "2000",
+    ];
+    for (signals, code, message) in
+        [(2, 1, "kv: SIGTERM again: stopped at once"), (1, 6, "kv: not stopped within 15 s")]
+    {
+        node.start_in_shell(&disk.script, &args);
+        node.kv(&["put", &format!("before-{signals}"), "kept"]).ok();
+        disk.stall("state");
+        // On a busy machine the fault can also appear before that.
+        until("a blocked write", || {
+            write_until(&node, 1, HealthFault::ApplyStalled);
+            disk.is_blocking("state").then_some(()).ok_or_else(String::new)
+        });
+        if signals == 2 {
+            node.begin_to_terminate();
+            until("the shutdown", || {
+                node.log().contains("SIGTERM: stopping").then_some(()).ok_or_else(String::new)
+            });
+        }
+        assert_eq!(node.terminate().code(), Some(code));
+        assert!(node.log().contains(message), "{}", node.log());
+        disk.resume("state");
+    }
+    node.start(&args);
+    assert_eq!(node.kv(&["scan", "--prefix", "before"]).ok(), "before-1\tkept\nbefore-2\tkept\n");
+}
+
+/// Forwards each connection to `target` after more than the client's connect timeout. Returns the proxy's address.
+fn slow_proxy(target: &str) -> String {
+    let (listener, target) = (TcpListener::bind("127.0.0.1:0").unwrap(), target.to_owned());
+    let address = listener.local_addr().unwrap().to_string();
+    let forward = move |client: TcpStream| -> io::Result<u64> {
+        thread::sleep(Duration::from_millis(1100)); // paces the handshake
+        let server = TcpStream::connect(&target)?;
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to));
+        io::copy(&mut &server, &mut &client)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let forward = forward.clone();
+            thread::spawn(move || forward(client));
+        }
+    });
+    address
+}
+
+/// With TLS, a slow node delays the connection as well as the response.
+#[test]
+fn commands_wait_for_a_slow_node_but_status_does_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path().to_str().unwrap();
+    kv(&["certs", dir, "1", "2"]).ok();
+    let tls = |name: &str| {
+        [
+            format!("--tls-cert={dir}/{name}.pem"),
+            format!("--tls-key={dir}/{name}-key.pem"),
+            format!("--tls-ca={dir}/ca.pem"),
+        ]
+    };
+    let [mut leader, mut slow] = [1, 2].map(|id| Node::new(folder.path(), id));
+    let init = format!("--init=1={}", leader.address);
+    for (node, origin) in [(&mut leader, init.as_str()), (&mut slow, "--join")] {
+        let [cert, key, ca] = tls(&format!("node-{}", node.id));
+        node.start(&[origin, &cert, &key, &ca]);
+    }
+    let ([cert, key, ca], endpoints) = (tls("client"), format!("--endpoints={}", leader.address));
+    let run = |args: &[&str]| kv(&[args, &[&endpoints, &cert, &key, &ca]].concat());
+    let (address, member) = (slow.address.clone(), format!("2={}", slow.address));
+    until("the learner", || {
+        let ended = run(&["member", "add", &member]);
+        if ended.code == Some(0) { Ok(()) } else { Err(ended.err) }
+    });
+    let slow_endpoint = format!("--endpoints={}", slow_proxy(&leader.address));
+    let refused = run(&["member", "address", &format!("2={}", free_address())]);
+    assert!(
+        refused.err.contains("node 2 does not respond at") && refused.err.contains("refused"),
+        "{refused:?}"
+    );
+
+    slow.pause();
+    thread::scope(|scope| {
+        let moved = scope.spawn(|| run(&["member", "address", &member]));
+        let shown = scope.spawn(|| run(&["config", "show", "--node", &address]));
+        let listed = scope.spawn(|| kv(&["member", "list", &slow_endpoint, &cert, &key, &ca]));
+        let status = run(&["status"]);
+        thread::sleep(Duration::from_millis(500)); // paces the node beyond the timeout of an attempt
+        slow.resume();
+        assert!(status.out.contains("unreachable"), "{status:?}");
+        let moved = moved.join().unwrap();
+        assert_eq!((moved.code, moved.err.as_str()), (Some(0), ""));
+        shown.join().unwrap().ok();
+        listed.join().unwrap().ok();
+    });
+}
