@@ -1,8 +1,8 @@
 //! The log storage and state machine traits, and their contracts.
 
 mod batch;
-mod position;
 mod free_space;
+mod position;
 
 use std::fmt;
 use std::future::Future;

@@ -504,7 +504,8 @@ fn non_member_responds_on_inbound_route() {
     });
     let node = Node::start_with(Config::default(), &log, &FakeStateMachine::default());
     node.deliver(2, 2, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
-    assert_eq!(node.network.with(|state| (state.sent.len(), state.without_address.clone())), (1, vec![2]));
+    // The heartbeat response and a health report, in one batch.
+    assert_eq!(node.network.with(|state| (state.sent.len(), state.without_address.clone())), (2, vec![2]));
 }
 
 #[test]
