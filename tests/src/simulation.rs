@@ -15,6 +15,7 @@
 //! | `run.rs` | liveness: one leader, equal logs, no pending request | calm phase |
 //! | `quiescence.rs` | an idle group quiesces, and still fails over | calm phase |
 //! | `priority.rs` | leadership settles on the preferred voter, and avoids a faulty one | calm phase |
+//! | `promise.rs`, `limits.rs` | faults that never heal do not stop a healthy quorum, or exhaust a disk or memory | calm phase |
 //!
 //! To run many seeds: `cargo run --release -p openconsensus-tests --bin simulate -- --seeds 1000`.
 
@@ -28,12 +29,15 @@ mod event;
 mod failure_report;
 mod faults;
 mod hidden_election;
+mod lasting;
+mod limits;
 mod messages;
 mod minimise;
 mod observe;
 mod plan;
 mod planner;
 mod priority;
+mod promise;
 mod quiescence;
 mod run;
 mod sabotage;
@@ -47,6 +51,7 @@ pub use campaign::{CAMPAIGN_SEEDS_MIN, Report, campaign};
 pub use coverage::{Count, Coverage};
 pub use event::Event;
 pub use failure_report::{Story, command};
+pub use lasting::LASTING_FAULT_SEEDS;
 pub use minimise::{Effort, Minimised, minimise};
 pub use priority::{PRIORITY_SEEDS, failover_times};
 pub use run::{Run, Violation, replay, run};

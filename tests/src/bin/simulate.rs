@@ -15,13 +15,16 @@ const USAGE: &str = "\
 Simulates clusters of engines under faults and checks Raft's safety and liveness.
 
 usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out DIR] [--minimise-seconds N]
+       simulate [--seeds N] [--from SEED] [--sabotage NAME] --list
        simulate --seed SEED [--trace] [--sabotage NAME] [--out DIR] [--minimise-seconds N]
 
   --seeds N             number of seeds (default 200)
-  --from SEED           first seed (default 0); seeds from 1000000000 on have election priorities
+  --from SEED           first seed (default 0); seeds from 1000000000 on have election priorities,
+                        and those from 2000000000 on have faults that never heal
   --threads N           number of threads (default: one per core)
   --seed SEED           run one seed and print its coverage and hash
   --trace               print every event and message of that seed
+  --list                run all seeds on one thread, and print each violation without shrinking it
   --sabotage NAME       inject a bug that the oracles must detect: ack-before-flush, lose-completed-write,
                         forget-vote, steal-votes, skip-command, read-at-once, answer-by-index, stay-cut,
                         skew-clocks, miss-suspensions
@@ -34,6 +37,7 @@ struct Options {
     seed: Option<u64>,
     threads: usize,
     trace: bool,
+    list: bool,
     sabotage: Option<Sabotage>,
     out: PathBuf,
     effort: Effort,
@@ -53,6 +57,7 @@ fn main() -> ExitCode {
     };
     match options.seed {
         Some(seed) => run_one(seed, &options),
+        None if options.list => list_violations(&options),
         None => run_many(&options),
     }
 }
@@ -65,6 +70,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, Stri
         seed: None,
         threads: std::thread::available_parallelism().map_or(1, NonZero::get),
         trace: false,
+        list: false,
         sabotage: None,
         out: PathBuf::from("target/simulation"),
         effort: Effort::default(),
@@ -79,6 +85,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, Stri
             "--seed" => options.seed = Some(number(value()?)?),
             "--threads" => options.threads = number(value()?)?.max(1) as usize,
             "--trace" => options.trace = true,
+            "--list" => options.list = true,
             "--sabotage" => options.sabotage = Some(value()?.parse()?),
             "--out" => options.out = PathBuf::from(value()?),
             "--minimise-seconds" => options.effort.time_max = Duration::from_secs(number(value()?)?),
@@ -117,13 +124,25 @@ fn run_many(options: &Options) -> ExitCode {
     if let Some(run) = report.violations.first() {
         return report_violation(run, options);
     }
-    // Seeds with election priorities omit some faults.
+    // Seeds with election priorities or lasting faults omit some faults.
     let missing = if options.from < PRIORITY_SEEDS { report.missing() } else { Vec::new() };
     if !missing.is_empty() {
         eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
+}
+
+fn list_violations(options: &Options) -> ExitCode {
+    let mut failed = 0;
+    for seed in options.from..options.from.saturating_add(options.seeds) {
+        if let Some(violation) = run(seed, options.sabotage).violation {
+            println!("seed {seed}: {}", violation.message);
+            failed += 1;
+        }
+    }
+    println!("{failed} of {} seeds violate an oracle", options.seeds);
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn print_report(report: &Report, elapsed: Duration) {

@@ -130,6 +130,21 @@ impl Clients {
         (self.register(node, Request::Write { first, count }), (first..first + count).map(command).collect())
     }
 
+    /// The number of the first command of the next write.
+    pub(super) fn next_command(&self) -> u64 {
+        self.outcomes.len() as u64
+    }
+
+    /// Whether the client of `command` has a response, or has given up.
+    pub(super) fn is_decided(&self, command: u64) -> bool {
+        self.outcomes[command as usize] != Outcome::Pending
+    }
+
+    /// Whether the client of `command` has been told that it is applied.
+    pub(super) fn is_applied(&self, command: u64) -> bool {
+        self.outcomes[command as usize] == Outcome::Applied
+    }
+
     /// Starts a read. All entries up to `floor` are known to be committed.
     pub(super) fn read(
         &mut self,

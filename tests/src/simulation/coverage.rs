@@ -146,11 +146,20 @@ pub struct Coverage {
     counts: Vec<u64>,
     /// Transfers started because of an election priority. Not a [`Count`], because most seeds have no priorities.
     pub priority_transfers: u64,
+    /// Runs with lasting faults in which the oracle required writes to resume and leadership to settle.
+    pub promises_checked: u64,
+    /// Those of them in which a leader that was sick or cut off was replaced.
+    pub sick_leaders_replaced: u64,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: vec![0; COUNTS.len()], priority_transfers: 0 }
+        Self {
+            counts: vec![0; COUNTS.len()],
+            priority_transfers: 0,
+            promises_checked: 0,
+            sick_leaders_replaced: 0,
+        }
     }
 }
 
@@ -176,6 +185,8 @@ impl Coverage {
             *sum += more;
         }
         self.priority_transfers += other.priority_transfers;
+        self.promises_checked += other.promises_checked;
+        self.sick_leaders_replaced += other.sick_leaders_replaced;
     }
 
     /// The labels of the counts that are zero.
@@ -189,6 +200,8 @@ impl fmt::Display for Coverage {
         for (count, name) in COUNTS {
             writeln!(f, "{:>14}  {name}", self.of(*count))?;
         }
-        writeln!(f, "{:>14}  transfers by election priority", self.priority_transfers)
+        writeln!(f, "{:>14}  transfers by election priority", self.priority_transfers)?;
+        writeln!(f, "{:>14}  healthy quorums checked under lasting faults", self.promises_checked)?;
+        writeln!(f, "{:>14}  sick leaders replaced", self.sick_leaders_replaced)
     }
 }

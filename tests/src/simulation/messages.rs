@@ -170,6 +170,20 @@ pub(super) struct Sent {
     pub(super) id: u64,
     /// Set for a failure that the sender's own driver reports, which cannot be lost.
     pub(super) is_reliable: bool,
+    /// The size of its entries or its snapshot.
+    pub(super) bytes: u64,
+}
+
+impl Sent {
+    fn of(from: u64, to: u64, Envelope { id, what, .. }: &Envelope) -> Self {
+        let bytes = match what {
+            What::Message(Message { body: Body::Append { entries, .. }, .. }) => entries.size_bytes(),
+            What::Snapshot { image, .. } => 1_000 + 8 * image.commands.len() as u64,
+            What::Message(_) | What::SnapshotAnswer { .. } => 0,
+        };
+        let is_reliable = matches!(what, What::SnapshotAnswer { response: None, .. });
+        Self { from, to, kind: MessageKind::of(what), id: *id, is_reliable, bytes }
+    }
 }
 
 /// All messages in flight.
@@ -194,10 +208,10 @@ impl Messages {
 
     pub(super) fn push(&mut self, from: u64, to: u64, what: What, now_us: u64) {
         self.last_id += 1;
-        let (id, kind) = (self.last_id, MessageKind::of(&what));
-        let is_reliable = matches!(what, What::SnapshotAnswer { response: None, .. });
-        self.queue(from, to, kind).push_back(Envelope { id, sent_us: now_us, what });
-        self.sent.push(Sent { from, to, kind, id, is_reliable });
+        let envelope = Envelope { id: self.last_id, sent_us: now_us, what };
+        let sent = Sent::of(from, to, &envelope);
+        self.queue(from, to, sent.kind).push_back(envelope);
+        self.sent.push(sent);
     }
 
     pub(super) fn locate(&mut self, sent: Sent) -> Option<MessageRef> {
@@ -242,11 +256,7 @@ impl Messages {
             for to in 1..IDS as u64 {
                 let position = (from as usize * IDS + to as usize) * KINDS;
                 for queue in &self.queues[position..position + KINDS] {
-                    self.sent.extend(queue.iter().map(|envelope| {
-                        let is_reliable =
-                            matches!(envelope.what, What::SnapshotAnswer { response: None, .. });
-                        Sent { from, to, kind: MessageKind::of(&envelope.what), id: envelope.id, is_reliable }
-                    }));
+                    self.sent.extend(queue.iter().map(|envelope| Sent::of(from, to, envelope)));
                 }
             }
         }

@@ -3,6 +3,8 @@
 use fastrand::Rng;
 use openconsensus::{Config, Tuning};
 
+use super::event::Ids;
+use super::lasting::LASTING_FAULT_SEEDS;
 use super::priority::{Defect, PRIORITY_SEEDS};
 
 /// How the cluster is created.
@@ -71,6 +73,10 @@ pub(super) struct Plan {
     /// Election priorities by node id, or empty.
     pub(super) priorities: Vec<u32>,
     pub(super) defect: Option<Defect>,
+    /// Whether faults that never heal begin in the calm phase.
+    pub(super) has_lasting_faults: bool,
+    /// The nodes that behave like release 0.1.2, as far as messages show it.
+    pub(super) old_nodes: Ids,
 }
 
 /// The delays and fault rates of the network.
@@ -114,7 +120,11 @@ impl Latency {
 impl Plan {
     pub(super) fn of(seed: u64) -> Self {
         let plan = Self::without_priorities(seed);
-        if seed < PRIORITY_SEEDS { plan } else { plan.with_priorities() }
+        match seed {
+            ..PRIORITY_SEEDS => plan,
+            PRIORITY_SEEDS..LASTING_FAULT_SEEDS => plan.with_priorities(),
+            LASTING_FAULT_SEEDS.. => plan.with_lasting_faults(),
+        }
     }
 
     fn without_priorities(seed: u64) -> Self {
@@ -178,6 +188,8 @@ impl Plan {
             may_quiesce: seed % 4 == 1,
             priorities: Vec::new(),
             defect: None,
+            has_lasting_faults: false,
+            old_nodes: Ids::default(),
             config,
         };
         match (tests_leases, loses_stores) {
@@ -224,6 +236,10 @@ impl Plan {
     pub(super) fn has_leases(&self) -> bool {
         self.config.lease_clock_drift_ppm_max.is_some()
     }
+
+    pub(super) fn stall_us(&self) -> u64 {
+        1000 * self.config.tuning.write_stall_timeout_ms
+    }
 }
 
 fn config(rng: &mut Rng) -> Config {
@@ -257,6 +273,6 @@ fn config(rng: &mut Rng) -> Config {
     }
 }
 
-fn one_of<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
+pub(super) fn one_of<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[rng.usize(0..from.len())]
 }

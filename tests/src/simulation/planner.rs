@@ -9,6 +9,7 @@ use super::agenda::{Agenda, Due};
 use super::coverage::Count;
 use super::event::{Event, EventKind};
 use super::hidden_election::SlowLinks;
+use super::lasting::Faults;
 use super::messages::{MessageKind, Sent};
 use super::plan::{Bootstrap, Plan};
 use super::world::World;
@@ -47,10 +48,12 @@ pub(super) struct Planner {
     /// The node whose state machine is stalled for good.
     pub(super) stalled_machine: Option<u64>,
     pub(super) slow_links: Option<SlowLinks>,
+    /// The faults that never heal.
+    pub(super) faults: Faults,
     pub(super) load: Load,
     /// Events that happen now, in order, before anything on the agenda.
     pub(super) immediate: VecDeque<EventKind>,
-    /// Set in the calm phase, which has no faults.
+    /// Set in the calm phase, which has no random faults.
     pub(super) is_calm: bool,
     pub(super) now_us: u64,
     /// The latest leader that the planner has reacted to, with its term.
@@ -117,6 +120,7 @@ impl Planner {
             stalled_until: vec![0; ids],
             stalled_machine: None,
             slow_links: None,
+            faults: Faults::default(),
             load: Load::Normal,
             immediate: VecDeque::new(),
             is_calm,
@@ -142,6 +146,16 @@ impl Planner {
             if let Some(kind) = self.resolve(due, world) {
                 return self.event(at_us, kind);
             }
+        }
+    }
+
+    /// Applies an event at the current time, after any other immediate ones.
+    pub(super) fn run_now(&mut self, world: &mut World, kind: EventKind) {
+        self.immediate.push_back(kind);
+        while !self.immediate.is_empty() {
+            let event = self.next(world);
+            world.apply(&event);
+            self.schedule_effects(world);
         }
     }
 
@@ -260,6 +274,9 @@ impl Planner {
             return None;
         }
         self.scheduled[node as usize].disk = false;
+        if let Some(count) = self.faults.finish_fsync(node) {
+            return Some(EventKind::FinishWrites { node, count });
+        }
         let waiting = world.nodes[&node].writes.len().max(1);
         let several = self.percent(self.plan.coalesce_percent);
         Some(EventKind::FinishWrites { node, count: if several { self.rng.usize(1..=waiting) } else { 1 } })
@@ -342,7 +359,10 @@ impl Planner {
     fn schedule_message(&mut self, sent: Sent) {
         if self.is_calm {
             let delay = self.rng.u64(20..300);
-            return self.push(delay, Due::Deliver(sent));
+            return match self.faults.transmit(sent, self.now_us, self.plan.election_us) {
+                Some(queued_us) => self.push(queued_us + delay, Due::Deliver(sent)),
+                None => self.push(delay, Due::Loss(sent)),
+            };
         }
         let net = self.plan.net.clone();
         let is_late = self.slow_links.as_ref().is_some_and(|links| links.applies_to(sent, self.now_us));
@@ -388,7 +408,7 @@ impl Planner {
         for (_, due) in busy.into_iter().filter(|(is_busy, _)| *is_busy) {
             let scheduled = self.scheduled_mut(due);
             if !std::mem::replace(scheduled, true) {
-                let delay = self.latency(due);
+                let delay = self.faults.start_work(due, world).unwrap_or_else(|| self.latency(due));
                 self.push(delay, due);
             }
         }

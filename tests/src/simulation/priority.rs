@@ -18,7 +18,7 @@ use super::run::advance;
 use super::world::World;
 use crate::engines::{Priorities, Test};
 
-/// Seeds from this one on have election priorities.
+/// Seeds from this one up to [`LASTING_FAULT_SEEDS`](super::LASTING_FAULT_SEEDS) have election priorities.
 pub const PRIORITY_SEEDS: u64 = 1_000_000_000;
 
 const PRIORITY_MAX: u32 = 3;
@@ -41,9 +41,9 @@ pub(super) enum Defect {
 /// A transfer that a leader has started at a voter's request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PriorityTransfer {
-    at_us: u64,
-    from: u64,
-    to: u64,
+    pub(super) at_us: u64,
+    pub(super) from: u64,
+    pub(super) to: u64,
 }
 
 impl Plan {
@@ -224,9 +224,7 @@ pub(super) fn check_defect(plan: &Plan, planner: &mut Planner, world: &mut World
         }
     }
     planner.advance(world, BACKOFF + PROBATION_MAX);
-    // A stalled follower keeps waking its quiesced peers. If the leader quiesces before that arrives, they may hold an election.
-    let keeps_leader = world.latest_term() == term || plan.may_quiesce && defect == StalledDisk;
-    let is_undisturbed = world.priority_transfers.is_empty() && keeps_leader;
+    let is_undisturbed = world.priority_transfers.is_empty() && world.latest_term() == term;
     assert!(is_undisturbed, "node {faulty} attracts leadership with {defect:?}:\n{}", world.describe());
 }
 

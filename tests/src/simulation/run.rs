@@ -12,6 +12,7 @@ use super::observe::NodeStatus;
 use super::plan::Plan;
 use super::planner::Planner;
 use super::priority;
+use super::promise;
 use super::quiescence;
 use super::sabotage::Sabotage;
 use super::trace::Trace;
@@ -126,6 +127,9 @@ fn run_phases(
 /// Heals all faults and checks the liveness oracles.
 fn run_calm_phase(plan: &Plan, world: &mut World) {
     let mut planner = Planner::calm_phase(plan, world);
+    if plan.has_lasting_faults {
+        return promise::check_promise(plan, &mut planner, world);
+    }
     if !plan.priorities.is_empty() {
         priority::check_settling(plan, &mut planner, world);
     }

@@ -14,7 +14,7 @@ use openconsensus::{
 use super::clients::Clients;
 use super::clock::{Clock, EXACT_PPM};
 use super::coverage::{Count, Coverage};
-use super::event::{Event, EventKind};
+use super::event::{Event, EventKind, Ids};
 use super::messages::{Envelope, Links, MessageKind, MessageRef, Messages};
 use super::plan::Plan;
 use super::priority::{PriorityTransfer, is_priority_request};
@@ -59,6 +59,8 @@ pub(super) struct World {
     /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
     pub(super) may_quiesce: bool,
     pub(super) priority_transfers: Vec<PriorityTransfer>,
+    /// The nodes that behave like release 0.1.2, as far as messages show it.
+    pub(super) old_nodes: Ids,
 }
 
 /// The simulated environment of a node: its clock, pending I/O and sabotaged disk state.
@@ -127,6 +129,7 @@ impl World {
             keeps_commit_hint: plan.keeps_commit_hint,
             may_quiesce: plan.may_quiesce,
             priority_transfers: Vec::new(),
+            old_nodes: plan.old_nodes,
         };
         world.create_nodes(plan);
         for id in 1..=plan.nodes {
@@ -316,7 +319,7 @@ impl World {
         if let Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } = message.body {
             self.saw_candidate(message.term, id);
         }
-        if !self.nodes.contains_key(&to) {
+        if !self.nodes.contains_key(&to) || self.is_lost_on_old_node(id, to, &message) {
             return;
         }
         if self.sabotage == Some(Sabotage::StealVotes)
@@ -431,7 +434,7 @@ impl World {
         self.hash = (self.hash.rotate_left(5) ^ value).wrapping_mul(0x517C_C1B7_2722_0A95);
     }
 
-    fn record(&mut self, sight: Sight) {
+    pub(super) fn record(&mut self, sight: Sight) {
         if let Some(trace) = &mut self.trace {
             trace.sights.push((self.now_us, sight));
         }

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use openconsensus_tests::simulation::{
-    CAMPAIGN_SEEDS_MIN, Count, Effort, PRIORITY_SEEDS, Report, Run, Sabotage, Story, campaign, command,
-    failover_times, replay, run,
+    CAMPAIGN_SEEDS_MIN, Count, Effort, LASTING_FAULT_SEEDS, PRIORITY_SEEDS, Report, Run, Sabotage, Story,
+    campaign, command, failover_times, replay, run,
 };
 
 /// The budget for minimising a failing run.
@@ -93,6 +93,19 @@ fn leadership_settles_by_priority_under_random_faults() {
 #[ignore = "needs a long run"]
 fn leadership_settles_by_priority_in_more_runs() {
     check_priorities(8..22);
+}
+
+/// Slow or stalled state machines and disks, long installations, thin links and partial partitions that never heal do not stop
+/// writes through a healthy quorum, depose a healthy leader, or exhaust a log or memory.
+#[test]
+fn healthy_quorum_keeps_writing_under_lasting_faults() {
+    let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
+    let report = campaign(LASTING_FAULT_SEEDS..LASTING_FAULT_SEEDS + 12, threads, None, &|_| {});
+    if let Some(run) = report.violations.first() {
+        fail(run);
+    }
+    assert!(report.runs / 2 <= report.coverage.promises_checked, "{}", report.coverage);
+    assert!(0 < report.coverage.sick_leaders_replaced, "{}", report.coverage);
 }
 
 #[test]

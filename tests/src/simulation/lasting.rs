@@ -1,0 +1,283 @@
+//! Faults that never heal: which ones a seed draws, and how they delay a node's work and messages.
+//!
+//! These seeds start their calm phase like all others. The faults begin once the cluster has converged, and
+//! [`promise`](super::promise) checks what follows.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use fastrand::Rng;
+use openconsensus::{Body, Config, Membership, Message, Tuning};
+
+use super::agenda::Due;
+use super::event::Ids;
+use super::messages::{MessageKind, Sent};
+use super::plan::{Plan, one_of};
+use super::planner::Planner;
+use super::world::World;
+use crate::engines::{Priorities, Test};
+
+/// Seeds from this one on have faults that never heal.
+pub const LASTING_FAULT_SEEDS: u64 = 2_000_000_000;
+
+/// A delay that outlasts every run.
+const NEVER_US: u64 = 1 << 50;
+/// A thin link drops messages while it has queued this many maximum election timeouts of traffic.
+const QUEUE_TIMEOUTS_MAX: u64 = 8;
+
+/// A fault that never heals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// Each job of the node's state machine takes `us`.
+    SlowApply { node: u64, us: u64 },
+    /// Each fsync takes `us`, and covers the writes that were pending at its start.
+    SlowFsync { node: u64, us: u64 },
+    /// The node needs a snapshot, and each installation takes `us`.
+    LongInstall { node: u64, us: u64 },
+    /// Entries and snapshots cross the link at `bytes` per maximum election timeout. With `is_shared`, all other messages
+    /// wait in the same queue.
+    Thin { from: u64, to: u64, bytes: u64, is_shared: bool },
+    /// The link drops all messages, in this direction.
+    Cut { from: u64, to: u64 },
+    /// The link drops appends, but delivers all other messages.
+    CutAppends { from: u64, to: u64 },
+}
+
+/// The lasting faults of a run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Faults {
+    pub(super) all: Vec<Fault>,
+    /// When each thin link will have sent what it has queued.
+    busy_until_us: BTreeMap<(u64, u64), u64>,
+    /// How many writes the current fsync of each slow disk covers.
+    fsync_writes: BTreeMap<u64, usize>,
+}
+
+impl Fault {
+    /// The sick node, unless this is a fault of a link.
+    pub(super) fn node(self) -> Option<u64> {
+        match self {
+            Self::SlowApply { node, .. } | Self::SlowFsync { node, .. } | Self::LongInstall { node, .. } => {
+                Some(node)
+            }
+            Self::Thin { .. } | Self::Cut { .. } | Self::CutAppends { .. } => None,
+        }
+    }
+
+    fn link(self) -> Option<(u64, u64)> {
+        match self {
+            Self::Thin { from, to, .. } | Self::Cut { from, to } | Self::CutAppends { from, to } => {
+                Some((from, to))
+            }
+            Self::SlowApply { .. } | Self::SlowFsync { .. } | Self::LongInstall { .. } => None,
+        }
+    }
+}
+
+impl Faults {
+    pub(super) fn new(all: Vec<Fault>) -> Self {
+        Self { all, ..Self::default() }
+    }
+
+    pub(super) fn is_sick(&self, id: u64) -> bool {
+        self.all.iter().any(|fault| fault.node() == Some(id))
+    }
+
+    /// The longest time that a fault adds to each write through node `id`.
+    pub(super) fn write_delay_us(&self, id: u64) -> u64 {
+        self.delay_us(Due::Machine(id)).max(self.delay_us(Due::Disk(id))).unwrap_or(0)
+    }
+
+    /// Every quorum of voters that are healthy, and have intact links to each other in both directions.
+    pub(super) fn healthy_quorums(&self, membership: &Membership<Test>) -> Vec<Ids> {
+        let healthy: Vec<u64> = membership.voters().iter().copied().filter(|id| !self.is_sick(*id)).collect();
+        let subset = |bits: u32| -> Ids {
+            healthy.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1).map(|(_, id)| *id).collect()
+        };
+        let is_connected = |ids: &Ids| {
+            let mut links = self.all.iter().filter_map(|fault| fault.link());
+            !links.any(|(from, to)| ids.contains(from) && ids.contains(to))
+        };
+        let is_quorum = |ids: &Ids| membership.is_quorum(|id| ids.contains(id));
+        (0..1 << healthy.len()).map(subset).filter(is_quorum).filter(is_connected).collect()
+    }
+
+    /// How long the work `due` takes, if a fault slows it.
+    fn delay_us(&self, due: Due) -> Option<u64> {
+        let delay = |fault: &Fault| match (*fault, due) {
+            (Fault::SlowApply { node, us }, Due::Machine(id))
+            | (Fault::SlowFsync { node, us }, Due::Disk(id))
+            | (Fault::LongInstall { node, us }, Due::Installing(id)) => (node == id).then_some(us),
+            _ => None,
+        };
+        self.all.iter().filter_map(delay).max()
+    }
+
+    /// Starts the work `due`, and returns how long it takes if a fault slows it.
+    pub(super) fn start_work(&mut self, due: Due, world: &World) -> Option<u64> {
+        let delay_us = self.delay_us(due)?;
+        if let Due::Disk(id) = due {
+            self.fsync_writes.insert(id, world.nodes[&id].writes.len());
+        }
+        Some(delay_us)
+    }
+
+    /// Ends the fsync of a slow disk, and returns how many writes it has covered.
+    pub(super) fn finish_fsync(&mut self, id: u64) -> Option<usize> {
+        self.fsync_writes.remove(&id)
+    }
+
+    /// Queues a message on its link. Returns the time that it spends there, or `None` if the queue is full.
+    pub(super) fn transmit(&mut self, sent: Sent, now_us: u64, election_us: u64) -> Option<u64> {
+        let is_bulk = matches!(sent.kind, MessageKind::Append | MessageKind::Snapshot);
+        let rate = self.all.iter().find_map(|fault| match *fault {
+            Fault::Thin { from, to, bytes, is_shared } if (from, to) == (sent.from, sent.to) => {
+                (is_bulk || is_shared && !sent.is_reliable).then_some(bytes)
+            }
+            _ => None,
+        });
+        let Some(rate) = rate else { return Some(0) };
+        let busy_until_us = self.busy_until_us.entry((sent.from, sent.to)).or_default();
+        if now_us + QUEUE_TIMEOUTS_MAX * election_us < *busy_until_us {
+            return None;
+        }
+        // Messages leave at least one network delay apart, so that the link does not reorder them.
+        *busy_until_us = now_us.max(*busy_until_us) + (sent.bytes * election_us / rate).max(300);
+        Some(*busy_until_us - now_us)
+    }
+}
+
+impl fmt::Display for Faults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", format!("{:?}", self.all).replace(&NEVER_US.to_string(), "never"))
+    }
+}
+
+impl Plan {
+    /// Adapts the plan to lasting faults. Any four consecutive seeds have plain and quiescing nodes, each with and without
+    /// priorities.
+    pub(super) fn with_lasting_faults(self) -> Self {
+        let rng = &mut Rng::with_seed(self.seed ^ 0x51C4_0000);
+        let voters = one_of(rng, &[3, 3, 4, 5, 5]);
+        let nodes = voters + rng.u64(0..=1);
+        let (may_quiesce, has_priorities) = (self.seed & 1 == 1, self.seed & 2 == 2);
+        let (has_fault_phase, is_mixed) = (rng.u64(0..5) == 0, rng.u64(0..4) == 0);
+        Self {
+            voters,
+            nodes,
+            config: scaled_config(rng, self.config.clone()),
+            has_lasting_faults: true,
+            old_nodes: (1..=nodes).filter(|_| is_mixed && rng.u64(0..3) == 0).collect(),
+            may_quiesce,
+            priorities: (0..=nodes).filter(|_| has_priorities).map(|_| rng.u32(0..=3)).collect(),
+            events: if has_fault_phase { self.events } else { 0 },
+            // Frequent changes would leave too few voters to spare one.
+            admin_us: 4 * self.election_us,
+            loses_stores: false,
+            // The backoff after a failed build would let the log grow for longer than a run lasts.
+            snapshot_failure_percent: 0,
+            command_bytes_max: 300,
+            ..self
+        }
+    }
+}
+
+/// Sets the timeouts to about their default ratios, and the limits so low that a short run reaches them.
+fn scaled_config(rng: &mut Rng, config: Config) -> Config {
+    let timeout_ms = config.election_timeout_ms_max();
+    let write_stall_timeout_ms = one_of(rng, &[2, 4, 16]) * timeout_ms;
+    Config {
+        uncommitted_bytes_max: 8 << 10,
+        command_bytes_max: 1 << 10,
+        snapshot_after_entries: Some(30),
+        forward_writes: rng.bool(),
+        tuning: Tuning {
+            // Without these two, one broken link can disrupt a cluster for ever (thesis 6.2 and 9.6).
+            pre_vote: true,
+            check_quorum: true,
+            write_stall_timeout_ms,
+            transfer_timeout_ms: timeout_ms * 5 / 3,
+            read_timeout_ms: write_stall_timeout_ms,
+            write_outcome_timeout_ms: 7 * timeout_ms,
+            append_bytes_max: 1 << 10,
+            inflight_appends_max: one_of(rng, &[2, 256]),
+            inflight_bytes_max: 4 << 10,
+            tail_bytes_max: config.tuning.tail_bytes_max.min(4 << 10),
+            apply_bytes_max: config.tuning.apply_bytes_max.min(4 << 10),
+            promotion_lag_entries_max: one_of(rng, &[20, 100]),
+            ..config.tuning
+        },
+        ..config
+    }
+}
+
+impl World {
+    /// Whether `message` is one that release 0.1.2 neither sends nor understands, and one end of its link runs that release.
+    pub(super) fn is_lost_on_old_node(&self, from: u64, to: u64, message: &Message<Test>) -> bool {
+        (self.old_nodes.contains(from) || self.old_nodes.contains(to))
+            && (message.body.health_report().is_some()
+                || matches!(message.body, Body::TransferResponse { transfer: 0, .. }))
+    }
+}
+
+impl Planner {
+    /// Draws up to three causes of faults, which together leave a healthy quorum.
+    pub(super) fn draw_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Faults {
+        let mut faults = Faults::default();
+        let mut causes = one_of(&mut self.rng, &[1, 1, 1, 2, 2, 3]);
+        for _ in 0..20 {
+            let node = self.draw_victim(membership, leader);
+            let more = if self.percent(55) {
+                vec![self.node_fault(node)]
+            } else {
+                self.link_faults(node, membership, leader)
+            };
+            let together = Faults::new([faults.all.clone(), more].concat());
+            if 0 < causes && !together.healthy_quorums(membership).is_empty() {
+                (faults, causes) = (together, causes - 1);
+            }
+        }
+        faults
+    }
+
+    /// The leader, the voter that priorities prefer, a learner or any member.
+    fn draw_victim(&mut self, membership: &Membership<Test>, leader: u64) -> u64 {
+        let preferred = membership.voters().iter().copied().max_by_key(|id| Priorities::of(*id));
+        let any = self.rng.choice(membership.nodes().keys()).copied();
+        let victims = [Some(leader), Some(leader), preferred, membership.learners().next(), any];
+        one_of(&mut self.rng, &victims).or(any).unwrap_or(leader)
+    }
+
+    fn node_fault(&mut self, node: u64) -> Fault {
+        let (timeout, stall) = (self.plan.election_us, self.plan.stall_us());
+        let delays = [timeout / 4, timeout * 14 / 15, 3 * timeout, 2 * stall, NEVER_US, NEVER_US];
+        let us = one_of(&mut self.rng, &delays);
+        match self.rng.u64(0..5) {
+            0 | 1 => Fault::SlowApply { node, us },
+            2 | 3 => Fault::SlowFsync { node, us },
+            _ => Fault::LongInstall { node, us: us.max(3 * timeout) },
+        }
+    }
+
+    /// Breaks the links between `node` and one, some or all other members, in one direction or both.
+    fn link_faults(&mut self, node: u64, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
+        let mut others: Vec<u64> = membership.nodes().keys().copied().filter(|id| *id != node).collect();
+        self.rng.shuffle(&mut others);
+        match self.rng.u64(0..5) {
+            0 | 1 if node != leader => others = vec![leader],
+            0 | 1 => others.truncate(1),
+            2 => _ = others.pop(),
+            _ => {}
+        }
+        let (kind, direction) = (self.rng.u64(0..6), self.rng.u64(0..3));
+        let (bytes, is_shared) = (one_of(&mut self.rng, &[50, 300, 1_000]), self.rng.bool());
+        let outgoing = others.iter().filter(|_| direction != 0).map(|other| (node, *other));
+        let incoming = others.iter().filter(|_| direction != 1).map(|other| (*other, node));
+        let fault = |(from, to)| match kind {
+            0..3 => Fault::Cut { from, to },
+            3 => Fault::CutAppends { from, to },
+            _ => Fault::Thin { from, to, bytes, is_shared },
+        };
+        outgoing.chain(incoming).map(fault).collect()
+    }
+}
