@@ -18,6 +18,7 @@ mod stores;
 mod worker;
 mod write;
 
+pub use hosting::detector::Detector;
 pub(crate) use hosting::host_context::{HostContext, HostState};
 pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;

@@ -33,6 +33,7 @@ mod lasting;
 mod limits;
 mod messages;
 mod minimise;
+mod monitor;
 mod observe;
 mod plan;
 mod planner;

@@ -90,6 +90,8 @@ pub struct Node {
     pub starts: u64,
     /// The node's host, in clusters that can quiesce.
     pub host: Option<Host>,
+    /// Whether it can quiesce without `host`, because the simulator runs another failure detector for it.
+    pub is_monitored: bool,
 }
 
 impl Node {
@@ -115,6 +117,7 @@ impl Node {
             replies: BTreeMap::new(),
             starts: 0,
             host: None,
+            is_monitored: false,
         }
     }
 
@@ -155,7 +158,7 @@ impl Node {
         let intact = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged);
         let snapshot = intact.map_or(LogId::ZERO, |image| image.applied.last_applied);
         let recovered = self.disk.recover(self.id, seed, applied, snapshot);
-        let recovered = Recovered { is_watched: self.host.is_some(), ..recovered };
+        let recovered = Recovered { is_watched: self.host.is_some() || self.is_monitored, ..recovered };
         self.engine = Some(Engine::new(config.clone(), recovered, now)?);
         Ok(())
     }

@@ -169,6 +169,7 @@ impl Plan {
             has_lasting_faults: true,
             old_nodes: (1..=nodes).filter(|_| is_mixed && rng.u64(0..3) == 0).collect(),
             may_quiesce,
+            has_monitors: may_quiesce && self.seed % 7 != 3,
             priorities: (0..=nodes).filter(|_| has_priorities).map(|_| rng.u32(0..=3)).collect(),
             events: if has_fault_phase { self.events } else { 0 },
             // Frequent changes would leave too few voters to spare one.

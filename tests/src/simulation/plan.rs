@@ -70,6 +70,8 @@ pub(super) struct Plan {
     pub(super) skew_ppm: u64,
     /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
     pub(super) may_quiesce: bool,
+    /// Whether those hosts run the failure detector of production, instead of [`Beats`](openconsensus::engine::Beats).
+    pub(super) has_monitors: bool,
     /// Election priorities by node id, or empty.
     pub(super) priorities: Vec<u32>,
     pub(super) defect: Option<Defect>,
@@ -186,6 +188,7 @@ impl Plan {
             skew_ppm,
             // Also derived without a random draw.
             may_quiesce: seed % 4 == 1,
+            has_monitors: false,
             priorities: Vec::new(),
             defect: None,
             has_lasting_faults: false,

@@ -306,10 +306,10 @@ impl<'a> Promise<'a> {
     }
 
     fn context(&self, world: &World) -> String {
-        let Plan { election_us, may_quiesce, priorities, old_nodes, config, .. } = self.plan;
+        let Plan { election_us, may_quiesce, has_monitors, priorities, old_nodes, config, .. } = self.plan;
         format!(
             ", {} timeouts after the onset at {} us\nfaults {}\ntimeout {election_us} us, stall timeout {} timeouts, \
-             quiescence {may_quiesce}, forwarding {}, priorities by id {priorities:?}, old nodes {old_nodes}\n{}",
+             quiescence {may_quiesce}, monitors {has_monitors}, forwarding {}, priorities by id {priorities:?}, old nodes {old_nodes}\n{}",
             (world.now_us - self.onset_us) / election_us,
             self.onset_us,
             self.faults,

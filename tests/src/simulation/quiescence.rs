@@ -14,7 +14,8 @@ impl World {
     /// The next deadline of a running node or its host, in simulated time.
     pub(super) fn deadline_of(&self, id: u64) -> Option<u64> {
         let node = &self.nodes[&id];
-        let host = node.host.as_ref().map(|host| host.ticks_at);
+        let monitor = self.envs[id as usize].monitor.as_ref().map(|host| host.ticks_at);
+        let host = node.host.as_ref().map(|host| host.ticks_at).or(monitor);
         let deadline = node.engine.as_ref()?.next_deadline().into_iter().chain(host).min()?;
         // Round up, because a timer that fires early would have to be scheduled again.
         let local_us = (deadline - self.start).as_nanos().div_ceil(1000) as u64;
@@ -25,12 +26,16 @@ impl World {
     pub(super) fn tick_host(&mut self, id: u64) {
         let now = self.clock_of(id);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
-        let Some(host) = node.host.as_mut().filter(|host| host.ticks_at <= now) else { return };
-        let (others, inputs) = host.tick(now);
-        let beat = host.beat();
-        for other in others {
-            self.messages.push(id, other, What::Message(beat.clone()), self.now_us);
-        }
+        let mut send = |to, message| self.messages.push(id, to, What::Message(message), self.now_us);
+        let inputs = match (&mut self.envs[id as usize].monitor, &mut node.host) {
+            (Some(host), _) if host.ticks_at <= now => host.tick(now, node.engine(), send),
+            (None, Some(host)) if host.ticks_at <= now => {
+                let (others, inputs) = host.tick(now);
+                others.into_iter().for_each(|other| send(other, host.beat()));
+                inputs
+            }
+            _ => return,
+        };
         self.touched |= 1 << id;
         inputs.into_iter().for_each(|input| self.step(id, input, false));
     }
@@ -39,7 +44,11 @@ impl World {
     pub(super) fn update_host(&mut self, id: u64) {
         let now = self.clock_of(id);
         let node = self.nodes.get_mut(&id).expect("the node is running");
-        if node.tell_host(now) {
+        let has_quiesced = match &mut self.envs[id as usize].monitor {
+            Some(host) => host.after_effects(now, node.engine()),
+            None => node.tell_host(now),
+        };
+        if has_quiesced {
             self.coverage.add(Count::NodesAtRest);
         }
     }

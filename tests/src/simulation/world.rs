@@ -16,6 +16,7 @@ use super::clock::{Clock, EXACT_PPM};
 use super::coverage::{Count, Coverage};
 use super::event::{Event, EventKind, Ids};
 use super::messages::{Envelope, Links, MessageKind, MessageRef, Messages};
+use super::monitor::MonitoredHost;
 use super::plan::Plan;
 use super::priority::{PriorityTransfer, is_priority_request};
 use super::sabotage::Sabotage;
@@ -58,6 +59,7 @@ pub(super) struct World {
     pub(super) keeps_commit_hint: bool,
     /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
     pub(super) may_quiesce: bool,
+    has_monitors: bool,
     pub(super) priority_transfers: Vec<PriorityTransfer>,
     /// The nodes that behave like release 0.1.2, as far as messages show it.
     pub(super) old_nodes: Ids,
@@ -68,6 +70,8 @@ pub(super) struct World {
 pub(super) struct NodeEnv {
     pub(super) clock: Clock,
     pub(super) suspended: Suspended,
+    /// The node's host, in plans with monitors.
+    pub(super) monitor: Option<MonitoredHost>,
     /// Catch-up reads in flight.
     pub(super) to_read: VecDeque<LogRead>,
     /// Snapshots that wait to be sent.
@@ -96,6 +100,7 @@ impl World {
         let env = |id: u64| NodeEnv {
             clock: Clock::new(id * 7_919_000),
             suspended: Suspended::default(),
+            monitor: None,
             to_read: VecDeque::new(),
             to_send: VecDeque::new(),
             has_effects: false,
@@ -128,6 +133,7 @@ impl World {
             command_bytes_max: plan.command_bytes_max,
             keeps_commit_hint: plan.keeps_commit_hint,
             may_quiesce: plan.may_quiesce,
+            has_monitors: plan.has_monitors,
             priority_transfers: Vec::new(),
             old_nodes: plan.old_nodes,
         };
@@ -258,6 +264,9 @@ impl World {
         self.check_clock(id);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
         let begun = is_priority_request(&input).then(|| node.engine().counters().transfers_begun);
+        if let (Some(host), Some(engine)) = (&mut self.envs[id as usize].monitor, &mut node.engine) {
+            host.detector.before_step(now, engine);
+        }
         node.step(now, input);
         if begun.is_some_and(|begun| begun < node.engine().counters().transfers_begun) {
             self.on_priority_transfer(id);
@@ -550,7 +559,12 @@ impl World {
         if 0 < node.starts {
             self.coverage.add(Count::Restarts);
         }
-        node.host = self.may_quiesce.then(|| Host::new(&self.config, node.starts, now));
+        if self.has_monitors {
+            node.is_monitored = true;
+            self.envs[id as usize].monitor = Some(MonitoredHost::new(id, &self.config, node.starts, now));
+        } else {
+            node.host = self.may_quiesce.then(|| Host::new(&self.config, node.starts, now));
+        }
         if let Err(error) = node.start_seeded(&self.config, seed, now) {
             panic!("node {id} fails to start: {error}");
         }
@@ -681,10 +695,13 @@ impl World {
         self.coverage.add_many(Count::LettersReordered, u64::from(0 < position));
         self.coverage.add_many(Count::LettersRepeated, u64::from(keep));
         match envelope.what {
-            What::Message(Message { body: Body::Rest(Rest::Beat { process }), .. }) => {
+            What::Message(ref message @ Message { body: Body::Rest(Rest::Beat { process }), .. }) => {
                 let now = self.clock_of(to);
                 let host = self.nodes.get_mut(&to).and_then(|node| node.host.as_mut());
-                let inputs = host.map_or_else(Vec::new, |host| host.hear(now, from, process));
+                let inputs = match &mut self.envs[to as usize].monitor {
+                    Some(host) => host.detector.receive(now, from, message),
+                    None => host.map_or_else(Vec::new, |host| host.hear(now, from, process)),
+                };
                 inputs.into_iter().for_each(|input| self.step(to, input, false));
             }
             What::Message(message) => self.step(to, Input::Receive { from, message }, defers_effects),
