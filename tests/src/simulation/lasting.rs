@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use fastrand::Rng;
-use openconsensus::{Body, Config, Membership, Message, Tuning};
+use openconsensus::{Config, Membership, Message, Tuning};
 
 use super::agenda::Due;
 use super::event::Ids;
@@ -15,7 +15,7 @@ use super::messages::{MessageKind, Sent};
 use super::plan::{Plan, one_of};
 use super::planner::Planner;
 use super::world::World;
-use crate::engines::{Priorities, Test};
+use crate::engines::{Priorities, Test, is_advisory};
 
 /// Seeds from this one on have faults that never heal.
 pub const LASTING_FAULT_SEEDS: u64 = 2_000_000_000;
@@ -215,9 +215,7 @@ fn scaled_config(rng: &mut Rng, config: Config) -> Config {
 impl World {
     /// Whether `message` is one that release 0.1.2 neither sends nor understands, and one end of its link runs that release.
     pub(super) fn is_lost_on_old_node(&self, from: u64, to: u64, message: &Message<Test>) -> bool {
-        (self.old_nodes.contains(from) || self.old_nodes.contains(to))
-            && (message.body.health_report().is_some()
-                || matches!(message.body, Body::TransferResponse { transfer: 0, .. }))
+        (self.old_nodes.contains(from) || self.old_nodes.contains(to)) && is_advisory(&message.body)
     }
 }
 
