@@ -300,7 +300,7 @@ impl<C: TypeConfig> Engine<C> {
         let needed = self.needed_by_peers(|progress| progress.is_alive_within(timeout_ms, now));
         let upto = wanted.min(needed.max(bound)).min(self.log.applied().index);
         // Each purge costs a write, so do not purge for every entry that a lagging peer acknowledges.
-        let is_worthwhile = upto == wanted || upto == bound || purged + PURGE_ENTRIES_MIN <= upto;
+        let is_worthwhile = upto == wanted || purged < bound || purged + PURGE_ENTRIES_MIN <= upto;
         if purged < upto
             && is_worthwhile
             && let Some(upto) = self.log.log_id_at(upto)

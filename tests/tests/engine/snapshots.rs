@@ -440,3 +440,15 @@ fn brief_apply_backlog_pauses_no_follower() {
     write(&mut cluster, 40);
     assert_eq!(cluster.metrics(3).last, cluster.metrics(1).last);
 }
+
+/// Purges for a lagging peer are batched, but a batch must not carry the log past its limit.
+#[test]
+fn log_held_for_a_peer_within_the_limit_does_not_exceed_it() {
+    let config = Config { tuning: Tuning { log_hold_entries_max: 10, ..Tuning::default() }, ..manual() };
+    let mut cluster = with_commands(3, config, 50, &[]);
+    cluster.slow_disk(3);
+    write(&mut cluster, 5);
+    cluster.build_snapshot(1);
+    let metrics = cluster.metrics(1);
+    assert_eq!(metrics.snapshot.index - metrics.purged.index, 5);
+}
