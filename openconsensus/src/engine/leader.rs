@@ -4,6 +4,7 @@
 //! remainder of the engine through a [`Context`].
 
 mod rounds;
+mod slow_commit;
 pub(super) mod step_down;
 mod tick;
 
@@ -32,6 +33,7 @@ use crate::metrics::Counters;
 use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;
+use slow_commit::CommitSample;
 use step_down::CommitStall;
 
 /// The state that exists only while a node leads.
@@ -51,6 +53,8 @@ pub(super) struct Leader<C: TypeConfig> {
     pub(super) is_by_transfer: bool,
     /// Detects that replication to a quorum makes no progress.
     pub(super) commit_stall: CommitStall,
+    /// Oldest first. They only decide when to step down, which is safe at any time.
+    commit_samples: Vec<CommitSample>,
     /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(super) reads: VecDeque<LeaderRead<C>>,
     /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
@@ -75,6 +79,7 @@ fingerprint! { Leader<C> {
     past: since;
     deadline: hand_over_not_before;
     part: peers, rounds, commit_stall;
+    nothing: commit_samples;
     parts: reads, transfer, checkpoint, deferred_changes;
     by_node: rejected_transfers, forwarded_seen
 } }
@@ -171,6 +176,7 @@ impl<C: TypeConfig> Leader<C> {
             since: now,
             is_by_transfer: false,
             commit_stall: CommitStall::new(now),
+            commit_samples: Vec::new(),
             reads: VecDeque::new(),
             is_lease_revoked: false,
             transfer: None,

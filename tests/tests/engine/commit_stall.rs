@@ -1,6 +1,8 @@
 //! A leader that gets heartbeat responses but cannot commit steps down. If no other node can commit either, leaders
 //! back off instead of stepping down repeatedly.
 
+use std::collections::VecDeque;
+
 use openconsensus::{Config, MembershipChange, ProgressName, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
@@ -150,6 +152,31 @@ fn slow_large_entry_is_not_a_stall() {
     in_flight.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.run(100);
     assert_eq!(cluster.outcome(large), Outcome::Applied, "{}", cluster.describe());
+}
+
+/// The leader's links carry one append per 200 ms, and it gets a write every 50 ms. Commits never stop, but each write waits longer than
+/// the one before.
+#[test]
+fn leader_steps_down_if_its_links_are_too_thin() {
+    let mut cluster = led_by_node_1(3);
+    let is_bulk = |msg: &Letter| msg.from == 1 && msg.is_append();
+    let mut queue = VecDeque::new();
+    for ms in (0..FAILOVER_MS + STALL_MS).step_by(50) {
+        if ms == STALL_MS {
+            assert!(cluster.is_leader(1) && cluster.commands(1).len() == 5, "{}", cluster.describe());
+        }
+        if cluster.is_leader(1) {
+            cluster.write(1, ms);
+        }
+        queue.extend(cluster.intercept(is_bulk));
+        if ms % 200 == 0 {
+            // One for each follower.
+            queue.drain(..queue.len().min(2)).for_each(|msg| cluster.deliver(msg));
+        }
+        // Probes would overtake the queue.
+        cluster.run_but(50, is_bulk);
+    }
+    assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
 /// Three voters with a purged log on the leader, and a new learner that therefore needs a snapshot.

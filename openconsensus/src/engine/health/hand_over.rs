@@ -14,7 +14,7 @@ use crate::types::TypeConfig;
 /// The tolerated delay doubles at most this many times: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// How often this node has handed over although its state machine made progress.
+/// How often this node has handed over although it made progress.
 ///
 /// Under overload, the leader's backlog is the whole write queue of its clients, and a follower that is only slightly faster has none.
 /// The next leader then fares no better. So the tolerated delay doubles each time, until it exceeds what that queue can cause.
@@ -52,14 +52,11 @@ impl<C: TypeConfig> Engine<C> {
     /// Runs at each tick of an awake leader.
     pub(in crate::engine) fn hand_over_if_sick(&mut self, now: Instant) {
         let Some(fault) = self.delay_fault(now) else { return };
-        let (delay, timeout) =
-            (self.apply_delay.current(now), millis(self.config.tuning.write_stall_timeout_ms));
-        let count =
-            self.slow_hand_overs.as_ref().filter(|past| now < past.expires).map_or(0, |past| past.count);
+        let (delay, tolerated) = (self.apply_delay.current(now), self.tolerated_delay(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // A backlog from before this term is not due to leading.
         let may_be_overload = fault == HealthFault::ApplySlow && leader.term_start <= cx.log.applied().index;
-        let is_tolerated = may_be_overload && delay < timeout * (1 << count);
+        let is_tolerated = may_be_overload && delay < tolerated;
         if is_tolerated || leader.transfer.is_some() || leader.hand_over_not_before.is_some_and(|at| now < at)
         {
             return;
@@ -76,8 +73,22 @@ impl<C: TypeConfig> Engine<C> {
         let pause_ms = cx.config.tuning.transfer_timeout_ms + cx.config.election_timeout_ms_max();
         leader.hand_over_not_before = Some(now + millis(pause_ms));
         if may_be_overload {
-            let (count, expires) = ((count + 1).min(DOUBLINGS_MAX), now + timeout * (2 << DOUBLINGS_MAX));
-            self.slow_hand_overs = Some(Box::new(SlowHandOvers { count, expires }));
+            self.double_tolerated_delay(now);
         }
+    }
+
+    /// How long a leader that makes progress may delay its writes. See [`SlowHandOvers`].
+    pub(in crate::engine) fn tolerated_delay(&self, now: Instant) -> Duration {
+        millis(self.config.tuning.write_stall_timeout_ms) * (1 << self.slow_hand_over_count(now))
+    }
+
+    pub(in crate::engine) fn double_tolerated_delay(&mut self, now: Instant) {
+        let count = (self.slow_hand_over_count(now) + 1).min(DOUBLINGS_MAX);
+        let expires = now + millis(self.config.tuning.write_stall_timeout_ms) * (2 << DOUBLINGS_MAX);
+        self.slow_hand_overs = Some(Box::new(SlowHandOvers { count, expires }));
+    }
+
+    fn slow_hand_over_count(&self, now: Instant) -> u32 {
+        self.slow_hand_overs.as_ref().filter(|past| now < past.expires).map_or(0, |past| past.count)
     }
 }

@@ -13,7 +13,7 @@ use crate::types::{Index, TypeConfig};
 use super::{Context, Leader};
 
 /// The slowest assumed transfer rate, about 1 MiB/s. It extends the stall timeout for large entries.
-const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
+pub(super) const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
 /// The stall timeout doubles at most this many times: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
@@ -64,6 +64,9 @@ impl<C: TypeConfig> Engine<C> {
             tracing::warn!(name: "raft.commit_stalled", %node, term, "replication to a quorum is stalled; stepping down");
             let StallBackoff { step_downs, commit_minus_term } = self.stall_backoff();
             self.stall_backoff = StallBackoff { step_downs: step_downs + 1, commit_minus_term };
+        } else if self.check_slow_commit(now) && self.hand_off_to_successor(now) {
+            tracing::warn!(name: "raft.commit_slow", %node, term, "replication to a quorum is too slow; stepping down");
+            self.double_tolerated_delay(now);
         } else {
             return false;
         }
@@ -103,9 +106,7 @@ impl<C: TypeConfig> Engine<C> {
             return false;
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
-        // A voter that is receiving a snapshot may complete the quorum, which counts as progress.
-        let expected = leader
-            .quorum_matched(&cx, |peer| if peer.awaits_snapshot() { Index::MAX } else { peer.matched() });
+        let expected = leader.expected_matched(&cx);
         if matched != leader.commit_stall.matched || matched < expected || leader.transfer.is_some() {
             leader.commit_stall = CommitStall { matched, since: Some(now) };
         }
@@ -141,6 +142,12 @@ impl<C: TypeConfig> Engine<C> {
 }
 
 impl<C: TypeConfig> Leader<C> {
+    /// The quorum's match index once all snapshots have arrived. A voter that is receiving one may complete the quorum, which counts as
+    /// progress.
+    pub(super) fn expected_matched(&self, cx: &Context<'_, C>) -> Index {
+        self.quorum_matched(cx, |peer| if peer.awaits_snapshot() { Index::MAX } else { peer.matched() })
+    }
+
     /// The fittest voter that could take over at once, or the next best after each of `step_downs` failed attempts.
     /// Skips unresponsive voters, and those that lack committed entries and so could not win.
     pub(in crate::engine) fn successor(
