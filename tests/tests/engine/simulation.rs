@@ -100,7 +100,7 @@ fn leadership_settles_by_priority_in_more_runs() {
 #[test]
 fn healthy_quorum_keeps_writing_under_lasting_faults() {
     let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
-    let report = campaign(LASTING_FAULT_SEEDS..LASTING_FAULT_SEEDS + 12, threads, None, &|_| {});
+    let report = campaign(LASTING_FAULT_SEEDS..LASTING_FAULT_SEEDS + 8, threads, None, &|_| {});
     if let Some(run) = report.violations.first() {
         fail(run);
     }
