@@ -45,6 +45,7 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         let range = batch.entries().range();
         let what = format!("apply {}..{}", range.start, range.end);
         let number = self.faults.before_write(&what).await?;
+        self.faults.take_apply_time(batch.entries().len()).await;
         let responses = self.inner.apply(batch).await?;
         self.faults.after_write(number, &what).await?;
         Ok(responses)
@@ -73,7 +74,8 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
     async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
         let what = format!("install snapshot {}", snapshot.meta.last);
         let number = self.faults.before_write(&what).await?;
-        self.inner.install_snapshot(snapshot).await?;
+        let data = self.faults.delay_install(snapshot.data);
+        self.inner.install_snapshot(Snapshot { meta: snapshot.meta, data }).await?;
         self.faults.after_write(number, &what).await
     }
 }

@@ -112,6 +112,8 @@ struct HubState<C: TypeConfig> {
     isolated: BTreeSet<C::NodeId>,
     faults: LinkFaults,
     link_faults: BTreeMap<LinkId<C>, LinkFaults>,
+    /// In bytes per second.
+    bandwidths: BTreeMap<LinkId<C>, u64>,
     snapshot_faults: SnapshotFaults,
     links: BTreeMap<LinkId<C>, mpsc::UnboundedSender<Vec<Message<C>>>>,
     traffic: Traffic,
@@ -138,6 +140,7 @@ impl<C: TypeConfig> MemNetwork<C> {
             isolated: BTreeSet::new(),
             faults: LinkFaults::default(),
             link_faults: BTreeMap::new(),
+            bandwidths: BTreeMap::new(),
             snapshot_faults: SnapshotFaults::default(),
             links: BTreeMap::new(),
             traffic: Traffic::default(),
@@ -212,17 +215,29 @@ impl<C: TypeConfig> MemNetwork<C> {
         self.change(|state| state.link_faults.insert((from, to), faults));
     }
 
+    /// Limits the bandwidth of the link from `from` to `to`. Messages wait behind earlier ones, and are dropped while the
+    /// queue is ten seconds long. Each snapshot transfer has the same limit, separately.
+    ///
+    /// # Panics
+    ///
+    /// If `bytes_per_second` is 0. Use [`cut_one_way`](Self::cut_one_way) for that.
+    pub fn set_link_bandwidth(&self, from: C::NodeId, to: C::NodeId, bytes_per_second: u64) {
+        assert!(0 < bytes_per_second, "the bandwidth must be at least 1 byte per second");
+        self.change(|state| state.bandwidths.insert((from, to), bytes_per_second));
+    }
+
     /// Sets the faults of snapshot transfers, including those in flight.
     pub fn set_snapshot_faults(&self, faults: SnapshotFaults) {
         self.change(|state| state.snapshot_faults = faults);
     }
 
-    /// Clears all link and snapshot faults. Partitions remain.
+    /// Clears all link and snapshot faults, and bandwidth limits. Partitions remain.
     #[doc(alias = "clear_faults")]
     pub fn calm(&self) {
         self.change(|state| {
             state.faults = LinkFaults::default();
             state.link_faults.clear();
+            state.bandwidths.clear();
             state.snapshot_faults = SnapshotFaults::default();
         });
     }
@@ -326,5 +341,12 @@ impl<C: TypeConfig> HubState<C> {
 
     fn faults_of(&self, link: LinkId<C>) -> LinkFaults {
         self.link_faults.get(&link).unwrap_or(&self.faults).clone()
+    }
+
+    /// How long one byte occupies `link`. Zero without a bandwidth limit.
+    fn byte_time(&self, link: LinkId<C>) -> Duration {
+        self.bandwidths
+            .get(&link)
+            .map_or(Duration::ZERO, |bytes| Duration::from_secs(1).div_f64(*bytes as f64))
     }
 }

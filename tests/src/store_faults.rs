@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
+use openconsensus::{SnapshotStream, snapshot_stream};
 use tokio::sync::Notify;
 
 use crate::any_runtime::AnyRuntime;
@@ -33,6 +35,9 @@ struct Plan {
     is_stalled: bool,
     /// The delay before a write reaches the disk. Unless the range is empty, a second delay follows the write.
     latency: Range<Duration>,
+    /// The additional time that a state machine needs for each entry, and for each snapshot install.
+    entry_time: Duration,
+    install_time: Duration,
     /// Whether appends are split in two, so that a crash can leave a prefix.
     is_torn: bool,
     /// The number of injected failures so far.
@@ -57,6 +62,8 @@ impl StoreFaults {
             is_full: false,
             is_stalled: false,
             latency: Duration::ZERO..Duration::ZERO,
+            entry_time: Duration::ZERO,
+            install_time: Duration::ZERO,
             is_torn: false,
             failed: 0,
             random: fastrand::Rng::with_seed(seed),
@@ -92,6 +99,17 @@ impl StoreFaults {
     /// Delays every later write by `delay` before it reaches the disk.
     pub fn slow_down(&self, delay: Duration) {
         self.lock().latency = delay..delay;
+    }
+
+    /// Makes a state machine spend `time` on each entry that it applies. Unlike with [`slow_down`](Self::slow_down), larger
+    /// batches do not help it to catch up.
+    pub fn slow_down_entries(&self, time: Duration) {
+        self.lock().entry_time = time;
+    }
+
+    /// Makes a state machine spend `time` on each snapshot install, after it has received the last byte.
+    pub fn slow_down_installs(&self, time: Duration) {
+        self.lock().install_time = time;
     }
 
     /// Delays every later write twice, each time by a random duration in `latency`: before it reaches the disk, and
@@ -187,6 +205,18 @@ impl StoreFaults {
         if !delay.is_zero() {
             self.runtime.let_pass(delay).await;
         }
+    }
+
+    pub(crate) async fn take_apply_time(&self, entries: usize) {
+        let time = self.lock().entry_time * entries as u32;
+        self.runtime.let_pass(time).await;
+    }
+
+    /// Delays the end of a snapshot's `data`, so that the install takes its time before the state changes.
+    pub(crate) fn delay_install(&self, data: SnapshotStream) -> SnapshotStream {
+        let (runtime, time) = (self.runtime.clone(), self.lock().install_time);
+        let delay = stream::once(async move { runtime.let_pass(time).await });
+        snapshot_stream(data.chain(delay.filter_map(|()| std::future::ready(None))))
     }
 
     fn note(&self, what: &str, event: &str) {

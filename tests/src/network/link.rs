@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use openconsensus::{AsyncRuntime, Message, TypeConfig};
+use openconsensus::{AsyncRuntime, Body, Message, TypeConfig};
 use tokio::sync::mpsc;
 
 use super::summary::Summaries;
@@ -12,6 +12,12 @@ use super::{Hub, LinkFaults, LinkId};
 
 /// The capacity of a link's queue. Further messages are dropped.
 const MESSAGES_MAX: usize = 100_000;
+
+/// The same for a link with limited bandwidth, as the time that it needs to send its queue.
+const BACKLOG_MAX: Duration = Duration::from_secs(10);
+
+/// The size of a message without its entries.
+const HEADER_BYTES: u64 = 32;
 
 /// Spawns the delivery task of `link`.
 pub(super) fn spawn<C: TypeConfig>(
@@ -39,9 +45,12 @@ async fn deliver_loop<C: TypeConfig>(
             biased;
             messages = arriving.recv() => {
                 let Some(messages) = messages else { return };
-                let faults = hub.lock().faults_of(link);
-                let lost = queue.add(runtime.now(), &faults, messages);
-                hub.lock().traffic.dropped += lost;
+                let mut state = hub.lock();
+                let count = messages.len() as u64;
+                state.traffic.dropped += match queue.transmit(runtime.now(), state.byte_time(link), &messages) {
+                    Some(sent) => queue.add(sent, &state.faults_of(link), messages),
+                    None => count,
+                };
             }
             () = runtime.sleep_until(next.unwrap_or_else(|| runtime.now())), if next.is_some() => {}
         }
@@ -91,11 +100,19 @@ struct Queue<C: TypeConfig> {
     added: u64,
     /// The arrival time of the last in-order message. Later in-order messages arrive no earlier.
     latest: Instant,
+    /// When a link with limited bandwidth has sent its queue.
+    busy_until: Instant,
 }
 
 impl<C: TypeConfig> Queue<C> {
     fn new(now: Instant) -> Self {
-        Self { random: fastrand::Rng::with_seed(0), waiting: BTreeMap::new(), added: 0, latest: now }
+        Self {
+            random: fastrand::Rng::with_seed(0),
+            waiting: BTreeMap::new(),
+            added: 0,
+            latest: now,
+            busy_until: now,
+        }
     }
 
     fn next_at(&self) -> Option<Instant> {
@@ -105,6 +122,25 @@ impl<C: TypeConfig> Queue<C> {
     fn take_due(&mut self, now: Instant) -> Option<Vec<Message<C>>> {
         let first = self.waiting.first_entry()?;
         (first.key().0 <= now).then(|| first.remove())
+    }
+
+    /// Occupies the link with `messages`, and returns when their last byte is sent. `None` if the queue is full.
+    fn transmit(&mut self, now: Instant, byte_time: Duration, messages: &[Message<C>]) -> Option<Instant> {
+        if byte_time.is_zero() {
+            return Some(now);
+        }
+        if now + BACKLOG_MAX <= self.busy_until {
+            return None;
+        }
+        let size = |message: &Message<C>| match &message.body {
+            Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
+                HEADER_BYTES + entries.size_bytes()
+            }
+            _ => HEADER_BYTES,
+        };
+        let bytes: u64 = messages.iter().map(size).sum();
+        self.busy_until = self.busy_until.max(now) + byte_time.mul_f64(bytes as f64);
+        Some(self.busy_until)
     }
 
     /// Enqueues messages sent at `now`, and returns how many were dropped.
@@ -151,7 +187,6 @@ impl<C: TypeConfig> Queue<C> {
 
 #[cfg(test)]
 mod tests {
-    use openconsensus::Body;
     use openconsensus_memstore::kv::Kv;
 
     use super::*;
@@ -196,6 +231,20 @@ mod tests {
         let delay = Duration::from_millis(2)..Duration::from_millis(50);
         let (arrived, lost) = arrivals(2, &LinkFaults { delay, ..LinkFaults::default() }, 500);
         assert_eq!((arrived, lost), ((0..500).collect(), 0));
+    }
+
+    #[test]
+    fn thin_link_queues_messages_and_drops_the_excess() {
+        let (start, byte_time) = (Instant::now(), Duration::from_millis(125));
+        let mut queue = Queue::new(start);
+        let mut send_at = |second| {
+            let sent = queue.transmit(start + Duration::from_secs(second), byte_time, &messages(0..1));
+            sent.map(|sent| (sent - start).as_secs())
+        };
+        assert_eq!(
+            [0, 0, 0, 0, 3, 60].map(&mut send_at),
+            [Some(4), Some(8), Some(12), None, Some(16), Some(64)]
+        );
     }
 
     #[test]

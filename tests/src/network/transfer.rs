@@ -68,7 +68,7 @@ async fn transfer<C: TypeConfig>(
         // The sender may have given up.
         let _ = response_tx.send(response);
     });
-    send_frames(hub, data, frames).await?;
+    send_frames(hub, link, data, frames).await?;
     match response_rx.await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(fatal)) => Err(aborted(&format!("the receiver has stopped: {fatal}"))),
@@ -78,6 +78,7 @@ async fn transfer<C: TypeConfig>(
 
 async fn send_frames<C: TypeConfig>(
     hub: &Hub<C>,
+    link: LinkId<C>,
     mut data: SnapshotStream,
     frames: mpsc::Sender<Frame>,
 ) -> Result<(), NetworkError> {
@@ -87,8 +88,9 @@ async fn send_frames<C: TypeConfig>(
         while !chunk.is_empty() {
             let faults = hub.lock().snapshot_faults.clone();
             let part = chunk.split_to(chunk.len().min(faults.chunk_bytes.unwrap_or(usize::MAX).max(1)));
-            if !faults.chunk_delay.is_zero() {
-                hub.runtime.let_pass(faults.chunk_delay).await;
+            let delay = faults.chunk_delay + hub.lock().byte_time(link).mul_f64(part.len() as f64);
+            if !delay.is_zero() {
+                hub.runtime.let_pass(delay).await;
             }
             if faults.break_after_bytes.is_some_and(|limit| limit <= offset) {
                 return Err(aborted("the connection broke"));
