@@ -18,6 +18,7 @@ use openconsensus::{
 
 use super::comparing::NOT_DETERMINISTIC;
 use super::coverage::Coverage;
+use super::memory::check_memory;
 use super::uses::InUse;
 
 /// Collects observations of one group, and the violations among them. Clones share the data.
@@ -112,7 +113,9 @@ impl Oracle {
         loop {
             let after = watch.changed().await;
             self.compare(&before, &after);
-            self.check_limits(&after, &limits);
+            if let Err(violation) = check_memory(&after, &limits) {
+                self.report(violation);
+            }
             self.lock().counters.insert(start, after.counters);
             if let Some(fatal) = &after.fatal {
                 if let Fatal::Panicked(_) = fatal {
@@ -153,40 +156,6 @@ impl Oracle {
             observed
                 .violations
                 .push(format!("node {id} has applied {applied}, but only {committed} is committed"));
-        }
-    }
-
-    /// Checks that a node's memory use stays within its limits, however slow its disks and peers are.
-    fn check_limits<C: TypeConfig<NodeId = u64>>(&self, metrics: &RaftMetrics<C>, limits: &Config) {
-        let queues = &metrics.queues;
-        // A single command is always admitted, whatever its size. Entries received as a follower were bounded by the
-        // in-flight limit.
-        let largest = limits.command_bytes_max + 256;
-        let append = limits.tuning.append_bytes_max.max(largest);
-        let admitted = limits.uncommitted_bytes_max.max(largest);
-        let in_log = admitted + admitted.max(limits.tuning.inflight_bytes_max + append) + append;
-        let inflight = metrics.peers.values().map(|peer| peer.inflight_bytes).max().unwrap_or(0);
-        let bounds = [
-            ("admitted bytes", queues.admitted_bytes, admitted),
-            ("uncommitted bytes", queues.uncommitted_bytes, in_log),
-            (
-                "bytes waiting to be applied",
-                queues.apply_backlog_bytes,
-                limits.tuning.apply_bytes_max.max(largest),
-            ),
-            // Messages that were in flight when the limit was reached still arrive.
-            (
-                "received bytes",
-                queues.received_bytes,
-                limits.tuning.receive_bytes_max + limits.tuning.inflight_bytes_max + append,
-            ),
-            ("bytes in flight", inflight, limits.tuning.inflight_bytes_max + append),
-            ("bytes in memory", metrics.tail_bytes, limits.tuning.tail_bytes_max + in_log),
-        ];
-        for (what, bytes, bound) in bounds {
-            if bound < bytes {
-                self.report(format!("node {}: {bytes} {what}, at most {bound} are allowed", metrics.id));
-            }
         }
     }
 
