@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use openconsensus::{
-    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, Raft, RaftMetrics, RoleName, Tuning,
-    TypeConfig,
+    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, Raft, RaftMetrics, RoleName, Term,
+    Tuning, TypeConfig,
 };
 use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime, for_seeds};
 use openconsensus_tests::{LinkFaults, MemNetwork};
@@ -44,6 +44,7 @@ enum Program {
 
 pub(super) struct Fleet {
     pub(super) mode: Mode,
+    pub(super) config: Config,
     pub(super) world: SimRuntime,
     pub(super) network: MemNetwork<Counter>,
     pub(super) disks: BTreeMap<u64, Disk>,
@@ -82,6 +83,10 @@ fn config() -> Config {
 
 impl Fleet {
     pub(super) async fn new(sim: &Sim, mode: Mode) -> Self {
+        Self::with_config(sim, mode, config()).await
+    }
+
+    pub(super) async fn with_config(sim: &Sim, mode: Mode, config: Config) -> Self {
         let world = sim.world();
         let network = MemNetwork::on(world.any(), world.random());
         network.set_faults(delay(1));
@@ -90,6 +95,7 @@ impl Fleet {
         let filter: Filter = Box::new(|_, _, _| true);
         let fleet = Self {
             mode,
+            config,
             world,
             network,
             disks,
@@ -113,7 +119,7 @@ impl Fleet {
         let (disk, port) = (self.disks[&machine].clone(), self.port(machine, None));
         if self.mode == Mode::Hosted {
             let options = options.workers(self.world.generator().usize(1..=3));
-            let host = Host::start_with(machine, config(), runtime.clone(), port, disk, options);
+            let host = Host::start_with(machine, self.config.clone(), runtime.clone(), port, disk, options);
             let host = self.within(TIMEOUT * 20, "the host to start", host).await.unwrap();
             self.network.connect_receiver(machine, Arc::new(host.clone()));
             self.running.borrow_mut().insert(machine, (runtime, Program::Hosted(host)));
@@ -184,7 +190,7 @@ impl Fleet {
         }
         let (log, count) = self.disks[&machine].open(group, id).await.unwrap();
         let (runtime, port) = (self.runtime(machine).unwrap(), self.port(machine, Some((group, id))));
-        let raft = Raft::start(id, config(), runtime, port, log, count).await.unwrap();
+        let raft = Raft::start(id, self.config.clone(), runtime, port, log, count).await.unwrap();
         router.0.lock().unwrap().insert(group, raft.clone());
         raft
     }
@@ -202,11 +208,19 @@ impl Fleet {
 
     /// Bootstraps a group whose first voter leads.
     pub(super) async fn bootstrap(&self, group: GroupId, voters: &[u64]) -> Raft<Counter> {
-        for id in voters {
+        self.bootstrap_with_priorities(group, &voters.iter().map(|id| (*id, 0)).collect::<Vec<_>>()).await
+    }
+
+    pub(super) async fn bootstrap_with_priorities(
+        &self,
+        group: GroupId,
+        voters: &[(u64, u32)],
+    ) -> Raft<Counter> {
+        for (id, _) in voters {
             self.open(group, *id).await;
         }
-        let leader = self.open(group, voters[0]).await;
-        leader.initialize(voters.iter().map(|id| (*id, 0)).collect()).await.unwrap();
+        let leader = self.open(group, voters[0].0).await;
+        leader.initialize(voters.iter().copied().collect()).await.unwrap();
         leader
     }
 
@@ -229,6 +243,21 @@ impl Fleet {
 
     pub(super) fn leader(&self, group: GroupId) -> Option<Arc<RaftMetrics<Counter>>> {
         self.metrics(group).filter(|node| node.role == RoleName::Leader).max_by_key(|node| node.term)
+    }
+
+    /// The id and term of the leader.
+    pub(super) fn leadership(&self, group: GroupId) -> Option<(u64, Term)> {
+        self.leader(group).map(|leader| (leader.id, leader.term))
+    }
+
+    /// The handle of the leader.
+    pub(super) fn leading(&self, group: GroupId) -> Option<Raft<Counter>> {
+        self.live(group, Counter::host(self.leader(group)?.id))
+    }
+
+    /// The time in which writes must resume after a node becomes sick: the stall timeout plus ten maximum election timeouts.
+    pub(super) fn recovery_max(&self) -> Duration {
+        ms(self.config.tuning.write_stall_timeout_ms + 10 * self.config.election_timeout_ms_max())
     }
 
     /// Runs a call in the background and ignores its result.

@@ -155,3 +155,60 @@ fn preferred_host_can_transfer_leadership_and_be_drained() {
         fleet.leads_within(BACKOFF + PROBATION, 4).await;
     });
 }
+
+#[test]
+fn voter_with_slow_apply_does_not_take_over_between_rare_writes() {
+    in_both_modes(async |fleet| {
+        let first = fleet.preferring_3(1).await;
+        let before = fleet.leadership(1);
+        fleet.replica(1, 3).unwrap().apply_faults.slow_down(TIMEOUT * 6);
+        for _ in 0..7 {
+            first.write(1).await.unwrap();
+            fleet.world.let_pass(TIMEOUT * 10).await;
+            assert_eq!(fleet.leadership(1), before, "{:?}", fleet.mode);
+        }
+    });
+}
+
+#[test]
+fn voter_whose_fsync_is_too_slow_to_win_does_not_depose_the_leader() {
+    in_both_modes(async |fleet| {
+        fleet.preferring_3(1).await;
+        let before = fleet.leadership(1);
+        // Just within the maximum election timeout, and so longer than almost every actual one.
+        fleet.replica(1, 3).unwrap().log_faults.slow_down(TIMEOUT * 2 - ms(20));
+        fleet.world.let_pass(PROBATION + TIMEOUT * 8).await;
+        assert!(fleet.leads(1, 3) || fleet.leadership(1) == before, "{:?}", fleet.mode);
+    });
+}
+
+#[test]
+fn writes_on_every_node_wait_during_a_takeover() {
+    in_both_modes(async |fleet| {
+        let first = fleet.preferring_3(1).await;
+        for id in 1..=3 {
+            fleet.replica(1, id).unwrap().log_faults.slow_down(ms(20));
+        }
+        let write_until_takeover = async |writer: u64| {
+            let raft = fleet.live(1, writer % 3 + 1).unwrap();
+            let mut random = fleet.world.generator();
+            while raft.metrics().latest().leader != Some(3) {
+                raft.write(1).await.unwrap_or_else(|error| panic!("node {}: {error}", raft.id()));
+                fleet.world.let_pass(ms(random.u64(..40))).await;
+            }
+        };
+        // The rehearsal is the last step before the takeover. Earlier writes would only cost time.
+        let rehearsals = || fleet.replica(1, 3).unwrap().log_faults.writes();
+        fleet.world.let_pass(TIMEOUT).await;
+        let (before, term) = (rehearsals(), first.metrics().latest().term);
+        let takeover = async {
+            while rehearsals() == before {
+                fleet.world.let_pass(ms(10)).await;
+            }
+            assert!(fleet.leads(1, 1));
+            join_all((0..12).map(write_until_takeover)).await;
+        };
+        fleet.within(PROBATION, "the takeover", takeover).await;
+        assert_eq!(fleet.leadership(1), Some((3, term + 1)));
+    });
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use openconsensus::{Body, MembershipChange, Recipient, Rest, Standing};
 
-use super::fleet::{TIMEOUT, delay, ms, on_hosts};
+use super::fleet::{TIMEOUT, delay, in_both_modes, ms, on_hosts};
 
 #[test]
 fn late_quiesce_responses_and_a_lost_request_do_not_block_reads() {
@@ -175,5 +175,43 @@ fn groups_stay_quiesced_with_heartbeats_of_version_0() {
         assert_eq!(fleet.network.traffic().sent - before, 6 * 30);
         fleet.kill(1);
         fleet.soon("a new leader", || fleet.leader(1).is_some()).await;
+    });
+}
+
+#[test]
+fn broken_link_to_one_voter_or_learner_does_not_depose_the_leader() {
+    for far in [3, 4] {
+        in_both_modes(async |fleet| {
+            for group in 1..=2 {
+                let leader = fleet.bootstrap(group, &[1, 2, 3]).await;
+                fleet.open(group, 4).await;
+                leader.add_learner(4, 0, None).await.unwrap();
+            }
+            fleet.world.let_pass(TIMEOUT * 3).await;
+            let before = [1, 2].map(|group| fleet.leadership(group));
+            fleet.network.cut(1, far);
+            fleet.world.let_pass(TIMEOUT * 16).await;
+            assert_eq!([1, 2].map(|group| fleet.leadership(group)), before, "{:?}, node {far}", fleet.mode);
+        });
+    }
+}
+
+#[test]
+fn lost_wake_message_does_not_depose_the_leader() {
+    on_hosts(async |fleet| {
+        fleet.bootstrap(1, &[1, 2, 3]).await;
+        let before = fleet.leadership(1);
+        for count in 1..=3 {
+            fleet.quiesced(1).await;
+            let mut is_lost = false;
+            fleet.set_filter(move |_, to, message| {
+                to != 1
+                    || !matches!(message.body, Body::Rest(Rest::Over))
+                    || std::mem::replace(&mut is_lost, true)
+            });
+            let written = fleet.live(1, 3).unwrap().write(1).await;
+            fleet.world.let_pass(TIMEOUT * 2).await;
+            assert_eq!((fleet.leadership(1), written.ok()), (before, Some(count)));
+        }
     });
 }

@@ -1,0 +1,82 @@
+//! Clusters in which every node is slow, so that another leader would not help.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use openconsensus::Term;
+
+use crate::liveness::fleet::{Fleet, TIMEOUT, in_both_modes, ms};
+
+const VOTERS: [u64; 3] = [1, 2, 3];
+
+/// Runs `clients` closed-loop writers on the leader for `time`, and calls `on_tick` with the current leader. Returns when each
+/// leader began.
+async fn overload(
+    fleet: &Fleet,
+    clients: u64,
+    time: Duration,
+    on_tick: impl Fn(u64),
+) -> Vec<(Duration, Term)> {
+    let start = fleet.world.elapsed();
+    let is_running = || fleet.world.elapsed() < start + time;
+    let client = async |_| {
+        while is_running() {
+            let Some(leader) = fleet.leading(1) else {
+                fleet.world.let_pass(TIMEOUT).await;
+                continue;
+            };
+            if fleet.within(time, "a write", leader.write(1)).await.is_err() {
+                fleet.world.let_pass(TIMEOUT).await;
+            }
+        }
+    };
+    let observer = async {
+        let (mut leaders, mut delay_ms) = (Vec::new(), 0);
+        while is_running() {
+            if let Some((id, term)) = fleet.leadership(1) {
+                on_tick(id);
+                delay_ms = fleet.leading(1).unwrap().metrics().health().own().apply_delay_ms.max(delay_ms);
+                if leaders.last().is_none_or(|(_, last)| *last < term) {
+                    leaders.push((fleet.world.elapsed() - start, term));
+                }
+            }
+            fleet.world.let_pass(TIMEOUT).await;
+        }
+        assert!(fleet.config.tuning.write_stall_timeout_ms <= delay_ms, "{delay_ms} ms is no overload");
+        leaders
+    };
+    join(join_all((0..clients).map(client)), observer).await.1
+}
+
+#[test]
+fn leadership_stays_if_all_nodes_apply_equally_slowly() {
+    // One entry exceeds the stall timeout, or only the backlog does.
+    for (clients, entry_time) in [(1, ms(7000)), (8, ms(1000))] {
+        in_both_modes(async |fleet| {
+            fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
+            for id in VOTERS {
+                fleet.replica(1, id).unwrap().apply_faults.slow_down_entries(entry_time);
+            }
+            let leaders = overload(fleet, clients, fleet.recovery_max() * 2, |_| {}).await;
+            assert_eq!(leaders.len(), 1, "{:?}, {clients} clients: {leaders:?}", fleet.mode);
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn leadership_settles_if_leading_makes_apply_slow() {
+    in_both_modes(async |fleet| {
+        fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
+        // The followers keep up, so each leader sees a better voter.
+        let burden = |leader| {
+            for id in VOTERS {
+                let entry_time = ms(if id == leader { 1000 } else { 100 });
+                fleet.replica(1, id).unwrap().apply_faults.slow_down_entries(entry_time);
+            }
+        };
+        let time = fleet.recovery_max() * 8;
+        let leaders = overload(fleet, 8, time, burden).await;
+        assert!(leaders.iter().all(|(since, _)| *since < time / 2), "{:?}: {leaders:?}", fleet.mode);
+    });
+}
