@@ -1,4 +1,7 @@
-//! One random schedule of faults, run on standalone nodes and then on hosts. Both must recover within ten election timeouts.
+//! One random schedule of faults, run on standalone nodes and then on hosts. Both must recover within ten election timeouts,
+//! and hosts must not depose healthy leaders more often.
+
+mod depositions;
 
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use openconsensus_tests::sim_runtime::{Sim, for_seeds};
 
 use super::fleet::{Fleet, MACHINES, Mode, TIMEOUT, delay, ms};
 use super::stores::{Counter, Replica};
+use depositions::Depositions;
 
 /// No client or operator calls the last group before the final check.
 const GROUPS: GroupId = 4;
@@ -21,6 +25,7 @@ enum Action {
     Wipe,
     Isolate,
     CutOneWay,
+    Cut,
     LongRoundTrips,
     LoseMessages,
     HealNetwork,
@@ -39,12 +44,12 @@ enum Action {
 }
 
 #[rustfmt::skip]
-const ACTIONS: [Action; 28] = {
+const ACTIONS: [Action; 30] = {
     use Action::*;
     [
-        Kill, Restart, Restart, Pause, Wipe, Isolate, CutOneWay, LongRoundTrips, LoseMessages, HealNetwork,
-        HealNetwork, StopReplica, FailApply, FailLog, StallLog, StallApply, Read, Write, Write, Write, Compact,
-        Compact, Transfer, AddLearner, AddLearner, RemoveLearner, Move, Move,
+        Kill, Restart, Restart, Pause, Wipe, Isolate, CutOneWay, Cut, Cut, LongRoundTrips, LoseMessages,
+        HealNetwork, HealNetwork, StopReplica, FailApply, FailLog, StallLog, StallApply, Read, Write, Write, Write,
+        Compact, Compact, Transfer, AddLearner, AddLearner, RemoveLearner, Move, Move,
     ]
 };
 
@@ -94,28 +99,39 @@ fn hosts_recover_like_standalone_nodes() {
     for_seeds("cargo test -p openconsensus-tests --test driver differential", 2, |sim| {
         let plan = Plan::new(sim.world().generator());
         sim.run(async {
-            run(sim, Mode::Standalone, &plan).await;
-            run(sim, Mode::Hosted, &plan).await;
+            let standalone = run(sim, Mode::Standalone, &plan).await;
+            let hosted = run(sim, Mode::Hosted, &plan).await;
+            assert!(
+                hosted.len() <= standalone.len(),
+                "healthy leaders deposed on hosts: {hosted:?}; on standalone nodes: {standalone:?}"
+            );
         });
     });
 }
 
-async fn run(sim: &Sim, mode: Mode, plan: &Plan) {
+/// Returns the healthy leaders that were deposed.
+async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> Vec<String> {
     let fleet = &Fleet::new(sim, mode).await;
     for group in 1..=GROUPS {
         fleet.bootstrap(group, &[0, 1, 2].map(|offset| (group + offset) % 5 + 1)).await;
     }
     fleet.world.let_pass(TIMEOUT).await;
+    let mut depositions = Depositions::default();
     for step in &plan.steps {
         fleet.world.let_pass(step.after).await;
+        depositions.observe(fleet);
+        depositions.record(plan, *step);
         fleet.world.note(format_args!("{mode:?}: {step:?}"));
         inject(fleet, plan, *step).await;
     }
     fleet.world.let_pass(TIMEOUT * 4).await;
+    depositions.observe(fleet);
     heal(fleet, plan).await;
     fleet.world.note(format_args!("{mode:?}: healed, except for machine {}", plan.victim));
     join_all((1..=GROUPS).map(|group| check_recovery(fleet, group, group == plan.called))).await;
+    depositions.observe(fleet);
     MACHINES.for_each(|machine| fleet.kill(machine));
+    depositions.found
 }
 
 async fn inject(fleet: &Fleet, plan: &Plan, step: Step) {
@@ -139,6 +155,7 @@ async fn inject(fleet: &Fleet, plan: &Plan, step: Step) {
         }
         (Action::Isolate, ..) => fleet.network.isolate(machine),
         (Action::CutOneWay, ..) => fleet.network.cut_one_way(machine, other),
+        (Action::Cut, ..) => fleet.network.cut(machine, other),
         (Action::LongRoundTrips, ..) => fleet.network.set_faults(delay(other * 50)),
         (Action::LoseMessages, ..) => {
             fleet.network.set_faults(LinkFaults {
