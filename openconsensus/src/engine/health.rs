@@ -47,17 +47,18 @@ impl<C: TypeConfig> Engine<C> {
             None
         } else if is_applying && backlog.progress_at + timeout <= now {
             Some(HealthFault::ApplyStalled)
-        } else if self.log.stable() < backlog.target {
+        } else if backlog.is_disk_bound(now) {
             Some(HealthFault::DiskSlow)
         } else {
             Some(HealthFault::ApplySlow)
         }
     }
 
-    /// Measures the apply delay. Call it whenever the commit index or the applied index may have advanced.
+    /// Measures the apply delay. Call it whenever the commit, durable or applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {
-        let sample = self.apply_delay.observe(now, self.log.applied().index, self.log.committed());
+        let sample =
+            self.apply_delay.observe(now, self.log.applied().index, self.log.committed(), self.log.stable());
         if self.priorities.is_some()
             && sample.is_some_and(|sample| millis(self.config.election_timeout_ms_max()) <= sample)
         {
