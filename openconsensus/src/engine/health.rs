@@ -62,7 +62,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.priorities.is_some()
             && sample.is_some_and(|sample| millis(self.config.election_timeout_ms_max()) <= sample)
         {
-            self.cancel_probation();
+            self.restart_probation(now);
         }
     }
 }

@@ -53,8 +53,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Called when this node loses its leader, or has applied an entry late. A quiesced follower would not notice the latter at the next
-    /// heartbeat, which may be much later.
+    /// Called when this node has applied an entry late. A quiesced follower cannot leave that to the next heartbeat, which may be much
+    /// later.
+    pub(in crate::engine) fn restart_probation(&mut self, now: Instant) {
+        let probation = self.probation_end().map(|_| self.new_probation(now, self.log.committed()));
+        if let Some(state) = &mut self.priorities {
+            state.probation = probation;
+        }
+    }
+
+    /// Called when this node loses its leader.
     pub(in crate::engine) fn cancel_probation(&mut self) {
         if let Some(state) = &mut self.priorities {
             state.probation = None;
