@@ -51,9 +51,13 @@ pub(super) struct Leader<C: TypeConfig> {
     pub(super) since: Instant,
     /// This leader was elected in a leadership transfer.
     pub(super) is_by_transfer: bool,
+    /// The leader that transferred leadership to this one, until its first health report.
+    pub(super) predecessor: Option<C::NodeId>,
+    /// That report showed a stalled or slow node.
+    pub(super) has_sick_predecessor: bool,
     /// Detects that replication to a quorum makes no progress.
     pub(super) commit_stall: CommitStall,
-    /// Oldest first. They only decide when to step down, which is safe at any time.
+    /// The uncommitted entries that are being timed, oldest first.
     commit_samples: Vec<CommitSample>,
     /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(super) reads: VecDeque<LeaderRead<C>>,
@@ -79,9 +83,10 @@ fingerprint! { Leader<C> {
     past: since;
     deadline: hand_over_not_before;
     part: peers, rounds, commit_stall;
-    nothing: commit_samples;
     parts: reads, transfer, checkpoint, deferred_changes;
-    by_node: rejected_transfers, forwarded_seen
+    by_node: rejected_transfers, forwarded_seen;
+    // These only decide when to give up leadership, which is safe at any time.
+    nothing: commit_samples, predecessor, has_sick_predecessor
 } }
 
 /// The origin of a request to the leader, which determines where the response goes.
@@ -175,6 +180,8 @@ impl<C: TypeConfig> Leader<C> {
             rounds: RoundTimes::default(),
             since: now,
             is_by_transfer: false,
+            predecessor: None,
+            has_sick_predecessor: false,
             commit_stall: CommitStall::new(now),
             commit_samples: Vec::new(),
             reads: VecDeque::new(),
@@ -239,7 +246,7 @@ impl<C: TypeConfig> Engine<C> {
         self.resolve_transfers(self.id);
         self.adopt_reads(now);
         if let Some((leader, mut cx)) = self.leading() {
-            leader.is_by_transfer = predecessor.is_some();
+            (leader.is_by_transfer, leader.predecessor) = (predecessor.is_some(), predecessor);
             leader.sync_peers(&mut cx, now);
             // A vote proves that the voter was alive when the campaign started.
             for (_, progress) in leader.peers.iter_mut().filter(|(id, _)| voters.contains(id)) {

@@ -14,7 +14,7 @@ use crate::types::TypeConfig;
 /// The tolerated delay doubles at most this many times: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// How often this node has handed over although it made progress.
+/// How often this node has handed over for a delay that overload may have caused.
 ///
 /// Under overload, the leader's backlog is the whole write queue of its clients, and a follower that is only slightly faster has none.
 /// The next leader then fares no better. So the tolerated delay doubles each time, until it exceeds what that queue can cause.
@@ -55,7 +55,9 @@ impl<C: TypeConfig> Engine<C> {
         let (delay, tolerated) = (self.apply_delay.current(now), self.tolerated_delay(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // A backlog from before this term is not due to leading.
-        let may_be_overload = fault == HealthFault::ApplySlow && leader.term_start <= cx.log.applied().index;
+        let is_slow = fault == HealthFault::ApplySlow && leader.term_start <= cx.log.applied().index;
+        // One large batch looks like a stall. Suspect that if the previous leader had to hand over too.
+        let may_be_overload = is_slow || fault == HealthFault::ApplyStalled && leader.has_sick_predecessor;
         let is_tolerated = may_be_overload && delay < tolerated;
         if is_tolerated || leader.transfer.is_some() || leader.hand_over_not_before.is_some_and(|at| now < at)
         {

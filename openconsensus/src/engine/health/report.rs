@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
-use crate::health::NodeHealth;
+use crate::health::{HealthFault, NodeHealth};
 use crate::message::Body;
 use crate::types::{Term, TypeConfig};
 
@@ -77,6 +77,9 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, health: NodeHealth) {
         let Role::Leader(leader) = &mut self.role else { return };
+        if leader.predecessor.take_if(|predecessor| *predecessor == from).is_some() {
+            leader.has_sick_predecessor = health.fault.is_some_and(HealthFault::delays_clients);
+        }
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         let before = peer.report.replace(ReceivedReport { health, at: now });
         if before.and_then(|report| report.health.fault) != health.fault {
