@@ -118,7 +118,10 @@ impl<C: TypeConfig> Leader<C> {
         let is_overdue = |round| {
             self.woken_in < round && self.rounds.sent_at(round).is_none_or(|sent| sent + timeout <= now)
         };
+        // The first probe of a term may repeat an earlier leader's append, so it has no round.
+        let lacks_term = peer.matched() < self.term_start && self.since + timeout <= now;
         Self::excess_lag(config, log, peer).is_some()
+            || lacks_term
             || !peer.is_quiesced() && peer.oldest_inflight_round().is_some_and(is_overdue)
     }
 }
