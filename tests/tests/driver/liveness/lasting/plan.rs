@@ -20,7 +20,7 @@ pub(super) enum Fault {
     StalledFsync,
     /// Each log write takes this long: more than an election timeout, and up to twice the stall timeout.
     SlowFsync(Duration),
-    /// Each log write takes this long. It is too short to count as a fault, but long enough to lose elections.
+    /// Each log write takes this long. It must not count as a fault: even an append behind three other writes is not overdue.
     SluggishFsync(Duration),
     /// The node is down until it needs a snapshot, and then each install takes this long.
     LongInstall(Duration),
@@ -144,7 +144,7 @@ impl Fault {
             1 => Self::SlowApply(TICK * random.u32(3..=6)),
             2 => Self::StalledFsync,
             3 => Self::SlowFsync(ms(random.u64(1200..2 * stall_timeout_ms))),
-            4 => Self::SluggishFsync(ms(random.u64(100..400))),
+            4 => Self::SluggishFsync(ms(random.u64(100..240))),
             5 => Self::LongInstall(ms(random.u64(10_000..20_000))),
             6 => Self::ThinLinks { peers, bytes_per_second: random.u64(COMMAND_BYTES..3 * COMMAND_BYTES) },
             kind => Self::Partition { peers, outbound: kind != 7, inbound: kind != 8 },
