@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openconsensus::{Config, Tuning};
 
-use super::{BUSY, IDLE, TICK};
+use super::{BUSY, IDLE};
 use crate::liveness::fleet::{Fleet, TIMEOUT, ms};
 
 /// The size of each command.
@@ -15,7 +15,7 @@ pub(super) const COMMAND_BYTES: u64 = 1000;
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
     StuckApply,
-    /// Each entry takes this long, which is several times the interval between writes.
+    /// Each entry takes this long, so that even the few writes that a leader admits wait for the stall timeout.
     SlowApply(Duration),
     StalledFsync,
     /// Each log write takes this long: more than an election timeout, and up to twice the stall timeout.
@@ -141,7 +141,7 @@ impl Fault {
         let peers = others[..count].iter().copied().collect();
         match random.u8(..10) {
             0 => Self::StuckApply,
-            1 => Self::SlowApply(TICK * random.u32(3..=6)),
+            1 => Self::SlowApply(ms(stall_timeout_ms * random.u64(5..=8) / 10)),
             2 => Self::StalledFsync,
             3 => Self::SlowFsync(ms(random.u64(1200..2 * stall_timeout_ms))),
             4 => Self::SluggishFsync(ms(random.u64(100..240))),
