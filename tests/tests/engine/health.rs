@@ -91,6 +91,29 @@ fn stalled_disk_is_told_apart_from_a_dead_node() {
 }
 
 #[test]
+fn brief_network_error_does_not_mark_a_quiesced_peer_for_good() {
+    let mut cluster = quiesced();
+    cluster.step(1, Input::Unreachable { peer: 3 });
+    cluster.run(10 * TIMEOUT);
+    assert_eq!(health(&cluster, 3).fault, None);
+}
+
+#[test]
+fn leader_that_stalls_again_hands_over_as_soon() {
+    let mut cluster = plain();
+    for _ in 0..3 {
+        cluster.transfer(cluster.leader().unwrap(), Some(2));
+        cluster.run(TIMEOUT);
+        assert_eq!(cluster.leader(), Some(2));
+        stall(&mut cluster, &[2]);
+        cluster.run(STALL + TIMEOUT);
+        assert!(matches!(cluster.leader(), Some(1 | 3)));
+        cluster.speed_up(2);
+        cluster.run(TIMEOUT);
+    }
+}
+
+#[test]
 fn stalled_leader_hands_over_to_the_healthy_voter() {
     for mut cluster in [plain(), quiesced()] {
         let term = cluster.term(1);

@@ -29,9 +29,7 @@ impl<C: TypeConfig> Leader<C> {
     pub(in crate::engine) fn fitness(&self, cx: &Context<'_, C>, now: Instant, peer: &Progress) -> Fitness {
         let reported = peer.report.map(|report| report.health).unwrap_or_default();
         Fitness {
-            is_reachable: peer.wrong_store.is_none()
-                && !peer.is_unreachable
-                && self.is_active(cx.config, now, peer),
+            is_reachable: peer.wrong_store.is_none() && self.is_reachable(cx.config, now, peer),
             is_prompt: !reported.fault.is_some_and(HealthFault::delays_clients),
             has_log: !self.lags_in_log(cx.config, cx.log, now, peer),
             apply_delay: Reverse(reported.apply_delay_ms / cx.config.election_timeout_ms),
@@ -82,7 +80,7 @@ impl<C: TypeConfig> Leader<C> {
         let reported = peer.report.map(|report| report.health).unwrap_or_default();
         let fault = if let Some(wrong_store) = peer.wrong_store {
             Some(wrong_store.cluster.map_or(HealthFault::DataLost, |_| HealthFault::WrongAddress))
-        } else if peer.is_unreachable || !self.is_active(config, now, peer) {
+        } else if !self.is_reachable(config, now, peer) {
             // A node with a stalled disk sends reports, but no heartbeat responses.
             let age_max = millis(REPORT_TIMEOUTS * config.election_timeout_ms_max());
             let is_recent = peer.report.is_some_and(|report| now < report.at + age_max);
@@ -96,6 +94,11 @@ impl<C: TypeConfig> Leader<C> {
             reported.fault
         };
         NodeHealth { fault, ..reported }
+    }
+
+    /// Only a heartbeat response clears the network's report, and a quiesced peer sends none. Its host's heartbeats vouch for it instead.
+    fn is_reachable(&self, config: &ValidConfig, now: Instant, peer: &Progress) -> bool {
+        (!peer.is_unreachable || peer.is_quiesced()) && self.is_active(config, now, peer)
     }
 
     /// Whether `peer` was alive within the maximum election timeout. A new leader assumes so until that has passed.

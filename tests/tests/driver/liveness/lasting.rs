@@ -33,7 +33,8 @@ fn healthy_quorum_serves_beside_sick_nodes() {
 
 /// Returns the violations of the promise.
 async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> Vec<String> {
-    let fleet = &Fleet::with_config(sim, mode, plan.config()).await;
+    let options = openconsensus::NodeOptions::default().log_hold_bytes_max(plan::HOLD_BYTES);
+    let fleet = &Fleet::with_options(sim, mode, plan.config(), options).await;
     for group in [BUSY, IDLE] {
         let leader = fleet.bootstrap_with_priorities(group, &plan.voters).await;
         if let Some(learner) = plan.learner {

@@ -11,6 +11,8 @@ use crate::liveness::fleet::{Fleet, TIMEOUT, ms};
 
 /// The size of each command.
 pub(super) const COMMAND_BYTES: u64 = 1000;
+/// The limit of the held log.
+pub(super) const HOLD_BYTES: u64 = 20 * COMMAND_BYTES;
 
 #[derive(Clone, Debug)]
 pub(super) enum Fault {

@@ -12,19 +12,17 @@ use openconsensus::{Config, GroupId, HealthFault, Term};
 use openconsensus_tests::sim_runtime::check_memory;
 
 use super::clients::Clients;
-use super::plan::{COMMAND_BYTES, Fault, Plan};
-use super::{BUSY, IDLE, TICK};
+use super::plan::{COMMAND_BYTES, Fault, HOLD_BYTES, Plan};
+use super::{BUSY, IDLE};
 use crate::liveness::fleet::{Fleet, ms};
 
 /// How many maximum election timeouts a new leader gets to judge its peers.
 const DIAGNOSIS_TIMEOUTS: u64 = 3;
 
-/// The bound on every node's log: the entries that its snapshot covers but peers may need, those until the next snapshot, and
-/// those in flight. A slow state machine also collects entries until it is detected, which takes up to two stall timeouts.
+/// The bound on every node's log: the held log, the entries that are kept anyway, those until the next snapshot, and those in flight.
 fn log_bytes_max(config: &Config) -> u64 {
     let entry_bytes = COMMAND_BYTES + 64;
-    let undetected = 2 * config.tuning.write_stall_timeout_ms / TICK.as_millis() as u64;
-    let held = config.tuning.log_hold_entries_max.max(undetected) * entry_bytes;
+    let held = HOLD_BYTES + config.log_keep_entries * entry_bytes;
     let until_snapshot = config.snapshot_after_entries.expect("the plan sets it") * entry_bytes;
     held + until_snapshot + config.uncommitted_bytes_max + config.tuning.inflight_bytes_max
 }
@@ -182,7 +180,7 @@ impl<'a> Promise<'a> {
         }
         let mut faults = match self.plan.sick.get(&id) {
             Some(Fault::StuckApply) => vec![ApplyStalled],
-            // The leader withholds entries from it, and later sends a snapshot.
+            // It drops entries beyond its limit, and later needs a snapshot.
             Some(Fault::SlowApply(_)) => vec![ApplySlow, LogLagging],
             Some(Fault::StalledFsync) if group == BUSY => vec![DiskStalled],
             // An append is overdue before the node's own stall timeout has passed. In the idle group the first one may come late.
