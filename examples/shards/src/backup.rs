@@ -72,7 +72,7 @@ pub(crate) async fn backup(BackupArgs { store, file }: BackupArgs) -> Result<()>
         ));
     }
     let mut writer = AtomicFile::create(&file).and_then(file::Writer::new).map_err(in_file(&file))?;
-    let snapshot = store.client()?.begin().await?;
+    let snapshot = store.bulk_client()?.await?.begin().await?;
     let (mut cursor, progress) = (snapshot.cursor(b"", b"", usize::MAX), Progress::new("pairs", None));
     while let Some(page) = cursor.next_page().await? {
         progress.advance(page.len() as u64);
@@ -97,7 +97,8 @@ pub(crate) async fn restore(RestoreArgs { store, file, overwrite }: RestoreArgs)
             file.display()
         )));
     }
-    let (client, count) = (store.client()?, check(&file)?);
+    let (client, count) = (store.bulk_client()?, check(&file)?);
+    let client = client.await?;
     if !overwrite && !client.scan(b"", b"", 1).await?.is_empty() {
         return Err(Failure::refused("the store is not empty: restore into a new one, or pass --overwrite"));
     }

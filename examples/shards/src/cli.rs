@@ -18,12 +18,16 @@ use openconsensus::{GroupId, TokioRuntime};
 use crate::backup::{self, BackupArgs, RestoreArgs};
 use crate::client::{Client, Error};
 use crate::demo::{self, DemoArgs};
+use crate::directory::DIRECTORY;
 use crate::grpc::Grpc;
-use crate::load::{self, BenchArgs};
+use crate::load::{self, BenchArgs, GrpcClient};
 use crate::protocol::{Reply, Request, Wish};
 use crate::recover::{self, RecoverArgs};
 use crate::serve::{self, ServeArgs};
 use crate::status::Status;
+
+/// The default `--timeout` of bulk transfers, which can overload the hosts by themselves.
+const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A sharded key-value store with transactions: server, client and admin tool
 #[derive(Debug, Parser)]
@@ -135,7 +139,7 @@ enum Command {
         /// Allow replicas on the host again
         #[arg(long)]
         undo: bool,
-        /// Print the progress until the host has no replicas
+        /// Print the progress until the host has no replicas. Fails if the drain is undone meanwhile
         #[arg(long, conflicts_with = "undo")]
         wait: bool,
     },
@@ -167,9 +171,10 @@ pub struct StoreArgs {
         value_parser = parse_port
     )]
     hosts: Vec<String>,
-    /// Start no retry of a request after so many seconds, from 0.001 to 86400. A write that got no response is resent for at most 50 s
-    #[arg(long, env = "SHARDS_TIMEOUT", default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
-    timeout: Duration,
+    /// Start no retry of a request after so many seconds, from 0.001 to 86400. A write that got no response is resent for at most 50 s.
+    /// Default: 10, and 60 for import, export, backup and restore once the store has responded
+    #[arg(long, env = "SHARDS_TIMEOUT", value_name = "SECONDS", value_parser = parse_seconds)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     tls: TlsArgs,
 }
@@ -190,7 +195,21 @@ impl StoreArgs {
     ///
     /// The certificates cannot be used.
     pub(crate) fn client(&self) -> Result<Client<TokioRuntime, Grpc>> {
-        Ok(Grpc::new(self.tls.tls("shards", false)?).client(self.hosts.clone()).with_timeout(self.timeout))
+        let client = Grpc::new(self.tls.tls("shards", false)?).client(self.hosts.clone());
+        Ok(self.timeout.into_iter().fold(client, Client::with_timeout))
+    }
+
+    /// A client for bulk transfers. Its longer default timeout applies only once the directory has responded, so that a wrong address
+    /// fails as early as in other commands.
+    pub(crate) fn bulk_client(&self) -> Result<impl Future<Output = Result<GrpcClient, Error>> + use<>> {
+        let (client, is_default) = (self.client()?, self.timeout.is_none());
+        Ok(async move {
+            if !is_default {
+                return Ok(client);
+            }
+            client.ask_directory(|| Request::Why(DIRECTORY)).await?;
+            Ok(client.with_timeout(BULK_TIMEOUT))
+        })
     }
 }
 
@@ -293,7 +312,7 @@ async fn why(client: &Client<TokioRuntime, Grpc>, region: GroupId) -> Result<()>
 
 async fn drain(store: &StoreArgs, host: u64, undo: bool, wait: bool) -> Result<()> {
     wish(store, &Wish::Leave(host, !undo)).await?;
-    if undo { Ok(()) } else { crate::drain::follow(&store.client()?, host, wait).await }
+    if undo { Ok(()) } else { crate::drain::follow(&TokioRuntime, &store.client()?, host, wait).await }
 }
 
 async fn wish(store: &StoreArgs, wish: &Wish) -> Result<()> {

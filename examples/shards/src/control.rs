@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub use openconsensus::DeploymentId;
-use openconsensus::{GroupId, StoreId};
+use openconsensus::{GroupId, HealthFault, StoreId};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::HOSTS_MAX;
+use crate::faults::Faults;
 use crate::protocol::{Failure, Map, Reply, Report};
 use crate::region::Region;
 
@@ -61,7 +62,7 @@ pub struct Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Running {
     pub(crate) id: u64,
-    /// It has committed entries and does not apply them.
+    /// Its log or its state machine is stalled.
     pub(crate) is_stalled: bool,
 }
 
@@ -80,6 +81,15 @@ pub(crate) struct Process {
     pub(crate) incarnation: u64,
     /// Regions of which it stores a replica that does not run.
     pub(crate) stopped: BTreeSet<GroupId>,
+}
+
+/// A host's view of the health of replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Heartbeat {
+    /// Of its own replicas, and of the followers of those that lead.
+    pub(crate) faults: Faults,
+    /// Its log or database has recently been stalled or slow.
+    pub(crate) is_recovering: bool,
 }
 
 /// What a region's leader has proved by committing an entry after the request arrived.
@@ -117,6 +127,10 @@ pub(crate) enum Query {
     Health,
     /// Asks any host to confirm the regions that it leads: these, or all.
     Confirm(Option<BTreeSet<GroupId>>),
+    /// Tells the directory that a registered host is alive.
+    Heartbeat(Sender, Heartbeat),
+    /// A `Health` with the faults of replicas.
+    Diagnosis,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -141,6 +155,9 @@ pub(crate) enum Outcome {
     },
     Health(Box<Overview>, BTreeSet<(GroupId, u64)>),
     Confirmed(Vec<Confirmation>),
+    /// The response to a heartbeat.
+    Accepted,
+    Diagnosis(Box<Overview>, BTreeSet<(GroupId, u64)>, Faults),
 }
 
 /// The directory's view of a deployment.
@@ -156,9 +173,22 @@ pub struct Overview {
     /// The replicas that are unhealthy by their own hosts' evidence, which exists also for a region without a leader.
     #[serde(skip)]
     pub(crate) faulty: BTreeSet<(GroupId, u64)>,
+    #[serde(skip)]
+    pub(crate) faults: Faults,
 }
 
 impl Overview {
+    /// The overview of a directory that reports only its map.
+    pub(crate) fn of(map: Map) -> Self {
+        let (hosts, faulty, faults) = Default::default();
+        Self { deployment: None, map, hosts, faulty, faults }
+    }
+
+    /// The fault that a replica's host or its leader has found. Unlike [`is_unhealthy`](Self::is_unhealthy), it also covers slow replicas.
+    pub fn fault(&self, region: GroupId, replica: u64) -> Option<HealthFault> {
+        self.faults.get(region, replica)
+    }
+
     /// Whether a replica is missing, stalled or unreachable.
     pub fn is_unhealthy(&self, region: GroupId, replica: u64) -> bool {
         self.hosts.get(&(replica % HOSTS_MAX)).is_some_and(|host| host.state == HostState::Down)
@@ -230,6 +260,9 @@ mod tests {
             replicas: Some([(5, true)].into()),
             working: [5].into(),
         };
+        let faults = Faults::from_iter([((4, 5), HealthFault::DiskSlow)]);
+        let heartbeat = Query::Heartbeat(sender.clone(), Heartbeat { faults, is_recovering: true });
+        assert_eq!(encode(&heartbeat).unwrap(), b"\x08\x07\x08\x01a\x01\x09disk_slow\x01\x04\x05\x01");
         for (actual, golden) in [
             (encode(&Identity { store, deployment: Some(deployment) }), &[8, 1, 9][..]),
             (encode(&Query::Hello(None)), &[0, 0]),
@@ -244,6 +277,8 @@ mod tests {
             (encode(&process), &[6, 1, 4]),
             (encode(&Query::Incarnation), &[5]),
             (encode(&Query::Health), &[6]),
+            (encode(&Query::Diagnosis), &[9]),
+            (encode(&Outcome::Accepted), &[9]),
             (encode(&Query::Confirm(Some([4].into()))), &[7, 1, 1, 4]),
             (encode(&Outcome::AlreadyRunning("a".into())), &[5, 1, b'a']),
             (encode(&Outcome::Incarnation { host: 7, incarnation: 6 }), &[6, 7, 6]),

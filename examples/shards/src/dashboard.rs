@@ -1,5 +1,7 @@
 //! The page that shows a store, and the data for which it asks once a second. The directory is asked only while somebody looks.
 
+use std::time::Duration;
+
 use hyper::StatusCode;
 use kv::http::{Latest, Pages, Reply, reply, text};
 use kv::outcome::Failure;
@@ -9,6 +11,12 @@ use crate::cli::status;
 use crate::client::Client;
 use crate::grpc::Grpc;
 
+/// How long the page retries the directory. Well below the timeout of its HTTP connection, so that the browser gets the cause.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Also bounds attempts in flight, and the wait for other viewers' requests.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Shows a store to whoever asks.
 pub(crate) struct Dashboard {
     client: Client<TokioRuntime, Grpc>,
@@ -17,11 +25,15 @@ pub(crate) struct Dashboard {
 
 impl Dashboard {
     pub(crate) fn new(client: Client<TokioRuntime, Grpc>) -> Self {
-        Self { client, latest: Latest::default() }
+        Self { client: client.with_timeout(RETRY_TIMEOUT), latest: Latest::default() }
     }
 
     async fn data(&self) -> Result<String, Failure> {
-        serde_json::to_string(&status(&self.client).await?).map_err(Failure::negative)
+        let fetch = async { serde_json::to_string(&status(&self.client).await?).map_err(Failure::negative) };
+        let data = tokio::time::timeout(RESPONSE_TIMEOUT, self.latest.or(fetch)).await;
+        data.map_err(|_| {
+            Failure::negative("the directory does not respond; check that a quorum of its hosts is up")
+        })?
     }
 }
 
@@ -29,7 +41,7 @@ impl Pages for Dashboard {
     async fn at(&self, path: &str) -> Reply {
         match path {
             "/" => reply(StatusCode::OK, "text/html; charset=utf-8", include_str!("dashboard.html")),
-            "/store.json" => match self.latest.or(self.data()).await {
+            "/store.json" => match self.data().await {
                 Ok(told) => reply(StatusCode::OK, "application/json", told),
                 Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
             },

@@ -7,15 +7,19 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
 use openconsensus::{GroupId, Raft, RoleName, Term};
 
 use crate::Shard;
 use crate::command::{self, Answer};
+use crate::control::Heartbeat;
 use crate::directory::{self, Command, Directory, HOSTS_MAX, HostInfo, Placed};
 use crate::order::{Order, added_replica};
 use crate::protocol::{Failure, Reply, Report, Request};
 use crate::region::Region;
-use crate::scheduler::{Ages, Condition, Decision, Goals, Known, MERGED_BYTES_MAX, Plan, SILENT, decide};
+use crate::scheduler::{
+    Ages, Condition, Decision, Goals, Known, MERGED_BYTES_MAX, Plan, SILENT, decide, silent_after,
+};
 use crate::server::write;
 use crate::versions::{Timestamp, from_millis};
 
@@ -39,6 +43,10 @@ struct State {
     /// In which term it is told all this, and since when.
     term: Term,
     begun: Option<Instant>,
+    /// A host is down after so long without a report or heartbeat.
+    silent_after: Duration,
+    /// The latest heartbeat of each host. Hosts of earlier releases send none.
+    heartbeats: BTreeMap<u64, (Instant, Heartbeat)>,
     /// When each host has reported last, and which time it had heard of. Only those are here that have told of all their regions: another one would seem
     /// to have less to do than it has.
     heard: BTreeMap<u64, (Instant, Timestamp)>,
@@ -124,7 +132,8 @@ impl Desk {
         }
         let mut state = self.state();
         if state.term != metrics.term {
-            *state = State { term: metrics.term, begun: Some(now), ..State::default() };
+            let silent_after = silent_after(raft.config().election_timeout_ms);
+            *state = State { term: metrics.term, begun: Some(now), silent_after, ..State::default() };
         }
         Ok(())
     }
@@ -163,11 +172,15 @@ impl Desk {
         let since = |at: Option<Instant>| at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         let mut directory = self.directory().clone();
         let mut regions = state.conditions(&directory, now);
-        let silent_hosts = directory.hosts.keys().map(|host| match state.heard.get(host) {
-            Some((at, _)) => (*host, since(Some(*at))),
-            // It gets nothing yet, and is not gone yet.
-            None => (*host, since(state.begun).max(SILENT)),
+        let faults = state.faults(&directory, now);
+        let silent_hosts = directory.hosts.keys().map(|host| {
+            let silence = since(state.last_contact(*host));
+            // Before its first report, a host gets nothing.
+            let is_up = state.heard.contains_key(host) && !state.is_down(*host, now);
+            (*host, if is_up { Duration::ZERO } else { silence.max(SILENT) })
         });
+        let recovering =
+            directory.hosts.keys().copied().filter(|host| state.is_recovering(*host, now)).collect();
         // Those that have something to do are left alone.
         let small = state.small.iter().filter(|(region, _)| !state.orders.contains_key(region));
         let ages = Ages {
@@ -191,6 +204,7 @@ impl Desk {
         Known::new(directory, regions, ages, (self.goals, is_exact))
             .with_full_hosts(state.full_hosts())
             .with_rebuildable(state.rebuildable())
+            .with_health(faults, recovering)
     }
 
     async fn take(&self, raft: &Raft<Shard>, now: Instant, report: Report) -> Result<Reply, Failure> {
@@ -200,12 +214,13 @@ impl Desk {
         if known.as_ref() != Some(&info) {
             write(raft, command::Command::Directory(Command::Host(host, info))).await?;
         }
-        for (placed, _) in &regions {
-            let is_new = self.directory().regions.get(&placed.region.id) != Some(placed);
-            if is_new {
-                write(raft, command::Command::Directory(Command::Region(placed.clone()))).await?;
-            }
-        }
+        let is_new = |placed: &&Placed| self.directory().regions.get(&placed.region.id) != Some(*placed);
+        let new: Vec<Placed> = regions.iter().map(|(placed, _)| placed).filter(is_new).cloned().collect();
+        // In one round of the log: the host's request would time out during many.
+        try_join_all(
+            new.into_iter().map(|placed| write(raft, command::Command::Directory(Command::Region(placed)))),
+        )
+        .await?;
         let wants_all = {
             let mut state = self.state();
             let wants_all = !are_all && !state.heard.contains_key(&host);
@@ -295,6 +310,8 @@ impl Desk {
                     continue;
                 }
                 match state.wishes.remove(&region) {
+                    // The replica may have become unhealthy since the request.
+                    Some(Plan::Lead(id)) if known.fault(region, id).is_some() => None,
                     Some(plan) => Some((plan, "requested by an operator".to_owned())),
                     None => {
                         let Decision { plan, reason } = decide(&known, region);
@@ -320,15 +337,20 @@ impl Desk {
     /// Forgets orders that are carried out, or cannot be. One is carried out as soon as anything about its region has changed.
     fn forget_orders(&self, now: Instant) {
         let (mut state, directory) = self.state_and_directory();
-        let State { orders, regions, heard, .. } = &mut *state;
+        let mut orders = std::mem::take(&mut state.orders);
+        let faults = state.faults(&directory, now);
+        let sick = faults.sick_hosts();
         orders.retain(|region, given| {
             let (placed, leader) = &given.before;
             let is_same = directory.regions.get(region) == Some(placed)
-                && regions.get(region).is_some_and(|condition| condition.leader == *leader);
+                && state.regions.get(region).is_some_and(|condition| condition.leader == *leader);
             let host = given.order.host();
-            let is_well = host.is_none_or(|host| heard.get(&host).is_some_and(|(at, _)| now < *at + SILENT));
-            is_same && is_well && now < given.at + ORDER_TIMEOUT
+            let is_up = host.is_none_or(|host| state.heard.contains_key(&host) && !state.is_down(host, now));
+            let is_sick_target = matches!(given.order, Order::Lead(id)
+                if sick.contains_key(&(id % HOSTS_MAX)) || faults.get(*region, id).is_some());
+            is_same && is_up && !is_sick_target && now < given.at + ORDER_TIMEOUT
         });
+        state.orders = orders;
     }
 
     /// What is known of a region, and who leads it.
@@ -374,7 +396,9 @@ impl Desk {
 }
 
 fn is_being_split() -> Failure {
-    Failure::Unavailable("the region of the key is splitting or merging".into())
+    Failure::Unavailable(
+        "no leader has reported the region of the key; it may be splitting or merging".into(),
+    )
 }
 
 /// Where a region is reached: first the host that leads it.

@@ -3,22 +3,38 @@
 use std::time::Duration;
 
 use kv::outcome::{Failure, Result};
-use openconsensus::{GroupId, TokioRuntime};
+use openconsensus::{AsyncRuntime, GroupId};
 
 use crate::client::Client;
 use crate::control::{HostState, Overview};
 use crate::directory::Placed;
-use crate::grpc::Grpc;
+use crate::protocol::Transport;
 use crate::scheduler::Goals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Fails if the replicas of `host` have nowhere to go. With `waits`, prints progress until none is left.
-pub(crate) async fn follow(client: &Client<TokioRuntime, Grpc>, host: u64, waits: bool) -> Result<()> {
-    let (mut shown, mut ticks) = (None, tokio::time::interval(POLL_INTERVAL));
+/// Checks the drain of `host`. With `waits`, prints progress until it has no replica left.
+///
+/// # Errors
+///
+/// The replicas have nowhere to go, the drain was cancelled, or the directory is unavailable.
+pub async fn follow<R: AsyncRuntime, T: Transport>(
+    runtime: &R,
+    client: &Client<R, T>,
+    host: u64,
+    waits: bool,
+) -> Result<()> {
+    let mut shown = None;
     loop {
-        ticks.tick().await;
-        let overview = client.overview().await?;
+        let mut overview = client.overview().await?;
+        if !is_drained(&overview, host) {
+            // A new leader of the directory may not have applied the drain yet. It has once it issues a timestamp.
+            client.time().await?;
+            overview = client.overview().await?;
+        }
+        if !is_drained(&overview, host) {
+            return Err(Failure::negative(format!("the drain of host {host} was cancelled")));
+        }
         if let Some(region) = blocked(&overview, host) {
             return Err(Failure::negative(format!(
                 "no other host can take the replica of region {region}: host {host} drains once you add or repair one (see `shards status`); \
@@ -33,7 +49,12 @@ pub(crate) async fn follow(client: &Client<TokioRuntime, Grpc>, host: u64, waits
         if !waits || left == 0 && overview.map.directory.gaps().is_empty() {
             return Ok(());
         }
+        runtime.sleep_until(runtime.now() + POLL_INTERVAL).await;
     }
+}
+
+fn is_drained(overview: &Overview, host: u64) -> bool {
+    overview.map.directory.hosts.get(&host).is_some_and(|info| info.leaves)
 }
 
 fn regions_on(overview: &Overview, host: u64) -> impl Iterator<Item = &Placed> {

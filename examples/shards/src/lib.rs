@@ -21,7 +21,8 @@ mod data_dir;
 pub mod demo;
 mod desk;
 pub mod directory;
-mod drain;
+pub mod drain;
+mod faults;
 #[cfg(test)]
 mod golden;
 pub mod grpc;
@@ -29,7 +30,7 @@ mod heat;
 pub mod limits;
 pub mod load;
 mod merging;
-mod monitor;
+pub mod monitor;
 pub mod order;
 pub mod protocol;
 mod recover;

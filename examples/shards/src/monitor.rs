@@ -6,15 +6,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cli_common::metrics::Scrape;
 use hyper::StatusCode;
 use kv::http::{Pages, Reply, reply, text};
-use openconsensus::{Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
+use openconsensus::export::HostExporter;
+use openconsensus::{AsyncRuntime, Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
 use openconsensus_network_grpc::Tls;
 use serde_json::json;
 
 use crate::Shard;
 use crate::control::{Disk, HostState, Overview};
 use crate::grpc::Grpc;
+use crate::protocol::Transport;
 use crate::replicas::Logs;
-use crate::scheduler::SILENT;
 use crate::server::Server;
 use crate::status::{RegionState, Status};
 
@@ -73,17 +74,7 @@ impl<L: Logs> Pages for Monitor<L> {
 
 impl<L: Logs> Monitor<L> {
     async fn problems(&self) -> Vec<String> {
-        let (vitals, mut problems) = (self.server.vitals(), Vec::new());
-        if vitals.report_age.is_none_or(|age| SILENT <= age) {
-            problems.push(vitals.report_error.unwrap_or_else(|| "no contact with the directory".into()));
-        }
-        if vitals.disk.is_some_and(|disk| disk.is_full) {
-            problems.push("the disk is almost full".into());
-        }
-        for (group, raft) in self.server.host().nodes() {
-            problems
-                .extend(raft.metrics().latest().fatal.iter().map(|fatal| format!("region {group}: {fatal}")));
-        }
+        let mut problems = self.server.problems();
         if let Some(tls) = &self.tls {
             problems.extend(tls.status().await.error);
         }
@@ -98,32 +89,11 @@ impl<L: Logs> Monitor<L> {
         reply(status, "application/json", format!("{body}\n"))
     }
 
-    /// The number of series does not grow with the number of regions.
     async fn metrics(&self) -> String {
-        let (mut scrape, host) = (Scrape::default(), self.server.id().to_string());
-        let mut gauge = |name: &str, help: &str, value: u64| {
-            scrape.gauge(&format!("shards_{name}"), help, &[("host", &host)], value as f64);
-        };
-        let nodes: Vec<_> =
-            self.server.host().nodes().iter().map(|(_, raft)| raft.metrics().latest()).collect();
-        let sum = |of: fn(&RaftMetrics<Shard>) -> u64| nodes.iter().map(|node| of(node)).sum();
-        gauge("healthy", "Whether /health succeeds.", self.problems().await.is_empty().into());
-        gauge("replicas", "Replicas on the host.", nodes.len() as u64);
-        gauge("replicas_leading", "Replicas that lead.", sum(|node| (node.role == RoleName::Leader).into()));
-        gauge(
-            "replicas_leaderless",
-            "Replicas that know no leader.",
-            sum(|node| node.leader.is_none().into()),
-        );
-        gauge("replicas_quiesced", "Replicas that are quiesced.", sum(|node| node.is_resting.into()));
-        let unapplied = sum(|node| node.committed.saturating_sub(node.applied.index));
-        gauge("unapplied_entries", "Committed entries that are not applied.", unapplied);
-        gauge("log_bytes", "Size of the Raft logs.", sum(|node| node.log_bytes));
-        if let Some(disk) = self.server.vitals().disk {
-            gauge("disk_free_bytes", "Free space for the data directory.", disk.free_bytes);
-        }
+        let mut scrape = collect(&self.server, self.problems().await.is_empty()).await;
         if let Some(tls) = &self.tls {
             let status = tls.status().await;
+            let mut gauge = gauges(&mut scrape, self.server.id());
             let seconds = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
             gauge(
                 "tls_certificate_expiry_timestamp_seconds",
@@ -139,21 +109,80 @@ impl<L: Logs> Monitor<L> {
                 status.error.or(status.reload_error).is_some().into(),
             );
         }
-        if let Some(overview) = self.server.overview().await {
-            deployment_gauges(&overview, gauge);
-        }
         scrape.encode()
     }
 }
 
+/// The samples of `/metrics`, for a host without TLS. The number of series does not grow with the number of regions.
+pub async fn scrape<R: AsyncRuntime, L: Logs, T: Transport>(server: &Server<R, L, T>) -> Scrape {
+    collect(server, server.problems().is_empty()).await
+}
+
+async fn collect<R: AsyncRuntime, L: Logs, T: Transport>(
+    server: &Server<R, L, T>,
+    is_healthy: bool,
+) -> Scrape {
+    let (overview, mut scrape) = (server.overview().await, Scrape::default());
+    host_gauges(server, is_healthy, gauges(&mut scrape, server.id()));
+    scrape.record(|| HostExporter::new().record_latest(server.host()));
+    if let Some(overview) = overview {
+        let status = Status::of(&overview);
+        deployment_gauges(&overview, &status, gauges(&mut scrape, server.id()));
+        problem_gauges(&status, &mut scrape, server.id());
+    }
+    scrape
+}
+
+/// Adds gauges with the prefix and the label of a host.
+fn gauges(scrape: &mut Scrape, host: u64) -> impl FnMut(&str, &str, u64) {
+    let host = host.to_string();
+    move |name, help, value| scrape.gauge(&format!("shards_{name}"), help, &[("host", &host)], value as f64)
+}
+
+fn host_gauges<R: AsyncRuntime, L: Logs, T: Transport>(
+    server: &Server<R, L, T>,
+    is_healthy: bool,
+    mut gauge: impl FnMut(&str, &str, u64),
+) {
+    let nodes: Vec<_> = server.host().nodes().iter().map(|(_, raft)| raft.metrics().latest()).collect();
+    let sum = |of: fn(&RaftMetrics<Shard>) -> u64| nodes.iter().map(|node| of(node)).sum();
+    gauge("healthy", "Whether /health succeeds.", is_healthy.into());
+    gauge("replicas", "Replicas on the host.", nodes.len() as u64);
+    gauge("replicas_leading", "Replicas that lead.", sum(|node| (node.role == RoleName::Leader).into()));
+    gauge("replicas_leaderless", "Replicas that know no leader.", sum(|node| node.leader.is_none().into()));
+    gauge("replicas_quiesced", "Replicas that are quiesced.", sum(|node| node.is_resting.into()));
+    let unapplied = sum(|node| node.committed.saturating_sub(node.applied.index));
+    gauge("unapplied_entries", "Committed entries that are not applied.", unapplied);
+    gauge("log_bytes", "Size of the Raft logs.", sum(|node| node.log_bytes));
+    if let Some(disk) = server.disk() {
+        gauge("disk_free_bytes", "Free space for the data directory.", disk.free_bytes);
+    }
+}
+
+/// The problems that `shards status` shows. Unlike the library's series, they omit lagging learners and the replicas of dead hosts.
+fn problem_gauges(status: &Status, scrape: &mut Scrape, own: u64) {
+    for host in &status.hosts {
+        for problem in &host.problems {
+            let labels = [
+                ("host", &*own.to_string()),
+                ("peer", &*host.id.to_string()),
+                ("problem", problem.kind),
+                ("cause", &problem.cause),
+                ("remedy", problem.remedy),
+            ];
+            scrape.gauge("shards_host_problem", "1 while the host `peer` has this problem.", &labels, 1.0);
+        }
+    }
+}
+
 /// The series of the directory's leader.
-fn deployment_gauges(overview: &Overview, mut gauge: impl FnMut(&str, &str, u64)) {
+fn deployment_gauges(overview: &Overview, status: &Status, mut gauge: impl FnMut(&str, &str, u64)) {
     for state in [HostState::Up, HostState::Down, HostState::Full, HostState::Wiped] {
         let is_retired = |id: &u64| overview.map.directory.hosts[id].leaves;
         let count = overview.hosts.iter().filter(|(id, host)| host.state == state && !is_retired(id)).count();
         gauge(&format!("hosts_{state}"), "Hosts in this state, except drained ones.", count as u64);
     }
-    let Status { regions, directory, unlisted, .. } = Status::of(overview);
+    let Status { regions, directory, unlisted, .. } = status;
     let count = |state| regions.iter().filter(|region| region.state == state).count() as u64;
     let (leaderless, short) =
         (count(RegionState::Leaderless) + unlisted.len() as u64, count(RegionState::UnderReplicated));
@@ -161,6 +190,6 @@ fn deployment_gauges(overview: &Overview, mut gauge: impl FnMut(&str, &str, u64)
     gauge("regions_degraded", "Regions that lack a leader or three healthy voters.", leaderless + short);
     gauge("regions_leaderless", "Regions that no live leader has reported.", leaderless);
     gauge("regions_under_replicated", "Regions with a leader and fewer than three healthy voters.", short);
-    let is_degraded = directory.is_none_or(|directory| directory.is_degraded());
+    let is_degraded = directory.as_ref().is_none_or(|directory| directory.is_degraded());
     gauge("directory_degraded", "Whether the directory lacks three healthy voters.", is_degraded.into());
 }

@@ -11,6 +11,7 @@ use crate::Shard;
 use crate::client::Client;
 use crate::command::{Answer, Command};
 use crate::directory::{HOSTS_MAX, replica_id};
+use crate::faults::check_health;
 use crate::merging::merge;
 use crate::protocol::Transport;
 use crate::region::Key;
@@ -175,6 +176,8 @@ impl Order {
                 replaced.map(drop).map_err(|error| text(&error))
             }
             Self::Lead(id) => {
+                // The directory decided on an older view.
+                check_health(id % HOSTS_MAX, raft.metrics().health().peer(*id).and_then(|peer| peer.fault))?;
                 raft.transfer_leadership(Some(*id)).await.map(drop).map_err(|error| text(&error))
             }
             Self::Remove(_) | Self::Replace(..) => Ok(()),

@@ -201,7 +201,7 @@ mod tests {
             );
         }
         let map = Map { directory, conditions: BTreeMap::new(), orders: BTreeMap::new() };
-        (Overview { deployment: None, map, hosts: BTreeMap::new(), faulty: BTreeSet::new() }, survey)
+        (Overview::of(map), survey)
     }
 
     fn regions(host: u64, overview: &Overview, survey: &Survey) -> Vec<(Option<GroupId>, bool)> {

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openconsensus::{GroupId, Term};
+use openconsensus::{GroupId, HealthFault, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::{DIRECTORY, Directory, HOSTS_MAX, HostInfo, Placed};
+use crate::faults::{Faults, check_health};
 use crate::region::Key;
 use crate::versions::Timestamp;
 
@@ -19,6 +20,11 @@ use repair::repair;
 
 /// A host that has said nothing for so long gets no replicas and no leaderships.
 pub(crate) const SILENT: Duration = Duration::from_secs(3);
+
+/// How long a host may be silent before it is down. A long election timeout means that the operator expects long pauses.
+pub(crate) fn silent_after(election_timeout_ms: u64) -> Duration {
+    SILENT.max(6 * Duration::from_millis(election_timeout_ms))
+}
 
 /// What each region counts with beside its data, so that hosts with many empty regions are not taken for empty.
 const BYTES_OF_REGION: u64 = 1 << 20;
@@ -76,7 +82,7 @@ pub struct Condition {
     pub hot: Option<Key>,
     /// Replicas that do not have all of it.
     pub lagging: BTreeSet<u64>,
-    /// Replicas that do not answer the leader.
+    /// Replicas that make no progress: they are unreachable or stalled, or have lost their data.
     pub silent: BTreeSet<u64>,
     /// The start of the oldest transaction that has locked a key for long, if there is one.
     pub old_lock: Option<Timestamp>,
@@ -107,6 +113,11 @@ pub struct Known {
     full_hosts: BTreeSet<u64>,
     /// Missing replicas that a new one can replace on the same host.
     rebuildable: BTreeSet<(GroupId, u64)>,
+    faults: Faults,
+    /// Hosts whose log or database has a fault.
+    sick_hosts: BTreeMap<u64, HealthFault>,
+    /// Hosts that have recently been sick.
+    recovering_hosts: BTreeSet<u64>,
 }
 
 /// What a region is to do next.
@@ -156,6 +167,9 @@ impl Known {
             loads,
             full_hosts: BTreeSet::new(),
             rebuildable: BTreeSet::new(),
+            faults: Faults::default(),
+            sick_hosts: BTreeMap::new(),
+            recovering_hosts: BTreeSet::new(),
         };
         let mut loads: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for placed in known.directory.regions.values() {
@@ -175,6 +189,15 @@ impl Known {
 
     pub(crate) fn with_rebuildable(self, rebuildable: BTreeSet<(GroupId, u64)>) -> Self {
         Self { rebuildable, ..self }
+    }
+
+    pub(crate) fn with_health(self, faults: Faults, recovering_hosts: BTreeSet<u64>) -> Self {
+        Self { sick_hosts: faults.sick_hosts(), faults, recovering_hosts, ..self }
+    }
+
+    /// The fault of a replica, or else of its host.
+    pub(crate) fn fault(&self, region: GroupId, id: u64) -> Option<HealthFault> {
+        self.faults.get(region, id).or(self.sick_hosts.get(&(id % HOSTS_MAX)).copied())
     }
 
     /// Puts regions with unhealthy or too few replicas first, because only a few regions may move at a time.
@@ -234,7 +257,7 @@ impl Known {
     }
 
     /// The host that should get a replica: in a zone where the region has none, if there is one, and with least to do. `without` is a replica that will
-    /// be gone.
+    /// be gone. A sick host is the last choice.
     fn target(&self, placed: &Placed, without: Option<u64>) -> Option<u64> {
         let staying = || placed.replicas.keys().filter(|id| Some(**id) != without).map(|id| id % HOSTS_MAX);
         let zones: BTreeSet<&str> =
@@ -244,8 +267,10 @@ impl Known {
             .hosts
             .iter()
             .filter(|(id, _)| self.is_well(**id) && placed.hosts().all(|host| host != **id));
-        free.min_by_key(|(id, info)| (zones.contains(info.zone.as_str()), self.data(**id), **id))
-            .map(|(id, _)| *id)
+        let rank = |id: u64, zone: &str| {
+            (self.sick_hosts.contains_key(&id), zones.contains(zone), self.data(id), id)
+        };
+        free.min_by_key(|(id, info)| rank(**id, &info.zone)).map(|(id, _)| *id)
     }
 }
 
@@ -278,13 +303,16 @@ pub fn decide(known: &Known, region: GroupId) -> Decision {
         }
         None => size(known, placed, condition)
             .or_else(|| balance(known, placed, condition, next))
-            .unwrap_or_else(|| {
-                nothing(match condition.silent.first() {
-                    Some(id) => format!("its replica on host {} is unhealthy", id % HOSTS_MAX),
-                    None => "all is well".into(),
-                })
-            }),
+            .unwrap_or_else(|| nothing(describe_health(known, placed, condition))),
     }
+}
+
+fn describe_health(known: &Known, placed: &Placed, condition: &Condition) -> String {
+    let fault = |id: &u64| check_health(id % HOSTS_MAX, known.fault(placed.region.id, *id)).err();
+    placed.replicas.keys().find_map(fault).unwrap_or_else(|| match condition.silent.first() {
+        Some(id) => format!("its replica on host {} is unhealthy", id % HOSTS_MAX),
+        None => "all is well".into(),
+    })
 }
 
 fn nothing(reason: String) -> Decision {
@@ -295,17 +323,19 @@ fn this(plan: Plan, reason: String) -> Decision {
     Decision { plan: Some(plan), reason }
 }
 
-/// The replica that could lead, on the host that leads least.
+/// The healthy replica on the host that leads least. A recovering host is the last choice.
 fn next_leader(known: &Known, placed: &Placed, condition: &Condition) -> Option<u64> {
     let may_lead = |(id, votes): &(&u64, &bool)| {
         **votes
             && **id != condition.leader
             && !condition.lagging.contains(*id)
             && !condition.silent.contains(*id)
+            && known.fault(placed.region.id, **id).is_none()
             && known.is_well(**id % HOSTS_MAX)
     };
     let fit = placed.replicas.iter().filter(may_lead);
-    fit.min_by_key(|(id, _)| known.requests(**id % HOSTS_MAX)).map(|(id, _)| *id)
+    let rank = |host: u64| (known.recovering_hosts.contains(&host), known.requests(host));
+    fit.min_by_key(|(id, _)| rank(**id % HOSTS_MAX)).map(|(id, _)| *id)
 }
 
 /// The host of a replica leaves, or is gone.
@@ -357,8 +387,9 @@ fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisi
     }
     if wanted < has {
         let others = placed.replicas.keys().filter(|id| **id != condition.leader);
-        let fullest =
-            others.max_by_key(|id| (condition.silent.contains(id), known.data(**id % HOSTS_MAX)))?;
+        let is_sick = |id: u64| known.fault(placed.region.id, id).is_some();
+        let fullest = others
+            .max_by_key(|id| (condition.silent.contains(id), is_sick(**id), known.data(**id % HOSTS_MAX)))?;
         return Some(this(Plan::Remove(*fullest), format!("it has more than {wanted} replicas")));
     }
     None
@@ -385,6 +416,7 @@ fn size(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decisio
 /// Whether other hosts have less to do.
 fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u64>) -> Option<Decision> {
     let leader = condition.leader;
+    let next = next.filter(|id| !known.recovering_hosts.contains(&(id % HOSTS_MAX)));
     // A new leader of the directory has to hear everything from all hosts anew, and that for a load that comes and goes.
     if let Some(next) = next.filter(|_| placed.region.id != DIRECTORY) {
         let [here, there] = [leader, next].map(|id| known.requests(id % HOSTS_MAX));
@@ -401,9 +433,12 @@ fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u
     // The leader stays: if it gave its leadership away to go, it would soon get that back, because its host has less to do then.
     let mut moves = Vec::new();
     // While a replica is unhealthy, the quorum depends on the others.
-    let may_move = |id: &u64| condition.silent.is_empty() || condition.silent.contains(id);
+    let is_unhealthy =
+        |id: &u64| condition.silent.contains(id) || known.fault(placed.region.id, *id).is_some();
+    let may_move = |id: &u64| is_unhealthy(id) || !placed.replicas.keys().any(is_unhealthy);
     for id in placed.replicas.keys().filter(|id| **id != leader && may_move(id)) {
-        let (from, to) = (id % HOSTS_MAX, known.target(placed, Some(*id))?);
+        let to = known.target(placed, Some(*id)).filter(|host| !known.sick_hosts.contains_key(host))?;
+        let from = id % HOSTS_MAX;
         moves.push((*id, from, to, zones_without(from, to).cmp(&zones_without(from, from))));
     }
     if let Some((id, from, to, _)) = moves.iter().find(|(.., zones)| zones.is_gt()) {

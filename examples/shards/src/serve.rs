@@ -71,6 +71,11 @@ pub struct ServeArgs {
     /// Threads for networking and consensus. Default: 1 on up to two cores, otherwise one per core
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
+    /// A follower campaigns after one to two times this long without a leader, from 100 to 10000. Raise it for overloaded or distant
+    /// hosts; it also scales the time until a host is down or a replica is stalled. Use the same value on all hosts. Before you lower
+    /// it, keep the host stopped for its previous value, or lease reads may be stale
+    #[arg(long, default_value_t = 500, value_name = "MS", value_parser = clap::value_parser!(u64).range(100..=10_000))]
+    election_timeout_ms: u64,
     /// Maximum clock drift between hosts, in parts per million. Lease reads are linearizable only within this bound.
     /// 0 disables leases: a quorum confirms every read
     #[arg(long, default_value_t = 1000, value_name = "PPM")]
@@ -195,9 +200,16 @@ async fn start_host<L: Logs>(
 }
 
 fn raft_config(args: &ServeArgs) -> Config {
-    let tuning = Tuning { write_stall_timeout_ms: 1000, ..Tuning::default() };
+    let (election_timeout_ms, defaults) = (args.election_timeout_ms, Tuning::default());
+    let tuning = Tuning {
+        write_stall_timeout_ms: 1000.max(2 * election_timeout_ms),
+        transfer_timeout_ms: defaults.transfer_timeout_ms.max(election_timeout_ms),
+        write_outcome_timeout_ms: defaults.write_outcome_timeout_ms.max(4 * election_timeout_ms),
+        read_timeout_ms: defaults.read_timeout_ms.max(4 * election_timeout_ms),
+        ..defaults
+    };
     Config {
-        election_timeout_ms: 500,
+        election_timeout_ms,
         lease_clock_drift_ppm_max: Some(args.lease_drift_ppm).filter(|ppm| 0 < *ppm),
         forward_writes: false,
         tuning,
@@ -220,4 +232,35 @@ async fn supervise<L: Logs>(
         (group, fatal) = storage_failure(server) => format!("{}: region {group}: {fatal}", dir.display()),
         never = watch_disk(server, dir, u64::from(args.min_free_mib) << 20) => never,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Serve {
+        #[command(flatten)]
+        args: ServeArgs,
+    }
+
+    #[test]
+    fn other_timeouts_scale_with_the_election_timeout() {
+        let config = |flags: &str| {
+            let line = format!("serve 1 --listen 127.0.0.1:0 --data-dir data {flags}");
+            Serve::try_parse_from(line.split_whitespace()).map(|serve| raft_config(&serve.args))
+        };
+        for (flags, election, stall) in [
+            ("", 500, 1000),
+            ("--election-timeout-ms 100", 100, 1000),
+            ("--election-timeout-ms 10000", 10_000, 20_000),
+        ] {
+            let config = config(flags).unwrap();
+            assert_eq!((config.election_timeout_ms, config.tuning.write_stall_timeout_ms), (election, stall));
+            config.validate().unwrap();
+        }
+        assert!(config("--election-timeout-ms 99").is_err());
+    }
 }

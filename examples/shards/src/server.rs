@@ -26,6 +26,7 @@ use crate::replica::Born;
 use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
 
+mod advertised;
 mod bootstrap;
 mod confirm;
 mod control;
@@ -34,6 +35,7 @@ mod data;
 mod deletion;
 mod gc;
 mod health;
+mod heartbeat;
 mod oracle;
 mod peers;
 mod reads;
@@ -76,6 +78,8 @@ struct Inner<R, L, T> {
     heat: Heat,
     /// Something about the groups of this host has changed since the last report.
     has_changed: AtomicBool,
+    /// Held while [`note_changes`](Server::note_changes) waits for a timestamp.
+    noting: Arc<futures::lock::Mutex<()>>,
     /// Whoever has something to tell the directory at once says so here.
     news: Sender<()>,
     data: DataPlane,
@@ -121,6 +125,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             leaderless: Mutex::default(),
             heat: Heat::default(),
             has_changed: AtomicBool::new(true),
+            noting: Arc::default(),
             news,
             data,
         };
@@ -163,6 +168,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             Request::Report(report) => self.take_report_without_id(report).await,
             Request::Locate(_) | Request::Map | Request::Why(_) | Request::Wish(_) => {
                 let raft = self.directory()?;
+                self.check_registered()?;
                 self.inner.desk.answer(&raft, self.inner.runtime.now(), request).await
             }
         }

@@ -1,6 +1,6 @@
 //! `Status`: what people are shown of a store, as a table, as JSON, or on a page.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use comfy_table::{Table, presets};
@@ -11,6 +11,10 @@ use serde::Serialize;
 use crate::control::{HostState, Overview};
 use crate::directory::{DIRECTORY, HOSTS_MAX, Placed};
 use crate::scheduler::Goals;
+
+mod problems;
+
+use problems::Problem;
 
 /// How many problems are printed below a table.
 const PROBLEMS_SHOWN_MAX: usize = 10;
@@ -25,7 +29,7 @@ pub(crate) struct Status {
     pub(crate) directory: Option<Region>,
     /// The first key of each range whose region no leader has reported.
     pub(crate) unlisted: Vec<String>,
-    /// One line for each of these that is not healthy, the worst first.
+    /// One line for each problem of a host, then for each unhealthy region, the worst first.
     problems: Vec<String>,
 }
 
@@ -51,6 +55,7 @@ pub(crate) struct Host {
     deployment: Option<String>,
     /// Those of its regions that are not healthy, including the directory.
     degraded_regions: Vec<GroupId>,
+    pub(crate) problems: Vec<Problem>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,8 +71,10 @@ pub(crate) struct Region {
     hosts: Vec<u64>,
     /// What it is doing, and why.
     doing: Option<String>,
-    /// Hosts whose replica is missing, stalled or unreachable.
+    /// Hosts whose replica is missing or has a fault.
     unhealthy: Vec<u64>,
+    /// The name of each replica's fault, by host.
+    faults: BTreeMap<u64, &'static str>,
     healthy_voters: usize,
     target_voters: usize,
     pub(crate) state: RegionState,
@@ -99,7 +106,9 @@ impl Region {
         let is_up =
             |host: &u64| overview.hosts.get(host).is_none_or(|health| health.state != HostState::Down);
         let leader = condition.map(|condition| condition.leader % HOSTS_MAX).filter(is_up);
-        let is_unhealthy = |replica: &&u64| overview.is_unhealthy(id, **replica);
+        let is_unhealthy =
+            |replica: &&u64| overview.is_unhealthy(id, **replica) || overview.fault(id, **replica).is_some();
+        let fault = |replica: &u64| Some((replica % HOSTS_MAX, overview.fault(id, *replica)?.name()));
         let healthy_voters =
             placed.replicas.iter().filter(|(replica, votes)| **votes && !is_unhealthy(replica)).count();
         let target_voters = Goals::default().replicas;
@@ -117,6 +126,7 @@ impl Region {
             hosts: hosts_of(placed.replicas.keys()),
             doing: overview.map.orders.get(&id).cloned(),
             unhealthy: hosts_of(placed.replicas.keys().filter(is_unhealthy)),
+            faults: placed.replicas.keys().filter_map(fault).collect(),
             healthy_voters,
             target_voters,
             state,
@@ -168,15 +178,17 @@ impl Status {
                     .filter(|region| region.is_degraded())
                     .map(|region| region.id)
                     .collect(),
+                problems: Problem::of(overview, *id),
             }
         });
-        let hosts = hosts.collect();
+        let hosts: Vec<Host> = hosts.collect();
+        let sick = hosts.iter().flat_map(|host| host.problems.iter().map(|problem| problem.warning(host.id)));
         let unlisted: Vec<_> = map.directory.gaps().iter().map(|key| escape(key).to_string()).collect();
         let mut degraded: Vec<_> = all().filter(|region| region.is_degraded()).collect();
         degraded.sort_by_key(|region| (region.state, region.healthy_voters));
         let gaps =
             unlisted.iter().map(|key| format!("no leader has reported the region that starts at \"{key}\""));
-        let problems = gaps.chain(degraded.into_iter().map(Region::problem)).collect();
+        let problems = sick.chain(gaps).chain(degraded.into_iter().map(Region::problem)).collect();
         Self { hosts, regions, directory, unlisted, problems }
     }
 
@@ -187,10 +199,7 @@ impl Status {
             self.problems.iter().take(PROBLEMS_SHOWN_MAX).map(|problem| format!("warning: {problem}")),
         );
         if PROBLEMS_SHOWN_MAX < self.problems.len() {
-            lines.push(format!(
-                "warning: {} more regions are not healthy",
-                self.problems.len() - PROBLEMS_SHOWN_MAX
-            ));
+            lines.push(format!("warning: {} more problems", self.problems.len() - PROBLEMS_SHOWN_MAX));
         }
         lines.join("\n")
     }
@@ -200,7 +209,9 @@ impl Status {
             "host", "address", "zone", "regions", "leads", "MiB", "state", "missing", "free MiB", "",
         ]);
         for host in &self.hosts {
-            let note = if host.leaves { "leaves" } else { "" };
+            let state = host.state.to_string();
+            let kinds = host.problems.iter().map(|problem| problem.kind).filter(|kind| *kind != state);
+            let note = kinds.chain(host.leaves.then_some("leaves")).collect::<Vec<_>>().join(" ");
             table.add_row([
                 &host.id.to_string(),
                 &host.address,
@@ -208,10 +219,10 @@ impl Status {
                 &host.regions.to_string(),
                 &host.leads.to_string(),
                 &(host.bytes >> 20).to_string(),
-                &host.state.to_string(),
+                &state,
                 &host.missing.to_string(),
                 &host.free_bytes.map_or_else(|| "?".into(), |bytes| (bytes >> 20).to_string()),
-                note,
+                &note,
             ]);
         }
         table
@@ -248,9 +259,10 @@ fn table(head: &[&str]) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use openconsensus::HealthFault;
 
     use super::*;
+    use crate::control::HostHealth;
     use crate::directory::{Directory, HostInfo, replica_id};
     use crate::protocol::Map;
     use crate::scheduler::Condition;
@@ -276,8 +288,7 @@ mod tests {
                 .insert(region.id, Condition { leader, bytes: 10 * region.id, ..Default::default() });
             map.directory.regions.insert(region.id, Placed { region, replicas, members_at: 1 });
         }
-        let Status { hosts, regions, .. } =
-            Status::of(&Overview { deployment: None, map, hosts: BTreeMap::new(), faulty: BTreeSet::new() });
+        let Status { hosts, regions, .. } = Status::of(&Overview::of(map));
         let sum = |of: fn(&Host) -> usize| hosts.iter().map(of).sum::<usize>();
         assert_eq!((sum(|host| host.regions), sum(|host| host.leads), sum(|host| host.copying)), (24, 8, 8));
         assert!(hosts.iter().all(|host| (host.regions, host.leads, host.copying) == (6, 2, 2)));
@@ -302,7 +313,7 @@ mod tests {
         }
         map.conditions.remove(&3);
         let faulty = [(3, 2), (3, 3)].into();
-        let status = Status::of(&Overview { deployment: None, map, hosts: BTreeMap::new(), faulty });
+        let status = Status::of(&Overview { faulty, ..Overview::of(map) });
         assert_eq!(
             status.problems,
             [
@@ -319,5 +330,40 @@ mod tests {
         );
         assert_eq!(status.regions[2].unhealthy, [2, 3]);
         assert_eq!(status.hosts[0].degraded_regions, [0, 2, 3]);
+    }
+
+    #[test]
+    fn warnings_name_the_host_the_cause_and_the_remedy() {
+        let mut map =
+            Map { directory: Directory::default(), conditions: BTreeMap::new(), orders: BTreeMap::new() };
+        // Hosts 4 and 5 are down and have no replicas. Host 5 is retired.
+        let mut hosts = BTreeMap::new();
+        for host in 1..=5 {
+            let info = HostInfo { address: String::new(), zone: String::new(), leaves: host == 5 };
+            map.directory.hosts.insert(host, info);
+            let state = if host < 4 { HostState::Up } else { HostState::Down };
+            hosts.insert(host, HostHealth { state, ..HostHealth::default() });
+        }
+        let (region, replicas) =
+            (crate::region::Region::of_all_keys(1), [1, 2, 3].map(|id| (id, true)).into());
+        map.directory.regions.insert(1, Placed { region, replicas, members_at: 1 });
+        map.conditions.insert(1, Condition { leader: 1, ..Default::default() });
+        let fault = HealthFault::ApplySlow;
+        let faults = [((1, 2), fault)].into_iter().collect();
+        let status = Status::of(&Overview { hosts, faults, ..Overview::of(map) });
+
+        let text = status.with_problems(&status.host_table());
+        let warnings: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("warning: ")).collect();
+        assert_eq!(warnings.len(), 3, "{text}");
+        assert_eq!(warnings[0], format!("host 2 is unhealthy in region 1: {fault}; {}", fault.remedy()));
+        assert!(warnings[1].starts_with("host 4 is unhealthy: it has stopped reporting; check"), "{text}");
+        assert_eq!(warnings[2], "region 1 is under-replicated: 2 of 3 voters are healthy");
+        let json = serde_json::to_value(&status).unwrap();
+        let (cause, remedy) = (fault.to_string(), fault.remedy());
+        assert_eq!(
+            json["hosts"][1]["problems"],
+            serde_json::json!([{ "kind": "apply_slow", "cause": cause, "remedy": remedy, "regions": [1] }])
+        );
+        assert_eq!(json["regions"][0]["faults"]["2"], "apply_slow");
     }
 }

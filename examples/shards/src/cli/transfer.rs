@@ -7,8 +7,10 @@ use cli_common::export::{Export, OutputArgs};
 use cli_common::format::{Keys, Pair, escape};
 use cli_common::import::{InputArgs, Sink, Summary};
 use cli_common::outcome::{Exit, Failure, Result, unless_closed, write_line};
+use futures::future::{BoxFuture, FutureExt, Shared};
 
 use crate::cli::StoreArgs;
+use crate::client::Error;
 use crate::load::GrpcClient;
 
 #[derive(Clone, Debug, Args)]
@@ -37,13 +39,13 @@ pub(crate) async fn import(args: ImportArgs) -> Result<Exit> {
         true => write_line(format_args!("{}", serde_json::json!(summary))),
         false => write_line(format_args!("{} pairs", summary.imported)),
     };
-    cli_common::import::run(&args.input, Regions(args.store.client()?), report).await
+    cli_common::import::run(&args.input, Regions(args.store.bulk_client()?.boxed().shared()), report).await
 }
 
 pub(crate) async fn export(args: ExportArgs) -> Result<Exit> {
-    let client = args.store.client()?;
+    let client = args.store.bulk_client()?;
     let mut export = Export::create(&args.output)?;
-    let mut cursor = client.begin().await?.cursor(b"", b"", usize::MAX);
+    let mut cursor = client.await?.begin().await?.cursor(b"", b"", usize::MAX);
     while let Some(page) = cursor.next_page().await? {
         export.write(&page)?;
     }
@@ -62,15 +64,16 @@ pub(crate) async fn scan(store: &StoreArgs, from: &str, to: &str, limit: usize) 
     Ok(())
 }
 
+/// Connects at the first write.
 #[derive(Clone)]
-struct Regions(GrpcClient);
+struct Regions(Shared<BoxFuture<'static, Result<GrpcClient, Error>>>);
 
 impl Sink for Regions {
     const KEYS: Keys = Keys::Bytes;
 
     async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
         let writes = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        self.0.put_all(writes).await.map_err(Failure::from).map_err(|mut failure| {
+        self.0.clone().await?.put_all(writes).await.map_err(Failure::from).map_err(|mut failure| {
             if matches!(failure.exit, Exit::Unavailable | Exit::Unknown) {
                 failure
                     .text

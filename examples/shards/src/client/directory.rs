@@ -1,6 +1,6 @@
 //! Finds the directory's leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use openconsensus::AsyncRuntime;
 
@@ -30,22 +30,20 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     pub async fn overview(&self) -> Result<Overview, Error> {
         let link = self.transport();
         self.with_directory(|host| async move {
-            let mut delivery = link.control(&host, Query::Health).await;
-            if matches!(delivery, Err(LinkError::Unsupported)) {
-                delivery = link.control(&host, Query::Overview).await;
+            let mut delivery = link.control(&host, Query::Diagnosis).await;
+            for older in [Query::Health, Query::Overview] {
+                if matches!(delivery, Err(LinkError::Unsupported)) {
+                    delivery = link.control(&host, older).await;
+                }
             }
             if matches!(delivery, Err(LinkError::Unsupported)) {
                 let Reply::Map(map) = link.ask(&host, Request::Map).await? else {
                     return Err(Failure::Unknown);
                 };
-                return Ok(Overview {
-                    deployment: None,
-                    map: *map,
-                    hosts: BTreeMap::new(),
-                    faulty: BTreeSet::new(),
-                });
+                return Ok(Overview::of(*map));
             }
             match link.flatten(&host, delivery)? {
+                Outcome::Diagnosis(overview, faulty, faults) => Ok(Overview { faulty, faults, ..*overview }),
                 Outcome::Health(overview, faulty) => Ok(Overview { faulty, ..*overview }),
                 Outcome::Overview(overview) => Ok(*overview),
                 _ => Err(Failure::Unknown),

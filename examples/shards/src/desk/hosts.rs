@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use openconsensus::{GroupId, Raft};
+use openconsensus::{GroupId, HealthFault, Raft};
 
 use super::{Desk, State};
 use crate::Shard;
 use crate::control::{
-    DeploymentId, Disk, Evidence, HostHealth, HostState, Outcome, Overview, Process, Query, Running, Sender,
+    DeploymentId, Disk, Evidence, Heartbeat, HostHealth, HostState, Outcome, Overview, Process, Query,
+    Running, Sender,
 };
 use crate::directory::{Directory, HOSTS_MAX, Placed};
+use crate::faults::Faults;
 use crate::protocol::{Failure, Map, Report};
-use crate::scheduler::{Condition, SILENT};
+use crate::scheduler::Condition;
 
 /// How long a live host may lack a replica. It may be about to apply the split that creates it.
 const MISSING_MAX: Duration = Duration::from_secs(5);
@@ -31,7 +33,7 @@ pub(super) struct Reported {
     running: Option<BTreeMap<GroupId, Running>>,
     /// Its listed replicas that do not run, and since when.
     missing: BTreeMap<(GroupId, u64), Instant>,
-    /// Its listed replicas that do not apply entries, and since when.
+    /// Its listed replicas that are stalled, and since when.
     stalled: BTreeMap<(GroupId, u64), Instant>,
     is_wiped: bool,
 }
@@ -87,8 +89,39 @@ impl State {
         ages
     }
 
+    /// The time of a host's latest report or heartbeat, or else the start of the term.
+    pub(super) fn last_contact(&self, host: u64) -> Option<Instant> {
+        let report = self.heard.get(&host).map(|(at, _)| *at);
+        report.max(self.heartbeats.get(&host).map(|(at, _)| *at)).or(self.begun)
+    }
+
     pub(super) fn is_down(&self, host: u64, now: Instant) -> bool {
-        self.heard.get(&host).map(|(at, _)| *at).or(self.begun).is_some_and(|at| at + SILENT <= now)
+        self.last_contact(host).is_some_and(|at| at + self.silent_after <= now)
+    }
+
+    fn heartbeat(&self, host: u64, now: Instant) -> Option<&Heartbeat> {
+        let (at, heartbeat) = self.heartbeats.get(&host)?;
+        (now < *at + self.silent_after).then_some(heartbeat)
+    }
+
+    /// A new leader assumes so until the host's first heartbeat is overdue.
+    pub(super) fn is_recovering(&self, host: u64, now: Instant) -> bool {
+        match self.heartbeat(host, now) {
+            Some(heartbeat) => heartbeat.is_recovering,
+            None => self.begun.is_some_and(|begun| now < begun + self.silent_after),
+        }
+    }
+
+    /// The faults of the listed replicas, from all recent heartbeats. A missing replica has none, and a learner may lag.
+    pub(super) fn faults(&self, directory: &Directory, now: Instant) -> Faults {
+        let heartbeats = self.heartbeats.keys().filter_map(|host| self.heartbeat(*host, now));
+        let counts = |((group, id), fault): &((GroupId, u64), HealthFault)| {
+            let votes = directory.regions.get(group).and_then(|placed| placed.replicas.get(id));
+            let host = self.hosts.get(&(id % HOSTS_MAX));
+            votes.is_some_and(|votes| *votes || *fault != HealthFault::LogLagging)
+                && host.is_none_or(|host| !host.missing.contains_key(&(*group, *id)))
+        };
+        heartbeats.flat_map(|heartbeat| heartbeat.faults.iter()).filter(counts).collect()
     }
 
     /// Missing replicas that a new one can replace on the same host: the host stores nothing of the region, and both it and the leader's host
@@ -160,7 +193,7 @@ impl Desk {
         (query, process): (Query, Option<Process>),
     ) -> Result<Outcome, Failure> {
         self.check_leader(raft, now)?;
-        if let Query::Join(sender) | Query::Report(sender, ..) = &query
+        if let Query::Join(sender) | Query::Report(sender, ..) | Query::Heartbeat(sender, _) = &query
             && let Some(other) = self.duplicate_of(sender, now)
         {
             return Ok(Outcome::Duplicate(other));
@@ -187,14 +220,40 @@ impl Desk {
                 let faulty = overview.faulty.clone();
                 Ok(Outcome::Health(Box::new(overview), faulty))
             }
+            Query::Diagnosis => {
+                let overview = self.overview(deployment, now);
+                let (faulty, faults) = (overview.faulty.clone(), overview.faults.clone());
+                Ok(Outcome::Diagnosis(Box::new(overview), faulty, faults))
+            }
+            Query::Heartbeat(sender, heartbeat) => self.take_heartbeat(now, &sender, heartbeat),
         }
+    }
+
+    /// Only a report registers a host or changes its address.
+    fn take_heartbeat(
+        &self,
+        now: Instant,
+        sender: &Sender,
+        heartbeat: Heartbeat,
+    ) -> Result<Outcome, Failure> {
+        let Sender { host, address, .. } = sender;
+        let (mut state, directory) = self.state_and_directory();
+        if directory.address(*host) != Some(address) {
+            return Err(Failure::Unavailable(format!(
+                "the directory does not list host {host} at {address}"
+            )));
+        }
+        let has_changed = state.heartbeat(*host, now) != Some(&heartbeat);
+        state.changes += u64::from(has_changed);
+        state.heartbeats.insert(*host, (now, heartbeat));
+        Ok(Outcome::Accepted)
     }
 
     fn overview(&self, deployment: DeploymentId, now: Instant) -> Overview {
         let (map, state) = (self.map(now), self.state());
         let hosts = map.directory.hosts.keys().map(|host| (*host, state.health(*host, now))).collect();
-        let faulty = state.faulty(&map.directory, now);
-        Overview { deployment: Some(deployment), map, hosts, faulty }
+        let (faulty, faults) = (state.faulty(&map.directory, now), state.faults(&map.directory, now));
+        Overview { deployment: Some(deployment), map, hosts, faulty, faults }
     }
 
     pub(super) fn map(&self, now: Instant) -> Map {
@@ -207,6 +266,10 @@ impl Desk {
         self.directory().address(host).cloned()
     }
 
+    pub(crate) fn has_hosts(&self) -> bool {
+        !self.directory().hosts.is_empty()
+    }
+
     /// The incarnation in a host's latest report.
     pub(crate) fn incarnation(&self, host: u64) -> Option<u64> {
         Some(self.state().hosts.get(&host)?.process.as_ref()?.incarnation)
@@ -215,7 +278,10 @@ impl Desk {
     /// The address of another host that has the sender's id and may be alive.
     pub(crate) fn duplicate_of(&self, sender: &Sender, now: Instant) -> Option<String> {
         let state = self.state();
-        let other = &state.hosts.get(&sender.host).filter(|other| now < other.at + SILENT)?.sender;
+        let is_alive = |other: &&Reported| {
+            now < other.at + state.silent_after || state.heartbeat(sender.host, now).is_some()
+        };
+        let other = &state.hosts.get(&sender.host).filter(is_alive)?.sender;
         (other.store != sender.store && other.address != sender.address).then(|| other.address.clone())
     }
 

@@ -6,6 +6,7 @@ use openconsensus::{GroupId, Raft};
 
 use super::{Desk, is_being_split};
 use crate::directory::{Command, DIRECTORY, HOSTS_MAX, HostInfo};
+use crate::faults::check_health;
 use crate::protocol::{Failure, Reply, Wish};
 use crate::scheduler::{MERGED_BYTES_MAX, Plan};
 use crate::server::write;
@@ -52,7 +53,7 @@ impl Desk {
             Wish::Lead(region, host) => self
                 .check_target(host, now)
                 .and_then(|()| self.replica(region, host))
-                .map(|id| (region, Plan::Lead(id))),
+                .and_then(|id| self.check_replica(region, id, now).map(|()| (region, Plan::Lead(id)))),
             Wish::Move(_, _, to) if self.state().full_hosts().contains(&to) => {
                 Err(format!("the disk of host {to} is full"))
             }
@@ -97,8 +98,13 @@ impl Desk {
             Some(info) if info.leaves => {
                 Err(format!("host {host} is drained; run `shards drain --undo {host}` first"))
             }
-            Some(_) => Ok(()),
+            Some(_) => check_health(host, state.faults(&directory, now).sick_hosts().get(&host).copied()),
         }
+    }
+
+    fn check_replica(&self, region: GroupId, id: u64, now: Instant) -> Result<(), String> {
+        let (state, directory) = self.state_and_directory();
+        check_health(id % HOSTS_MAX, state.faults(&directory, now).get(region, id))
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {

@@ -12,6 +12,8 @@ struct World {
     goals: Goals,
     is_exact: bool,
     rebuildable: BTreeSet<(GroupId, u64)>,
+    faults: Faults,
+    recovering: BTreeSet<u64>,
 }
 
 impl World {
@@ -24,6 +26,8 @@ impl World {
             goals: Goals::default(),
             is_exact: false,
             rebuildable: BTreeSet::new(),
+            faults: Faults::default(),
+            recovering: BTreeSet::new(),
         };
         for host in 1..=hosts {
             let info = HostInfo { address: format!("host-{host}"), zone: host.to_string(), leaves: false };
@@ -43,10 +47,13 @@ impl World {
     }
 
     fn decide(&self, region: GroupId) -> Decision {
-        let Self { directory, regions, ages, goals, is_exact, rebuildable } = self;
+        let Self { directory, regions, ages, goals, is_exact, rebuildable, faults, recovering } = self;
         let (directory, regions) = (directory.clone(), regions.clone());
         let known = Known::new(directory, regions, ages.clone(), (*goals, *is_exact));
-        decide(&known.with_rebuildable(rebuildable.clone()), region)
+        decide(
+            &known.with_rebuildable(rebuildable.clone()).with_health(faults.clone(), recovering.clone()),
+            region,
+        )
     }
 
     fn plan(&self, region: GroupId) -> Option<Plan> {
@@ -278,6 +285,40 @@ fn a_replica_that_does_not_answer_although_its_host_does_is_made_anew() {
     assert_eq!(world.plan(1), Some(Plan::Remove(silent)));
     world.region(1, &[1, 2], 10);
     assert_eq!(world.plan(1), Some(Plan::Add(3)));
+}
+
+#[test]
+fn a_sick_host_is_the_last_choice_for_a_needed_replica_and_no_choice_for_balancing() {
+    let mut world = World::new(4);
+    world.goals.region_bytes_max = u64::MAX;
+    world.region(1, &[1, 2], 10);
+    world.region(2, &[1, 2, 3], 1 << 30);
+    world.region(3, &[4], 10);
+    assert_eq!(world.plan(1), Some(Plan::Add(4)));
+    world.faults = Faults::from_iter([((3, replica_id(1, 4)), HealthFault::DiskSlow)]);
+    assert_eq!(world.plan(1), Some(Plan::Add(3)));
+    world.info(3).leaves = true;
+    assert_eq!(world.plan(1), Some(Plan::Add(4)));
+
+    world.info(3).leaves = false;
+    world.region(1, &[2, 1, 3], 10);
+    assert_eq!(world.plan(1), None);
+    world.faults = Faults::default();
+    assert!(matches!(world.plan(1), Some(Plan::Replace(_, 4))), "{:?}", world.decide(1));
+}
+
+#[test]
+fn a_drained_leader_prefers_a_healthy_successor_to_a_recovering_one_and_never_takes_a_sick_one() {
+    let mut world = World::new(3);
+    world.region(1, &[1, 2, 3], 10);
+    world.info(1).leaves = true;
+    world.recovering.insert(2);
+    assert_eq!(world.plan(1), Some(Plan::Lead(replica_id(1, 3))));
+    let lagging = |host| ((1, replica_id(1, host)), HealthFault::LogLagging);
+    world.faults = Faults::from_iter([lagging(3)]);
+    assert_eq!(world.plan(1), Some(Plan::Lead(replica_id(1, 2))));
+    world.faults = Faults::from_iter([lagging(2), lagging(3)]);
+    assert_eq!(world.plan(1), None);
 }
 
 #[test]

@@ -32,6 +32,10 @@ pub(super) struct Control {
 pub(super) struct Contact {
     /// When the directory last accepted a report.
     pub(super) reported: Option<Instant>,
+    /// When the directory last accepted a heartbeat.
+    pub(super) heartbeat: Option<Instant>,
+    /// Why the host cannot reach itself at its advertised address. `None` once it has reported.
+    pub(super) address_error: Option<String>,
     /// Why the latest report failed.
     pub(super) error: Option<String>,
     /// Another live host has this host's id.
@@ -69,6 +73,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let Inner { control, runtime, .. } = &*self.inner;
         self.bind(control.identity_at_start.deployment);
         runtime.spawn(self.clone().track_peers());
+        runtime.spawn(self.clone().probe_own_address());
+        runtime.spawn(self.clone().watch_health());
+        runtime.spawn(self.clone().send_heartbeats());
     }
 
     fn bind(&self, deployment: Option<DeploymentId>) {
@@ -157,7 +164,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             }
             query => (query, None),
         };
-        if let Query::Hello(Some(sender)) | Query::Report(sender, ..) = &query {
+        if let Query::Hello(Some(sender)) | Query::Report(sender, ..) | Query::Heartbeat(sender, _) = &query {
             let theirs = theirs.ok_or_else(|| unavailable("the request has no deployment id"))?;
             if own.is_none() {
                 lock(&control.contact).claimed_by = Some((theirs, sender.address.clone()));
@@ -171,6 +178,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             return Ok(Outcome::Hello { deployment: own, host: self.id(), address, peers });
         }
         let raft = self.directory()?;
+        if matches!(query, Query::Diagnosis) {
+            self.check_registered()?;
+        }
         if let Query::Report(sender, ..) = &query {
             desk.check_leader(&raft, runtime.now())?;
             if let Some(other) = self.other_process(sender, process.as_ref()).await {
@@ -190,23 +200,6 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             self.check_address(sender).await?;
         }
         desk.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, (query, process)).await
-    }
-
-    /// Clients depend on the directory's addresses, so it lists a new one only after the host has responded there.
-    async fn check_address(&self, Sender { host, address, .. }: &Sender) -> Result<(), Failure> {
-        let Inner { client, desk, .. } = &*self.inner;
-        if *host == self.id() || desk.address(*host).as_ref() == Some(address) {
-            return Ok(());
-        }
-        let cause = match client.transport().control(address, Query::Hello(None)).await {
-            Ok(Ok(Outcome::Hello { host: found, .. })) if found == *host => return Ok(()),
-            Ok(Ok(Outcome::Hello { host: found, .. })) => format!("host {found} responds there"),
-            Ok(_) => "the response is no greeting".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        Err(unavailable(format!(
-            "the directory cannot reach host {host} at {address}, check --advertise: {cause}"
-        )))
     }
 
     /// Waits until the directory has rejected this host for the id of a live one, and returns the reason. If it kept running, it would take
@@ -258,8 +251,12 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 (contact.reported, contact.error, contact.is_duplicate) = (Some(runtime.now()), None, false)
             }
             Err(error) => {
+                let error = match &contact.address_error {
+                    Some(cause) => format!("{cause}; {error}"),
+                    None => error.to_string(),
+                };
                 tracing::warn!(%error, "cannot report to the directory");
-                contact.error = Some(error.to_string());
+                contact.error = Some(error);
                 contact.is_rejected = contact.is_duplicate;
             }
         }
@@ -301,7 +298,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 | Outcome::Overview(_)
                 | Outcome::Incarnation { .. }
                 | Outcome::Health(..)
-                | Outcome::Confirmed(_) => return Err(Failure::Unknown),
+                | Outcome::Confirmed(_)
+                | Outcome::Accepted
+                | Outcome::Diagnosis(..) => return Err(Failure::Unknown),
             }
         }
     }

@@ -1,34 +1,35 @@
 //! What a host observes about its disk and its replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use openconsensus::{AsyncRuntime, GroupId, Index, ProgressName, RoleName};
+use openconsensus::{AsyncRuntime, GroupId, HealthFault, RoleName};
 
 use super::{Inner, Server, lock};
-use crate::control::{Disk, Evidence, Process, Running};
+use crate::control::{Disk, Evidence, Heartbeat, Process, Running};
+use crate::directory::HOSTS_MAX;
+use crate::faults::{Faults, affects_host, is_stall};
 use crate::protocol::Transport;
 use crate::replicas::Logs;
+use crate::scheduler::silent_after;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a host counts as recovering after a fault of its log or database. Such a fault also ends when the load does, and balancing
+/// would then undo the library's leadership transfers.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Observed {
     disk: Option<Disk>,
-    /// The position of each replica that lagged at the last sample: the applied index of a local one, the match index of a follower.
-    lagging: BTreeMap<(GroupId, u64), Index>,
-    /// Replicas that lagged at the same position in the last two samples.
-    stalled: BTreeSet<(GroupId, u64)>,
+    /// Of the local replicas, and of the followers of those that lead.
+    faults: Faults,
+    recovering_until: Option<Instant>,
     /// Local replicas that had failed at the last sample.
     stopped: BTreeSet<(GroupId, u64)>,
     /// Regions whose stored replica was not open at the last sample.
     unopened: BTreeSet<GroupId>,
-}
-
-/// A host's view of itself.
-pub(crate) struct Vitals {
-    pub(crate) disk: Option<Disk>,
-    /// The time since the directory accepted a report.
-    pub(crate) report_age: Option<Duration>,
-    pub(crate) report_error: Option<String>,
 }
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
@@ -37,46 +38,92 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         lock(&self.inner.control.observed).disk = Some(disk);
     }
 
-    pub(crate) fn vitals(&self) -> Vitals {
-        let Inner { control, runtime, .. } = &*self.inner;
-        let disk = lock(&control.observed).disk;
-        let contact = lock(&control.contact);
-        let report_age = contact.reported.map(|at| runtime.now().saturating_duration_since(at));
-        Vitals { disk, report_age, report_error: contact.error.clone() }
+    pub(crate) fn disk(&self) -> Option<Disk> {
+        lock(&self.inner.control.observed).disk
     }
 
-    /// Samples the progress of all local replicas and their followers.
-    pub(super) fn sample_progress(&self) {
-        let (mut lagging, mut stopped) = (BTreeMap::new(), BTreeSet::new());
+    /// Why this host cannot serve. Empty if it can, even if it is slow.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::from_iter(self.contact_problem());
+        if self.disk().is_some_and(|disk| disk.is_full) {
+            problems.push("the disk is almost full".into());
+        }
+        let stalls: BTreeSet<_> = self.own_faults(&self.faults()).filter(|fault| is_stall(*fault)).collect();
+        problems.extend(stalls.into_iter().map(|fault| format!("{fault}; {}", fault.remedy())));
+        for (group, raft) in self.inner.host.nodes() {
+            let metrics = raft.metrics().latest();
+            problems.extend(metrics.fatal.iter().map(|fatal| format!("region {group}: {fatal}")));
+        }
+        problems
+    }
+
+    fn contact_problem(&self) -> Option<String> {
+        let Inner { control, host, runtime, .. } = &*self.inner;
+        let timeout = host.nodes().first().map_or(0, |(_, raft)| raft.config().election_timeout_ms);
+        let is_recent = |at: Instant| runtime.now() < at + silent_after(timeout);
+        let contact = lock(&control.contact);
+        // A report may take long, but it must not fail.
+        let is_reporting = contact.reported.is_some() && contact.error.is_none();
+        if contact.reported.is_some_and(is_recent) || is_reporting && contact.heartbeat.is_some_and(is_recent)
+        {
+            return None;
+        }
+        let cause = contact.error.as_ref().or(contact.address_error.as_ref());
+        Some(cause.map_or("no contact with the directory", String::as_str).to_owned())
+    }
+
+    /// Samples the library's health of all local replicas and their followers. This wakes no quiesced group.
+    pub(super) async fn watch_health(self) {
+        let Inner { control, has_changed, host, runtime, .. } = &*self.inner;
+        while !host.has_stopped() {
+            let mut found = Vec::new();
+            for (group, raft) in host.nodes() {
+                let health = raft.metrics().health();
+                let replicas = health.peers().chain([(raft.id(), health.own())]);
+                found.extend(replicas.filter_map(|(id, health)| Some(((group, id), health.fault?))));
+            }
+            let faults = Faults::from_iter(found);
+            {
+                let mut observed = lock(&control.observed);
+                if self.own_faults(&faults).any(affects_host) {
+                    observed.recovering_until = Some(runtime.now() + RECOVERY_PERIOD);
+                }
+                has_changed.fetch_or(observed.faults != faults, Ordering::Relaxed);
+                observed.faults = faults;
+            }
+            runtime.sleep_until(runtime.now() + SAMPLE_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn faults(&self) -> Faults {
+        lock(&self.inner.control.observed).faults.clone()
+    }
+
+    fn own_faults(&self, faults: &Faults) -> impl Iterator<Item = HealthFault> {
+        faults.iter().filter(|((_, id), _)| id % HOSTS_MAX == self.id()).map(|(_, fault)| fault)
+    }
+
+    pub(super) fn heartbeat(&self) -> Heartbeat {
+        let observed = lock(&self.inner.control.observed);
+        let is_recovering = observed.recovering_until.is_some_and(|until| self.inner.runtime.now() < until);
+        Heartbeat { faults: observed.faults.clone(), is_recovering }
+    }
+
+    /// Finds the stored replicas that do not run, and updates the addresses in the groups that this host leads.
+    pub(super) fn sample_replicas(&self) {
+        let mut stopped = BTreeSet::new();
         for (group, raft) in self.inner.host.nodes() {
             let metrics = raft.metrics().latest();
             if metrics.fatal.is_some() {
                 stopped.insert((group, raft.id()));
-                continue;
-            }
-            if metrics.applied.index < metrics.committed && !metrics.is_installing_snapshot {
-                lagging.insert((group, raft.id()), metrics.applied.index);
-            }
-            for (id, peer) in &metrics.peers {
-                if peer.matched < metrics.committed && peer.progress != ProgressName::Snapshot {
-                    lagging.insert((group, *id), peer.matched);
-                }
-            }
-            if metrics.role == RoleName::Leader {
+            } else if metrics.role == RoleName::Leader {
                 self.update_addresses(&raft, &metrics);
             }
         }
         let stored = self.inner.replicas.store().read().and_then(|view| view.replicas()).unwrap_or_default();
         let unopened = stored.into_keys().filter(|group| self.inner.host.get(*group).is_none()).collect();
         let observed = &mut *lock(&self.inner.control.observed);
-        observed.unopened = unopened;
-        let stalled = lagging.iter().filter(|(replica, index)| observed.lagging.get(replica) == Some(index));
-        observed.stalled = stalled.map(|(replica, _)| *replica).collect();
-        (observed.lagging, observed.stopped) = (lagging, stopped);
-    }
-
-    pub(super) fn is_stalled(&self, group: GroupId, id: u64) -> bool {
-        lock(&self.inner.control.observed).stalled.contains(&(group, id))
+        (observed.stopped, observed.unopened) = (stopped, unopened);
     }
 
     pub(super) fn process(&self) -> Process {
@@ -89,12 +136,13 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     pub(super) fn evidence(&self, lists_replicas: bool) -> Evidence {
         let replicas = lists_replicas.then(|| {
             let stopped = lock(&self.inner.control.observed).stopped.clone();
+            let faults = self.faults();
             let nodes = self.inner.host.nodes().into_iter().map(|(group, raft)| (group, raft.id()));
             let running = nodes.filter(|replica| !stopped.contains(replica));
             running
-                .map(|(group, id)| (group, Running { id, is_stalled: self.is_stalled(group, id) }))
+                .map(|(group, id)| (group, Running { id, is_stalled: faults.is_stuck(group, id) }))
                 .collect()
         });
-        Evidence { disk: lock(&self.inner.control.observed).disk, replicas }
+        Evidence { disk: self.disk(), replicas }
     }
 }

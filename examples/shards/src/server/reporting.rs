@@ -1,6 +1,6 @@
 //! What a host tells the directory of itself and of the regions that it leads, and what it does then.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -36,8 +36,6 @@ pub(super) struct Led {
     now: Option<(Placed, Condition)>,
     reported: Option<(Placed, Condition)>,
     has_order: bool,
-    /// Replicas that have not answered, at the last look.
-    silent: BTreeSet<u64>,
     /// How much data it had at the last look.
     bytes: u64,
     /// When its data has changed since old versions were last forgotten: a time after the first change, and one after the last.
@@ -100,12 +98,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             let is_due = next_look <= begun;
             if is_due {
                 next_look = begun + LOOK_INTERVAL;
-                self.sample_progress();
+                self.sample_replicas();
                 self.complete_bootstrap();
                 self.delete_abandoned();
             }
-            let has_changed =
-                self.look_for_silent(is_due) | self.inner.has_changed.swap(false, Ordering::Relaxed);
+            let has_changed = self.inner.has_changed.swap(false, Ordering::Relaxed);
             let before = std::mem::replace(&mut commits, self.inner.replicas.store().commits());
             // A thousand regions that nobody uses cost next to nothing.
             let has_doubts = !lock(&self.inner.leaderless).is_empty();
@@ -118,23 +115,6 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Notes which replicas do not answer, and returns whether others do than before. Whoever asks a group at rest wakes its task. So unless `are_all` to be
-    /// looked at, only those with a silent replica are.
-    fn look_for_silent(&self, are_all: bool) -> bool {
-        let mut has_changed = false;
-        for (group, led) in lock(&self.inner.led).iter_mut() {
-            let is_wanted = are_all || !led.silent.is_empty();
-            let Some(raft) = self.inner.host.get(*group).filter(|_| is_wanted) else { continue };
-            let peers = raft.metrics().latest().peers.clone();
-            let unhealthy = peers.into_iter().filter(|(id, peer)| {
-                !peer.active || peer.replaced || peer.other_cluster.is_some() || self.is_stalled(*group, *id)
-            });
-            let silent = unhealthy.map(|(id, _)| id).collect();
-            has_changed |= std::mem::replace(&mut led.silent, silent) != led.silent;
-        }
-        has_changed
-    }
-
     /// Tells the directory what has changed, and carries out what it orders. If all `is_quiet`, it says only that this host lives. Returns whether the
     /// directory wants to hear of all regions.
     async fn report(&self, are_all: bool, is_quiet: bool) -> bool {
@@ -143,7 +123,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             (self.sign_of_life(), Vec::new())
         } else {
             let Ok(view) = self.inner.replicas.store().read() else { return are_all };
-            self.note_changes(&view).await;
+            self.note_changes(&view);
             self.survey(&view, are_all)
         };
         if host.has_stopped() {
@@ -171,9 +151,10 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     }
 
     /// Notes which regions have old versions to forget. As long as there are any, it asks how late it is, because otherwise nobody may ask and the
-    /// time stands.
-    async fn note_changes(&self, view: &View) {
-        let Inner { client, led, .. } = &*self.inner;
+    /// time stands. That takes a write to the directory, for which the report does not wait.
+    fn note_changes(&self, view: &View) {
+        let Inner { led, noting, runtime, .. } = &*self.inner;
+        let Some(turn) = noting.try_lock_owned() else { return };
         let (changed, is_waiting) = {
             let led = lock(led);
             let bytes = |group: GroupId| view.replica(group).ok().flatten().map(|replica| replica.bytes);
@@ -185,15 +166,19 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         if changed.is_empty() && !is_waiting {
             return;
         }
-        let Ok(time) = client.time().await else { return };
-        self.inner.time.fetch_max(time, Ordering::Relaxed);
-        let mut led = lock(led);
-        for (group, _, bytes) in changed {
-            if let Some(led) = led.get_mut(&group) {
-                led.bytes = bytes;
-                led.changed = Some((led.changed.map_or(time, |(first, _)| first), time));
+        let server = self.clone();
+        runtime.spawn(async move {
+            let (_turn, inner) = (turn, &*server.inner);
+            let Ok(time) = inner.client.time().await else { return };
+            inner.time.fetch_max(time, Ordering::Relaxed);
+            let mut led = lock(&inner.led);
+            for (group, _, bytes) in changed {
+                if let Some(led) = led.get_mut(&group) {
+                    led.bytes = bytes;
+                    led.changed = Some((led.changed.map_or(time, |(first, _)| first), time));
+                }
             }
-        }
+        });
     }
 
     /// What has changed since the last report, and locks whose clients must be gone.
@@ -201,7 +186,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let Inner { led, .. } = &*self.inner;
         let time = self.inner.time.load(Ordering::Relaxed);
         let (mut regions, mut lost, mut old_locks) = (Vec::new(), Vec::new(), Vec::new());
-        let doubtful = self.doubtful(view);
+        let (doubtful, faults) = (self.doubtful(view), self.faults());
         let mut has_seen_all = true;
         for (group, led) in lock(led).iter_mut() {
             let Some((placed, condition)) = &mut led.now else {
@@ -226,9 +211,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             condition.old_lock = old.iter().map(|locked| locked.start).min();
             old_locks.extend(old);
             condition.has_one_key = view.has_one_key(&replica).unwrap_or_default();
-            // Those that were members a moment ago are still told so, and do not answer either.
-            let is_member = |id: &&u64| placed.replicas.contains_key(id);
-            condition.silent = led.silent.iter().filter(is_member).copied().collect();
+            let members = placed.replicas.keys().copied();
+            condition.silent = members.filter(|id| faults.is_stuck(*group, *id)).collect();
             condition.load = self.inner.heat.load(*group);
             let is_hot = self.inner.goals.region_load_max <= condition.load;
             condition.hot = if is_hot { self.inner.heat.middle(&placed.region) } else { None };
