@@ -39,10 +39,17 @@ impl Host {
         self.nth_address(1)
     }
 
-    fn nth_address(&self, n: usize) -> String {
+    pub(crate) fn nth_address(&self, n: usize) -> String {
         let ready = self.ready.as_deref().expect("the host starts");
         let address = ready.split([' ', ',', '/']).filter(|word| word.starts_with("127.")).nth(n);
         address.unwrap_or_else(|| panic!("too few addresses in {ready:?}")).to_owned()
+    }
+
+    /// Stops the process for `duration`.
+    pub(crate) fn pause_for(&self, duration: Duration) {
+        self.process.pause().unwrap();
+        std::thread::sleep(duration); // paces the host
+        self.process.resume().unwrap();
     }
 
     pub(crate) fn stderr(&self) -> String {

@@ -1,5 +1,6 @@
 //! The store on simulated hosts, and as real processes.
 
+mod alerts;
 mod backup;
 mod bank;
 mod control;
@@ -12,6 +13,7 @@ mod oracle;
 mod page;
 mod removal;
 mod retries;
+mod sick_hosts;
 mod snapshots;
 mod stories;
 mod transfer;

@@ -1,10 +1,11 @@
 //! An operator's commands against real processes.
 
-use std::process::Command;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cli_common::new_directory::NewDirectory;
-use openconsensus_harness::poll_blocking;
+use openconsensus_harness::{free_addresses, poll_blocking};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -46,8 +47,9 @@ impl Site {
     /// Starts a host on a new port.
     fn serve(&self, args: &str, join: Option<&Host>) -> Host {
         let join = join.map_or_else(String::new, |host| format!("--join {}", host.address()));
-        let mut command =
-            self.command(&format!("serve {args} {join} --listen 127.0.0.1:0 --metrics 127.0.0.1:0"));
+        let mut command = self.command(&format!(
+            "serve {args} {join} --listen 127.0.0.1:0 --metrics 127.0.0.1:0 --dashboard 127.0.0.1:0"
+        ));
         let host = Host::spawn(&mut command);
         assert!(host.ready.is_some(), "the host did not start");
         host
@@ -99,7 +101,12 @@ fn a_deployment_survives_new_addresses_on_all_hosts() {
     assert!(
         metrics().lines().any(|line| line.starts_with("shards_directory_degraded") && line.ends_with(" 1"))
     );
-    assert!(site.ask(&second, "status").unwrap().contains("(the directory) is under-replicated"));
+    let (status, page) = (site.ask(&second, "status").unwrap(), get(&second.nth_address(2), "/store.json").1);
+    assert!(status.contains("(the directory) is under-replicated"), "{status}");
+    assert!([status, page].iter().all(|text| text.contains("host 1 is unhealthy: it has stopped reporting")));
+    until("the leader's diagnosis", || {
+        site.list(&second, "regions").first().is_some_and(|region| region["faults"]["1"] == "unreachable")
+    });
     site.ask(&second, "removable 2").expect_err("host 1 is down");
     assert_eq!(site.ask(&second, "removable 1 --wait=60").unwrap(), "host 1 can be taken away now\n");
     assert!(site.ask(&second, "drain 1").unwrap_err().contains("no other host can take"));
@@ -119,7 +126,9 @@ fn one_survivor_of_three_recovers_the_deployment() {
     site.fill(&first);
     drop(first);
     until("the health check to fail", || get(&second.http_address(), "/health").0.contains("503"));
-    assert!(site.ask(&second, "status").unwrap_err().contains("quorum"));
+    let (status, cause) = get(&second.nth_address(2), "/store.json");
+    assert!(status.contains("503") && cause.contains("quorum"), "{status}: {cause}");
+    assert!(site.ask(&second, "status --timeout 1").unwrap_err().contains("quorum"));
     let removable = site.command(&format!("removable 3 --timeout 0.1 --hosts {}", second.address())).output();
     assert_eq!(removable.unwrap().status.code(), Some(3));
     let recover = |dirs| site.run(&format!("recover {dirs} --data-dir new1 --address 127.0.0.1:1"));
@@ -177,6 +186,56 @@ fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
     until("the rejection", || get(&second.http_address(), "/health").1.contains("host 1 responds there"));
     assert_eq!(site.list(&first, "status").len(), 1);
     site.assert_has_data(&first);
+}
+
+#[test]
+fn a_first_host_that_does_not_respond_at_its_advertised_address_says_so() {
+    let site = Site(TempDir::new().unwrap());
+    let [listen, wrong] = &free_addresses(2).unwrap()[..] else { unreachable!() };
+    let serve = format!("serve 1 --data-dir 1 --listen {listen} --advertise {wrong} --metrics 127.0.0.1:0");
+    let host = Host::spawn(&mut site.command(&serve));
+    let cause = format!("host 1 cannot reach itself at {wrong}, check --advertise");
+    for command in ["put a 1", "status"] {
+        let line = format!("{command} --timeout 0.001 --hosts {listen}");
+        until("the cause", || site.run(&line).is_err_and(|error| error.contains(&cause)));
+    }
+    assert!(get(&host.http_address(), "/health").1.contains(&cause));
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn the_directory_leader_cannot_list_a_wrong_address_of_its_own() {
+    let site = Site(TempDir::new().unwrap());
+    let [listen, wrong] = &free_addresses(2).unwrap()[..] else { unreachable!() };
+    let serve = format!("serve 1 --data-dir 1 --listen {listen} --metrics 127.0.0.1:0");
+    site.fill(&Host::spawn(&mut site.command(&serve)));
+    let host = Host::spawn(&mut site.command(&format!("{serve} --advertise {wrong}")));
+    until("the rejection", || {
+        get(&host.http_address(), "/health").1.contains("the directory cannot reach host 1")
+    });
+    assert_eq!(site.run(&format!("scan --hosts {listen}")).unwrap(), "a\t1\nz\t2\n");
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn an_import_outlasts_a_pause_that_exceeds_the_timeout_of_other_commands() {
+    let site = Site(TempDir::new().unwrap());
+    let host = site.serve("1 --data-dir 1", None);
+    let mut import = site.command(&format!("import --batch 1 --hosts {}", host.address()));
+    let mut import =
+        import.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut input = import.stdin.take().unwrap();
+    writeln!(input, "a\t1").unwrap();
+    until("the first pair", || site.ask(&host, "get a").is_ok());
+    std::thread::scope(|scope| {
+        scope.spawn(|| host.pause_for(Duration::from_secs(16)));
+        until("the pause", || site.ask(&host, "get a --timeout 0.001").is_err());
+        writeln!(input, "z\t2").unwrap();
+    });
+    drop(input);
+    let output = import.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    site.assert_has_data(&host);
 }
 
 #[test]
