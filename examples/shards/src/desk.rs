@@ -309,9 +309,10 @@ impl Desk {
                     orders.push((region, given.order.clone()));
                     continue;
                 }
-                match state.wishes.remove(&region) {
-                    // The replica may have become unhealthy since the request.
-                    Some(Plan::Lead(id)) if known.fault(region, id).is_some() => None,
+                // A transfer waits for its target to recover, such as from a partition that has just healed.
+                let waits = matches!(state.wishes.get(&region), Some(Plan::Lead(id)) if known.fault(region, *id).is_some());
+                let wish = if waits { None } else { state.wishes.remove(&region) };
+                match wish {
                     Some(plan) => Some((plan, "requested by an operator".to_owned())),
                     None => {
                         let Decision { plan, reason } = decide(&known, region);

@@ -53,7 +53,7 @@ impl Desk {
             Wish::Lead(region, host) => self
                 .check_target(host, now)
                 .and_then(|()| self.replica(region, host))
-                .and_then(|id| self.check_replica(region, id, now).map(|()| (region, Plan::Lead(id)))),
+                .map(|id| (region, Plan::Lead(id))),
             Wish::Move(_, _, to) if self.state().full_hosts().contains(&to) => {
                 Err(format!("the disk of host {to} is full"))
             }
@@ -100,11 +100,6 @@ impl Desk {
             }
             Some(_) => check_health(host, state.faults(&directory, now).sick_hosts().get(&host).copied()),
         }
-    }
-
-    fn check_replica(&self, region: GroupId, id: u64, now: Instant) -> Result<(), String> {
-        let (state, directory) = self.state_and_directory();
-        check_health(id % HOSTS_MAX, state.faults(&directory, now).get(region, id))
     }
 
     fn replica(&self, region: GroupId, host: u64) -> Result<u64, String> {
