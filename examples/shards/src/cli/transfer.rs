@@ -1,6 +1,9 @@
 //! `shards import`, `export` and `scan`.
 
 use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use clap::Args;
 use cli_common::export::{Export, OutputArgs};
@@ -12,6 +15,7 @@ use futures::future::{BoxFuture, FutureExt, Shared};
 use crate::cli::StoreArgs;
 use crate::client::Error;
 use crate::load::GrpcClient;
+use crate::protocol::RESPONSE_TIMEOUT;
 
 #[derive(Clone, Debug, Args)]
 // A producer that keeps the pipe open can rely on a write after every 500 lines.
@@ -39,7 +43,7 @@ pub(crate) async fn import(args: ImportArgs) -> Result<Exit> {
         true => write_line(format_args!("{}", serde_json::json!(summary))),
         false => write_line(format_args!("{} pairs", summary.imported)),
     };
-    cli_common::import::run(&args.input, Regions(args.store.bulk_client()?.boxed().shared()), report).await
+    cli_common::import::run(&args.input, Regions::new(&args.store)?, report).await
 }
 
 pub(crate) async fn export(args: ExportArgs) -> Result<Exit> {
@@ -64,16 +68,40 @@ pub(crate) async fn scan(store: &StoreArgs, from: &str, to: &str, limit: usize) 
     Ok(())
 }
 
-/// Connects at the first write.
 #[derive(Clone)]
-struct Regions(Shared<BoxFuture<'static, Result<GrpcClient, Error>>>);
+struct Regions {
+    /// Connects at the first write.
+    client: Shared<BoxFuture<'static, Result<GrpcClient, Error>>>,
+    /// Whether the latest batch was acknowledged well before it would have been resent. Until then one batch is in flight at a time,
+    /// because resending many keeps overloaded hosts from finishing any.
+    is_prompt: Arc<AtomicBool>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Regions {
+    fn new(store: &StoreArgs) -> Result<Self> {
+        let client = store.bulk_client()?.boxed().shared();
+        Ok(Self { client, is_prompt: Arc::default(), turn: Arc::default() })
+    }
+
+    async fn put_all(&self, writes: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Result<(), Error> {
+        let client = self.client.clone().await?;
+        let turn = self.turn.lock().await;
+        let _turn = (!self.is_prompt.load(Ordering::Relaxed)).then_some(turn);
+        let started = Instant::now();
+        let result = client.put_all(writes).await;
+        // After a failure the import stops, and the waiting batches must not time out one after another.
+        self.is_prompt.store(result.is_err() || started.elapsed() < RESPONSE_TIMEOUT / 2, Ordering::Relaxed);
+        result
+    }
+}
 
 impl Sink for Regions {
     const KEYS: Keys = Keys::Bytes;
 
     async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
         let writes = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        self.0.clone().await?.put_all(writes).await.map_err(Failure::from).map_err(|mut failure| {
+        self.put_all(writes).await.map_err(Failure::from).map_err(|mut failure| {
             if matches!(failure.exit, Exit::Unavailable | Exit::Unknown) {
                 failure
                     .text
