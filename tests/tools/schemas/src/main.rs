@@ -25,9 +25,18 @@ fn generate() -> Result<Files, Box<dyn Error>> {
     let mut kv = builder().btree_map(".").codec_path("crate::proto::LimitedCodec");
     // The CLI also prints these messages as JSON.
     let derive = "#[derive(serde::Serialize, serde::Deserialize)]";
-    for message in
-        ["NodeStatus", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "Latency", "Queues", "NodeHealth", "Fault"]
-    {
+    for message in [
+        "NodeStatus",
+        "Membership",
+        "Member",
+        "PeerStatus",
+        "PeerError",
+        "Counters",
+        "Latency",
+        "Queues",
+        "NodeHealth",
+        "Fault",
+    ] {
         kv = kv.message_attribute(format!(".kv.v1.{message}"), derive);
     }
     Ok(vec![
