@@ -49,7 +49,7 @@ pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Whether to [open](Self::open) a new node that another host wants to add to a group. The default is `true`.
     /// Reject ids that were used before, or a removed node would come back empty.
     ///
-    /// Also called if the group has a node here that was invited under another id and never became a member.
+    /// Also called if the group has a node here that was invited under another id and, as far as its log shows, never became a member.
     /// Accepting [removes](Self::remove) that node.
     fn invited(&self, _group: GroupId, _id: C::NodeId) -> bool {
         true

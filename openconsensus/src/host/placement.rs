@@ -128,7 +128,9 @@ impl<C: TypeConfig> Host<C> {
             )));
         }
         let is_deletable = move |metrics: &RaftMetrics<C>| metrics.is_removed(id) || is_discarded(metrics);
-        if !is_deletable(&metrics) {
+        let proof = if is_deletable(&metrics) {
+            metrics
+        } else {
             // A node that has missed its removal is notified after an election timeout.
             let grace = 2 * self.inner.timeout;
             let membership = &metrics.membership.membership;
@@ -136,21 +138,23 @@ impl<C: TypeConfig> Host<C> {
                 if membership.is_member(id) {
                     request_removal(&raft, membership, successor(group, membership), timeout, grace).await?;
                 }
-                pending::<Result<(), AnyError>>().await
+                pending::<Result<Arc<RaftMetrics<C>>, AnyError>>().await
             };
             let wait = raft.wait(timeout.saturating_add(grace));
             let condition = format!("the removal of node {id} to be committed");
-            let removed = wait.until(&condition, is_deletable).map_ok(drop).map_err(AnyError::error);
+            let removed = wait.until(&condition, is_deletable).map_err(AnyError::error);
             let (outcome, _) = select(pin!(removed), pin!(request)).await.factor_first();
             // A concurrent drain may have stopped the removed node.
-            if !is_deletable(&raft.metrics().latest()) {
-                outcome?;
-            }
-        }
+            let latest = raft.metrics().latest();
+            if is_deletable(&latest) { latest } else { outcome? }
+        };
         if self.has_stopped() {
             return Err(AnyError::error("the host has stopped"));
         }
-        self.remove(group, id).await.map_err(AnyError::error)
+        // A removal is final, but a discarded addition can be repeated until the node has stopped.
+        let still_holds: fn(&RaftMetrics<C>) -> bool =
+            if proof.is_removed(id) { |_| true } else { is_discarded };
+        self.remove_if(group, Some(id), still_holds).await.map_err(AnyError::error)
     }
 }
 

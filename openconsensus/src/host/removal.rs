@@ -36,6 +36,16 @@ impl<C: TypeConfig> Host<C> {
 
     /// Without an `id`, it only waits for concurrent calls, and finishes an interrupted removal.
     pub(super) async fn remove_stored(&self, group: GroupId, id: Option<C::NodeId>) -> io::Result<()> {
+        self.remove_if(group, id, |_| true).await
+    }
+
+    /// Stops the node, and deletes its stores if its final metrics satisfy `is_deletable`. Otherwise it reopens the node, and fails.
+    pub(super) async fn remove_if(
+        &self,
+        group: GroupId,
+        id: Option<C::NodeId>,
+        is_deletable: fn(&RaftMetrics<C>) -> bool,
+    ) -> io::Result<()> {
         let follows_shutdown = id.is_some() && self.has_stopped() && self.get(group).is_none();
         let held = self.inner.hold(group).await;
         let should_delete = match lock(&self.inner.stored).get(&group) {
@@ -62,6 +72,11 @@ impl<C: TypeConfig> Host<C> {
             }
             if reply.is_canceled() {
                 held.host.nodes_mut().extend(raft.map(|raft| (group, raft)));
+            } else if let Some(raft) = raft.filter(|raft| !is_deletable(&raft.metrics().latest())) {
+                held.reopen(raft.id());
+                drop(
+                    reply.send(Err(io::Error::other("a leader is adding the node again; drain again later"))),
+                );
             } else {
                 drop(reply.send(held.delete().await));
             }

@@ -6,8 +6,8 @@
 //! - A leader in such a quorum is not deposed, and yields to a higher priority only if that voter is fit to lead.
 //! - Logs and memory stay within their [limits](super::limits).
 //!
-//! A node of release 0.1.2 neither reports its health nor acts on reports. If it is sick, leads when the faults begin, or chooses a
-//! successor, the run continues with the safety oracles alone.
+//! A node of release 0.1.2 neither reports its health nor acts on reports. If it is sick, leads when the faults begin, chooses a
+//! successor, or follows a sick leader, the run continues with the safety oracles alone.
 
 use std::collections::BTreeMap;
 
@@ -222,7 +222,9 @@ impl<'a> Promise<'a> {
     fn check(&mut self, world: &mut World) {
         let has_chosen =
             |(id, before): (&u64, &u64)| *before < world.nodes[id].engine().counters().transfers_begun;
-        self.is_owed &= !self.old_transfers.iter().any(has_chosen);
+        let may_lack_successor =
+            !self.plan.old_nodes.is_empty() && world.leader().is_some_and(|id| self.faults.is_sick(id));
+        self.is_owed &= !may_lack_successor && !self.old_transfers.iter().any(has_chosen);
         if self.is_owed {
             for transfer in std::mem::take(&mut world.priority_transfers) {
                 self.check_priority_transfer(world, transfer);

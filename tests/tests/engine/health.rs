@@ -153,12 +153,22 @@ fn stalled_voter_that_wins_an_election_hands_over_at_once() {
 }
 
 #[test]
-fn stalled_leader_tries_a_voter_that_sends_no_reports() {
+fn long_command_does_not_move_leadership_to_a_voter_that_sends_no_reports() {
     let mut cluster = Cluster::with_config(3, config());
     cluster.elect(1);
-    stall(&mut cluster, &[1]);
-    cluster.run(STALL + TIMEOUT);
-    assert!(matches!(cluster.leader(), Some(2 | 3)));
+    stall(&mut cluster, &[1, 2, 3]);
+    cluster.run(2 * STALL);
+    assert_eq!((cluster.leader(), cluster.metrics(1).counters.transfers_begun), (Some(1), 0));
+}
+
+#[test]
+fn quiesced_follower_reports_a_stall_although_the_commit_message_was_lost() {
+    let mut cluster = quiesced();
+    assert_eq!(health(&cluster, 3).applied, Some(cluster.committed(1)));
+    cluster.node_mut(3).is_machine_slow = true;
+    cluster.write(1, 7);
+    cluster.run_but(STALL + 4 * TIMEOUT, |letter| matches!(letter.body(), Some(Body::Commit { .. })));
+    assert_eq!(health(&cluster, 3).fault, Some(HealthFault::ApplyStalled));
 }
 
 #[test]

@@ -65,6 +65,8 @@ fn transfer_is_redirected_after_timeout_now() {
 #[test]
 fn removing_the_target_aborts_the_transfer() {
     let (mut cluster, first, _) = after_timeout_now();
+    cluster.change(1, MembershipChange::Remove([3, 9].into()));
+    assert!(cluster.reply(first).is_none(), "an invalid change has aborted the transfer");
     let removal = cluster.change(1, MembershipChange::Remove([3].into()));
     cluster.settle();
     assert!(is_aborted(&cluster, first));

@@ -349,6 +349,8 @@ impl<C: TypeConfig> Engine<C> {
         if leader.try_fallback(&mut cx, now) {
             return;
         }
+        // The writes that the transfer has held get a turn before the leader tries again by itself.
+        leader.hand_over_not_before = Some(now + millis(cx.config.election_timeout_ms_max()));
         if leader.end_transfer(&mut cx, rejection) {
             self.step_down(now);
         }

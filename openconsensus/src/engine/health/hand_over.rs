@@ -36,14 +36,13 @@ impl<C: TypeConfig> Context<'_, C> {
 impl<C: TypeConfig> Leader<C> {
     /// Whether `id` is fit, has applied more than this leader, and takes at most half of its `delay`.
     fn does_better(&self, cx: &Context<'_, C>, now: Instant, id: C::NodeId, delay: Duration) -> bool {
-        let is_faster = match self.peers.get(&id).and_then(|peer| peer.report) {
-            Some(report) => {
-                Some(cx.log.applied().index) < report.health.applied
-                    && millis(2 * report.health.apply_delay_ms) <= delay
-            }
-            // It runs an earlier release, which never hands leadership back. So trying it costs one transfer.
-            None => self.since + 2 * millis(cx.config.election_timeout_ms_max()) <= now,
-        };
+        // A voter of an earlier release sends no report. It may be working on the same long command, and a transfer would only cost
+        // that command's client its response.
+        let report = self.peers.get(&id).and_then(|peer| peer.report);
+        let is_faster = report.is_some_and(|report| {
+            Some(cx.log.applied().index) < report.health.applied
+                && millis(2 * report.health.apply_delay_ms) <= delay
+        });
         is_faster && self.is_fit(cx, now, id)
     }
 }
@@ -71,9 +70,6 @@ impl<C: TypeConfig> Engine<C> {
             "transferring leadership because this node is unhealthy: {fault}"
         );
         leader.begin_transfer(&mut cx, now, Origin::Health, target, BTreeSet::from_iter(better));
-        // If the transfer fails, the writes that it has held get a turn.
-        let pause_ms = cx.config.tuning.transfer_timeout_ms + cx.config.election_timeout_ms_max();
-        leader.hand_over_not_before = Some(now + millis(pause_ms));
         if may_be_overload {
             self.double_tolerated_delay(now);
         }

@@ -57,6 +57,8 @@ impl<C: TypeConfig> Engine<C> {
             let (term, not_before) = (self.term, now + timeout);
             self.sent_report = SentReport { health, term, not_before, repeats, ..self.sent_report };
             self.send(leader, Body::report(health));
+        } else if has_news {
+            self.sent_report.refresh_at = now;
         }
         if self.is_resting() {
             self.schedule_report(now);
@@ -69,7 +71,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn schedule_report(&mut self, now: Instant) {
         let SentReport { refresh_at, repeats, .. } = self.sent_report;
         if !self.timers.is_set(Timer::Tick)
-            && (self.apply_delay.backlog().is_some() || 0 < repeats || refresh_at <= now)
+            && (self.log.applied().index < self.log.committed() || 0 < repeats || refresh_at <= now)
         {
             self.timers.set(Timer::Tick, now + millis(self.config.election_timeout_ms_max()));
         }
