@@ -118,8 +118,11 @@ impl<C: TypeConfig> Raft<C> {
         // A match index of 0 means that the learner has not responded yet, however short the log is.
         let has_caught_up = |metrics: &RaftMetrics<C>| {
             let fault = || self.metrics().health().peer(id).and_then(|health| health.fault);
-            metrics.peers.get(&id).is_some_and(|peer| 0 < peer.matched && peer.lag_entries <= lag_max)
-                && fault() != Some(HealthFault::ApplyStalled)
+            // A promotion also needs a response that proves contact, which that to a probe does not.
+            let is_ready = |peer: &PeerMetrics| {
+                0 < peer.matched && peer.lag_entries <= lag_max && peer.contact_ms.is_some()
+            };
+            metrics.peers.get(&id).is_some_and(is_ready) && fault() != Some(HealthFault::ApplyStalled)
         };
         check_leads(&self.metrics().latest())?;
         let seen = RefCell::new((progress, None));

@@ -109,11 +109,9 @@ async fn start_transfer_to_isolated_node(
     cluster.network().isolate(target);
     let raft = cluster.raft(leader);
     let transfer = tokio::spawn(async move { raft.transfer_leadership(Some(target)).await });
-    // While the first transfer is pending, a second one to another voter is rejected.
-    let second = other_than(cluster, target);
-    let third = (1..=3).find(|id| *id != leader && *id != target).unwrap_or(second);
+    // While the first transfer is pending, a second one to the same voter is rejected.
     tokio::task::yield_now().await;
-    let error = cluster.raft(leader).transfer_leadership(Some(third)).await.unwrap_err();
+    let error = cluster.raft(leader).transfer_leadership(Some(target)).await.unwrap_err();
     assert_eq!(error, TransferError::InProgress { target });
     (target, transfer)
 }
