@@ -154,8 +154,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "must be a numeric `le`")]
     fn bucket_with_invalid_bound_is_not_skipped() {
-        scrape_with_bounds(["half", "+Inf"]);
+        let panic = std::panic::catch_unwind(|| scrape_with_bounds(["half", "+Inf"])).unwrap_err();
+        assert!(panic.downcast_ref::<String>().unwrap().contains("must be a numeric `le`"));
     }
 }

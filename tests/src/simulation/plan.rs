@@ -155,13 +155,7 @@ impl Plan {
             slow_us: one_of(rng, &[2_000, election_us / 3, 2 * election_us]),
             slow_percent: one_of(rng, &[0, 3, 20]),
         };
-        let skew_ppm = one_of(extra_rng, &[0, 1_000, 30_000, 150_000]);
-        let skew_ppm = match config.lease_clock_drift_ppm_max {
-            None => skew_ppm,
-            Some(_) if is_steady => 0,
-            // The fastest clock then exceeds the slowest by exactly the allowed drift.
-            Some(drift) => drift * 1_000_000 / (2_000_000 + drift),
-        };
+        let skew_ppm = skew_ppm(extra_rng, config.lease_clock_drift_ppm_max, is_steady);
         let loses_stores = !tests_leases && extra_rng.u64(0..5) < 2;
         let plan = Self {
             seed,
@@ -242,6 +236,17 @@ impl Plan {
 
     pub(super) fn stall_us(&self) -> u64 {
         1000 * self.config.tuning.write_stall_timeout_ms
+    }
+}
+
+/// The most by which a clock's rate differs from true time.
+fn skew_ppm(rng: &mut Rng, lease_drift_ppm: Option<u64>, is_steady: bool) -> u64 {
+    let skew_ppm = one_of(rng, &[0, 1_000, 30_000, 150_000]);
+    match lease_drift_ppm {
+        None => skew_ppm,
+        Some(_) if is_steady => 0,
+        // The fastest clock then exceeds the slowest by exactly the allowed drift.
+        Some(drift) => drift * 1_000_000 / (2_000_000 + drift),
     }
 }
 

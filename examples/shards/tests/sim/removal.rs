@@ -167,6 +167,9 @@ fn a_replica_that_is_catching_up_is_deleted_only_once_its_removal_is_committed()
         futures::join!(add, begun).0.unwrap();
 
         world.client().ask_directory(|| Request::Wish(Wish::Leave(spare, true))).await.unwrap();
+        // The stalled leader has handed over.
+        let leading = leader.metrics().latest().leader.unwrap() % 1000;
+        let leader = world.hosts.host(leading).get(1).unwrap();
         // The scheduler may have removed it already.
         drop(leader.change_membership(MembershipChange::Remove([id].into()), None).await);
         world
