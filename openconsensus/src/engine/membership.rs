@@ -68,6 +68,15 @@ impl<C: TypeConfig> Leader<C> {
         if self.transfer.is_some() {
             return Err(ChangeMembershipError::Transferring);
         }
+        self.check_settled(cx, expected)
+    }
+
+    /// The part of [`may_change`](Self::may_change) that concerns the log.
+    pub(super) fn check_settled(
+        &self,
+        cx: &Context<'_, C>,
+        expected: Option<LogId>,
+    ) -> Result<(), ChangeMembershipError<C>> {
         // The leader must first commit an entry of its own term. Otherwise two leaders could make different changes to
         // the same membership, unaware of each other, and end up with disjoint quorums.
         if cx.log.committed() < self.term_start {

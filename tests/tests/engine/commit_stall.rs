@@ -154,6 +154,20 @@ fn slow_large_entry_is_not_a_stall() {
     assert_eq!(cluster.outcome(large), Outcome::Applied, "{}", cluster.describe());
 }
 
+#[test]
+fn failed_transfers_do_not_hide_a_stall() {
+    let mut cluster = led_by_node_1(3);
+    let term = cluster.term(1);
+    cluster.write(1, 7);
+    for _ in 0..3 {
+        if cluster.is_leader(1) {
+            cluster.transfer(1, Some(2));
+        }
+        cluster.run_but(STALL_MS / 2, |msg| msg.from == 1 && msg.is_append());
+    }
+    assert!(term < cluster.term(2), "{}", cluster.describe());
+}
+
 /// The leader's links carry one append per 200 ms, and it gets a write every 50 ms. Commits never stop, but each write waits longer than
 /// the one before.
 #[test]

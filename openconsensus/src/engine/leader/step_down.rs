@@ -107,8 +107,12 @@ impl<C: TypeConfig> Engine<C> {
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let expected = leader.expected_matched(&cx);
-        if matched != leader.commit_stall.matched || matched < expected || leader.transfer.is_some() {
+        if matched != leader.commit_stall.matched || matched < expected {
             leader.commit_stall = CommitStall { matched, since: Some(now) };
+        }
+        // A transfer may still succeed. It does not restart the clock, or repeated requests could hide a stall.
+        if leader.transfer.is_some() {
+            return false;
         }
         // A large entry is acknowledged only once all of it has arrived.
         let next = cx.log.recent(matched + 1, cx.config.tuning.append_bytes_max);

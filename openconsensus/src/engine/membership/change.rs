@@ -50,8 +50,10 @@ impl<C: TypeConfig> Engine<C> {
         let Some((leader, mut cx)) = self.leading() else {
             return self.validate_change(now, requester, change, expected);
         };
-        let is_expected = expected.is_none_or(|expected| expected == cx.log.membership_at().log_id);
-        if leader.transfer.is_some() && is_expected && leader.newcomers(&cx, now, &change).is_ok() {
+        if leader.transfer.is_some()
+            && leader.check_settled(&cx, expected).is_ok()
+            && leader.newcomers(&cx, now, &change).is_ok()
+        {
             leader.abort_transfer_for(&mut cx, &change);
         }
         leader.deferred_changes.push(DeferredChange { requester, change, expected });
