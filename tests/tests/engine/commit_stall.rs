@@ -159,7 +159,7 @@ fn failed_transfers_do_not_hide_a_stall() {
     let mut cluster = led_by_node_1(3);
     let term = cluster.term(1);
     cluster.write(1, 7);
-    for _ in 0..3 {
+    for _ in 0..6 {
         if cluster.is_leader(1) {
             cluster.transfer(1, Some(2));
         }

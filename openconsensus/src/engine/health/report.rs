@@ -32,6 +32,10 @@ impl SentReport {
     pub(in crate::engine) fn none(now: Instant) -> Self {
         Self { health: NodeHealth::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
     }
+
+    pub(in crate::engine) fn lift_rate_limit(&mut self, now: Instant) {
+        self.not_before = now;
+    }
 }
 
 /// A peer's latest report, on the leader.

@@ -36,6 +36,10 @@ impl<C: TypeConfig> Engine<C> {
             self.wake(now, false);
             return self.respond_to_heartbeat(now, from, round);
         }
+        if !self.is_resting() {
+            // Spares a timer and a later message.
+            self.sent_report.lift_rate_limit(now);
+        }
         self.activity.set_quiesced(true);
         if is_idle {
             self.release_memory();
