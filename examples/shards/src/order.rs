@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, GroupId, Index, Membership, MembershipAt, MembershipChange, Raft};
+use openconsensus::{
+    AsyncRuntime, ChangeMembershipError, GroupId, Index, Membership, MembershipAt, MembershipChange, Raft,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
@@ -19,6 +21,9 @@ use crate::store::Store;
 
 /// A new replica gets so long for all data of its region.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How often the wait for a new replica checks that it still responds.
+const COPY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Something that a region is to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,8 +177,7 @@ impl Order {
                     .map_err(|error| text(&error))
             }
             Self::Replace(old, new, address) if members.is_member(*old) => {
-                let replaced = raft.replace(*old, *new, address.clone(), COPY_TIMEOUT).await;
-                replaced.map(drop).map_err(|error| text(&error))
+                replace(raft, *old, *new, address).await.map_err(|error| text(&error))
             }
             Self::Lead(id) => {
                 // The directory decided on an older view.
@@ -211,6 +215,25 @@ impl Order {
                     Err(refused) => Err(refused.to_string()),
                 }
             }
+        }
+    }
+}
+
+/// Waits for the replacement only while `new` responds. A region executes one order at a time, and the next may be to remove `new`.
+async fn replace(
+    raft: &Raft<Shard>,
+    old: u64,
+    new: u64,
+    address: &str,
+) -> Result<(), ChangeMembershipError<Shard>> {
+    let mut left = COPY_TIMEOUT;
+    loop {
+        left = left.saturating_sub(COPY_CHECK_INTERVAL);
+        let replaced = raft.replace(old, new, address.to_owned(), COPY_CHECK_INTERVAL).await;
+        let is_active = raft.metrics().latest().peers.get(&new).is_some_and(|peer| peer.active);
+        match replaced {
+            Err(ChangeMembershipError::StillCatchingUp { .. }) if is_active && !left.is_zero() => {}
+            result => return result.map(drop),
         }
     }
 }
