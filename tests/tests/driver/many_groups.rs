@@ -73,6 +73,8 @@ async fn drain_under_faults(sim: &Sim) {
     hosts.check();
     hosts.repair().await;
     for group in groups {
+        // A cancelled drain may still be removing the leader.
+        group.converge().await;
         let leader = group.leader().await;
         let stores = group.read(leader).await.expect("all faults are repaired");
         assert_eq!(stores.reader(group.id()).unwrap().get("first"), Some(b"yes".to_vec()));
