@@ -1,6 +1,6 @@
 //! A leader change discards the addition of a node that has already received entries.
 
-use openconsensus::{Body, Standing};
+use openconsensus::{Body, LogId, Message, Recipient, Standing};
 
 use super::fleet::{Fleet, TIMEOUT, in_both_modes, on_hosts};
 
@@ -101,5 +101,37 @@ fn invitation_keeps_a_learner_that_is_catching_up() {
         fleet.soon("a heartbeat", || learner.metrics().latest().leader.is_some()).await;
         leader.add_learner(14, 0, None).await.unwrap_err();
         assert_eq!(fleet.live(1, 4).unwrap().id(), 4);
+    });
+}
+
+/// A leader's message is already in the node's queue when the drain decides to delete it. The node may or may not handle the message
+/// before it stops.
+#[test]
+fn drain_keeps_a_discarded_node_that_a_leader_contacts_meanwhile() {
+    on_hosts(async |fleet| {
+        let mut kept = 0;
+        for group in 1..=6 {
+            interrupt_addition(fleet, group, Received::Addition).await;
+            let new = fleet.live(group, 4).unwrap();
+            fleet.soon("the notice", || new.metrics().latest().standing == Standing::Outsider).await;
+            // Lets the notices of the other members arrive.
+            fleet.world.let_pass(TIMEOUT / 20).await;
+            let leader = fleet.leader(group).unwrap();
+            let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+            let added = new.metrics().latest().membership.membership.clone();
+            let recipient = Recipient { cluster: added.cluster(), store: added.store(4).unwrap(), group };
+            new.receive(leader.id, vec![Message { recipient, ..Message::new(leader.term, heartbeat) }])
+                .await
+                .unwrap();
+            let left = fleet.host(4).drain(1, TIMEOUT, |_, _| None).await;
+            let is_member = new.metrics().latest().standing == Standing::Learner;
+            assert_eq!(left.contains_key(&group), is_member, "{left:?}");
+            if is_member {
+                assert!(left[&group].to_string().contains("a leader is adding the node again"), "{left:?}");
+                fleet.soon("the node to reopen", || fleet.live(group, 4).is_some()).await;
+                kept += 1;
+            }
+        }
+        assert!(0 < kept, "the drain has won every race");
     });
 }
