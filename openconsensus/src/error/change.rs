@@ -85,9 +85,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         id: C::NodeId,
     },
     /// Rejected: a learner is too far behind to vote (thesis 4.2.1). Wait until it has caught up.
-    #[error(
-        "learner {id} is {behind} entries behind, at most {limit} are allowed; wait until it has caught up"
-    )]
+    #[error("learner {id} {}", learner_lag(*behind, *limit))]
     NotCaughtUp {
         /// The learner.
         id: C::NodeId,
@@ -219,10 +217,7 @@ pub enum TransferError<C: TypeConfig> {
         target: C::NodeId,
     },
     /// Rejected: the target needs a snapshot or many entries, which would stall writes. Wait, or choose another.
-    #[error(
-        "node {target} is too far behind: it needs a snapshot or lags by {behind} unsent or unapplied entries, at most {limit} \
-         are allowed; wait until it has caught up or name another voter"
-    )]
+    #[error("node {target} {} or name another voter", target_lag(*behind, *limit))]
     TooFarBehind {
         /// The target.
         target: C::NodeId,
@@ -231,10 +226,11 @@ pub enum TransferError<C: TypeConfig> {
         /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for a stalled or slow target.
         limit: u64,
     },
-    /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. The leader is
-    /// unchanged.
+    /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. A target that the leader has
+    /// already told to campaign may still take over.
     #[error(
-        "node {target} did not take over in time, so the leader is unchanged; retry, or name another voter"
+        "node {target} did not take over in time, or another request replaced the transfer; it may still take over, so check \
+         which node leads, then retry, or name another voter"
     )]
     TimedOut {
         /// The target.
@@ -267,6 +263,28 @@ pub enum TransferError<C: TypeConfig> {
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
+
+/// A limit of 0 also marks a sick node, because the wire format has no other way to say so.
+fn learner_lag(behind: u64, limit: u64) -> String {
+    if limit == 0 {
+        format!("is stalled or lagging, and has not applied {behind} entries; {SICK_NODE_REMEDY}")
+    } else {
+        format!("is {behind} entries behind, at most {limit} are allowed; wait until it has caught up")
+    }
+}
+
+fn target_lag(behind: u64, limit: u64) -> String {
+    if limit == 0 {
+        format!("is stalled, slow or lagging; {SICK_NODE_REMEDY}")
+    } else {
+        format!(
+            "is too far behind: it needs a snapshot or lags by {behind} unsent entries, at most {limit} are allowed; wait until it \
+             has caught up"
+        )
+    }
+}
+
+const SICK_NODE_REMEDY: &str = "the leader's health metrics name its fault and the remedy; repair it";
 
 #[cfg(test)]
 mod tests {
