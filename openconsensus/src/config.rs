@@ -262,6 +262,11 @@ impl From<ValidConfig> for Config {
 }
 
 impl ValidConfig {
+    #[inline]
+    pub(crate) fn stall_timeout(&self) -> Duration {
+        Duration::from_millis(self.tuning.write_stall_timeout_ms)
+    }
+
     /// The longest pause of this node's monotonic clock that may go undetected. Leases are shortened by this much.
     pub(crate) fn clock_stop_allowance(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms) / 16

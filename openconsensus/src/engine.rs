@@ -58,7 +58,7 @@ use election::transfer::awaited::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
 use health::apply_delay::ApplyDelay;
-use health::hand_over::SlowHandOvers;
+use health::overload::SlowLeadership;
 use health::report::SentReport;
 use leader::Leader;
 use leader::step_down::StallBackoff;
@@ -102,7 +102,7 @@ pub struct Engine<C: TypeConfig> {
     stall_backoff: StallBackoff,
     apply_delay: ApplyDelay,
     sent_report: SentReport,
-    slow_hand_overs: Option<Box<SlowHandOvers>>,
+    slow_leadership: Option<Box<SlowLeadership>>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
     /// Membership changes that have started, and whose outcome local clients await.
@@ -148,7 +148,7 @@ fingerprint! { Engine<C> {
     value: store, term, last_id, stall_backoff, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     part: role, log, writes, snapshots, timers, activity, apply_delay;
-    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_hand_overs;
+    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_leadership;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
     // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas. Any
     // health report may be lost, so it does not matter when the next one is due.
@@ -225,7 +225,7 @@ impl<C: TypeConfig> Engine<C> {
             stall_backoff: StallBackoff::default(),
             apply_delay: ApplyDelay::default(),
             sent_report: SentReport::none(now),
-            slow_hand_overs: None,
+            slow_leadership: None,
             forwarded: Vec::new(),
             changes: Vec::new(),
             awaited_transfers: Vec::new(),

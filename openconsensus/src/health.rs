@@ -25,6 +25,9 @@ pub enum HealthFault {
     ApplyStalled,
     /// Its state machine makes progress, but committed entries wait for the stall timeout.
     ApplySlow,
+    /// It has just given up leadership, because its entries did not reach a quorum in time. This lasts for ten maximum
+    /// election timeouts.
+    CommitSlow,
     /// It needs a snapshot, lags by more than [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) unsent
     /// entries, or has not acknowledged an append for the maximum election timeout.
     LogLagging,
@@ -42,6 +45,7 @@ impl HealthFault {
         Self::DiskSlow,
         Self::ApplyStalled,
         Self::ApplySlow,
+        Self::CommitSlow,
         Self::LogLagging,
         Self::SnapshotFailing,
     ];
@@ -56,6 +60,7 @@ impl HealthFault {
             Self::DiskSlow => "disk_slow",
             Self::ApplyStalled => "apply_stalled",
             Self::ApplySlow => "apply_slow",
+            Self::CommitSlow => "commit_slow",
             Self::LogLagging => "log_lagging",
             Self::SnapshotFailing => "snapshot_failing",
         }
@@ -71,14 +76,20 @@ impl HealthFault {
             Self::DiskSlow => "move its log to a faster or less busy disk",
             Self::ApplyStalled => "check the disk of its state and what `apply` waits for, then restart it",
             Self::ApplySlow => "give it more CPU or a faster disk for its state, or reduce the write load",
+            Self::CommitSlow => {
+                "check the bandwidth of its links to the other voters, or reduce the write load"
+            }
             Self::LogLagging => "wait if its match index advances; otherwise check its link and its disk",
-            Self::SnapshotFailing => "free disk space, or fix the error that it logs",
+            Self::SnapshotFailing => "free disk space or fix the error that it logs, then request a snapshot",
         }
     }
 
     /// Whether the node itself is stuck or too slow to serve clients.
     pub(crate) fn delays_clients(self) -> bool {
-        matches!(self, Self::DiskStalled | Self::DiskSlow | Self::ApplyStalled | Self::ApplySlow)
+        matches!(
+            self,
+            Self::DiskStalled | Self::DiskSlow | Self::ApplyStalled | Self::ApplySlow | Self::CommitSlow
+        )
     }
 }
 
@@ -92,6 +103,7 @@ impl fmt::Display for HealthFault {
             Self::DiskSlow => "writes to its log are slow",
             Self::ApplyStalled => "its state machine is stalled",
             Self::ApplySlow => "its state machine cannot keep up",
+            Self::CommitSlow => "as leader it replicated entries too slowly",
             Self::LogLagging => "its log lags behind the leader's",
             Self::SnapshotFailing => "it fails to build snapshots",
         })

@@ -3,6 +3,7 @@
 
 mod compare;
 mod effects;
+mod fault_log;
 mod inputs;
 mod peers;
 mod publish;

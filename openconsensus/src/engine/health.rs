@@ -2,12 +2,13 @@
 //!
 //! One measure covers a slow disk and a slow state machine: the time from commit to apply, see [`apply_delay`]. Each follower
 //! [`report`]s it to the leader, which adds what it sees of the follower's link and log, and [`rank`]s the voters. A leader that is
-//! sick itself tries to [`hand_over`].
+//! sick itself tries to [`hand_over`], less readily under [`overload`].
 //!
 //! Health only chooses among ordinary leadership transfers, so safety does not depend on it.
 
 pub(super) mod apply_delay;
-pub(super) mod hand_over;
+mod hand_over;
+pub(super) mod overload;
 mod rank;
 pub(super) mod report;
 
@@ -16,7 +17,7 @@ use std::time::Instant;
 use crate::health::{Health, HealthFault, NodeHealth};
 use crate::types::TypeConfig;
 
-use super::{Engine, millis};
+use super::Engine;
 
 impl<C: TypeConfig> Engine<C> {
     /// The health of this node and, if it leads, of its peers.
@@ -32,7 +33,9 @@ impl<C: TypeConfig> Engine<C> {
         let fault = if self.is_disk_stalled(now) {
             Some(HealthFault::DiskStalled)
         } else {
-            self.delay_fault(now).or(self.snapshots.is_failing().then_some(HealthFault::SnapshotFailing))
+            self.delay_fault(now)
+                .or(self.has_committed_slowly(now).then_some(HealthFault::CommitSlow))
+                .or(self.snapshots.is_failing().then_some(HealthFault::SnapshotFailing))
         };
         let apply_delay_ms = self.apply_delay.latest(now).as_millis() as u64;
         NodeHealth { applied: Some(self.log.applied().index), apply_delay_ms, fault }
@@ -40,7 +43,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The cause, if committed entries have waited for the stall timeout.
     pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
-        let timeout = millis(self.config.tuning.write_stall_timeout_ms);
+        let timeout = self.config.stall_timeout();
         let backlog = self.apply_delay.backlog().filter(|backlog| timeout <= backlog.delay(now))?;
         let is_applying = self.log.applied().index < self.log.dispatched();
         if self.snapshots.installing.is_some() && !is_applying {
@@ -57,12 +60,13 @@ impl<C: TypeConfig> Engine<C> {
     /// Measures the apply delay. Call it whenever the commit, durable or applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {
-        let sample =
-            self.apply_delay.observe(now, self.log.applied().index, self.log.committed(), self.log.stable());
-        if self.priorities.is_some()
-            && sample.is_some_and(|sample| millis(self.config.election_timeout_ms_max()) <= sample)
+        let (applied, committed, stable) =
+            (self.log.applied().index, self.log.committed(), self.log.stable());
+        let sample = self.apply_delay.observe(now, self.config.stall_timeout(), applied, committed, stable);
+        if let Some(sample) = sample
+            && self.priorities.is_some()
         {
-            self.restart_probation(now);
+            self.check_probation_sample(now, sample);
         }
     }
 }

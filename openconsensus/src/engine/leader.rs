@@ -16,6 +16,7 @@ use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::forward::ForwardedSeen;
 use crate::engine::health::apply_delay::ApplyDelay;
+use crate::engine::health::overload::Succession;
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
@@ -49,12 +50,7 @@ pub(super) struct Leader<C: TypeConfig> {
     pub(super) rounds: RoundTimes,
     /// When this leadership began, or its timeouts were last reconfigured.
     pub(super) since: Instant,
-    /// This leader was elected in a leadership transfer.
-    pub(super) is_by_transfer: bool,
-    /// The leader that transferred leadership to this one, until its first health report.
-    pub(super) predecessor: Option<C::NodeId>,
-    /// That report showed a stalled or slow node.
-    pub(super) has_sick_predecessor: bool,
+    pub(super) succession: Succession<C>,
     /// Detects that replication to a quorum makes no progress.
     pub(super) commit_stall: CommitStall,
     /// The uncommitted entries that are being timed, oldest first.
@@ -79,14 +75,14 @@ pub(super) struct Leader<C: TypeConfig> {
 }
 
 fingerprint! { Leader<C> {
-    value: term_start, round, is_by_transfer, is_lease_revoked, peers_membership, woken_in;
+    value: term_start, round, is_lease_revoked, peers_membership, woken_in;
     past: since;
     deadline: hand_over_not_before;
-    part: peers, rounds, commit_stall;
+    part: peers, rounds, succession, commit_stall;
     parts: reads, transfer, checkpoint, deferred_changes;
     by_node: rejected_transfers, forwarded_seen;
-    // These only decide when to give up leadership, which is safe at any time.
-    nothing: commit_samples, predecessor, has_sick_predecessor
+    // This only decides when to give up leadership, which is safe at any time.
+    nothing: commit_samples
 } }
 
 /// The origin of a request to the leader, which determines where the response goes.
@@ -172,16 +168,14 @@ impl<C: TypeConfig> Context<'_, C> {
 }
 
 impl<C: TypeConfig> Leader<C> {
-    fn new(term_start: Index, now: Instant) -> Self {
+    fn new(term_start: Index, now: Instant, predecessor: Option<C::NodeId>) -> Self {
         Self {
             peers: Peers::new(),
             term_start,
             round: 0,
             rounds: RoundTimes::default(),
             since: now,
-            is_by_transfer: false,
-            predecessor: None,
-            has_sick_predecessor: false,
+            succession: Succession::new(predecessor),
             commit_stall: CommitStall::new(now),
             commit_samples: Vec::new(),
             reads: VecDeque::new(),
@@ -239,14 +233,13 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.elections_won += 1;
         let term_start = self.log.last().index + 1;
         self.clock.catch_up(self.log.time());
-        self.role = Role::Leader(Box::new(Leader::new(term_start, now)));
+        self.role = Role::Leader(Box::new(Leader::new(term_start, now, predecessor)));
         self.effects.leadership.push(LeadershipEvent::Started { term: self.term, ready_at: term_start });
         self.timers.stop(Timer::Election);
         self.timers.stop(Timer::Tick);
         self.resolve_transfers(self.id);
         self.adopt_reads(now);
         if let Some((leader, mut cx)) = self.leading() {
-            (leader.is_by_transfer, leader.predecessor) = (predecessor.is_some(), predecessor);
             leader.sync_peers(&mut cx, now);
             // A vote proves that the voter was alive when the campaign started.
             for (_, progress) in leader.peers.iter_mut().filter(|(id, _)| voters.contains(id)) {

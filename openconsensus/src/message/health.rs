@@ -22,12 +22,13 @@ const MARK_SHIFT: u32 = 62;
 const FAULT_SHIFT: u32 = 32;
 
 /// The faults that a node can detect in itself. The order is part of the wire format.
-const FAULTS: [HealthFault; 5] = [
+const FAULTS: [HealthFault; 6] = [
     HealthFault::DiskStalled,
     HealthFault::DiskSlow,
     HealthFault::ApplyStalled,
     HealthFault::ApplySlow,
     HealthFault::SnapshotFailing,
+    HealthFault::CommitSlow,
 ];
 
 impl<C: TypeConfig> Body<C> {

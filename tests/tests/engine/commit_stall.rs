@@ -1,9 +1,10 @@
 //! A leader that gets heartbeat responses but cannot commit steps down. If no other node can commit either, leaders
 //! back off instead of stepping down repeatedly.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use openconsensus::{Config, MembershipChange, ProgressName, Tuning};
+use openconsensus::{Config, HealthFault, MembershipChange, ProgressName, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 /// Shorter than the default, to keep the tests fast.
@@ -168,28 +169,74 @@ fn failed_transfers_do_not_hide_a_stall() {
     assert!(term < cluster.term(2), "{}", cluster.describe());
 }
 
-/// The leader's links carry one append per 200 ms, and it gets a write every 50 ms. Commits never stop, but each write waits longer than
-/// the one before.
-#[test]
-fn leader_steps_down_if_its_links_are_too_thin() {
-    let mut cluster = led_by_node_1(3);
-    let is_bulk = |msg: &Letter| msg.from == 1 && msg.is_append();
-    let mut queue = VecDeque::new();
-    for ms in (0..FAILOVER_MS + STALL_MS).step_by(50) {
-        if ms == STALL_MS {
-            assert!(cluster.is_leader(1) && cluster.commands(1).len() == 5, "{}", cluster.describe());
+/// The links from the `thin` nodes carry one append per 200 ms, and the leader gets a write every 50 ms. Commits never stop, but each
+/// write waits longer than the one before. Returns when each term ended.
+fn overload_links(cluster: &mut Cluster, thin: &[u64], duration_ms: u64) -> Vec<u64> {
+    let is_bulk = |msg: &Letter| thin.contains(&msg.from) && msg.is_append();
+    let (mut queue, mut ends) = (VecDeque::new(), Vec::new());
+    for ms in (0..duration_ms).step_by(50) {
+        let term = cluster.term(1);
+        if let Some(leader) = cluster.leader() {
+            cluster.write(leader, ms);
         }
-        if cluster.is_leader(1) {
-            cluster.write(1, ms);
-        }
+        queue.retain(|msg: &Letter| cluster.is_leader(msg.from));
         queue.extend(cluster.intercept(is_bulk));
         if ms % 200 == 0 {
             // One for each follower.
             queue.drain(..queue.len().min(2)).for_each(|msg| cluster.deliver(msg));
         }
-        // Probes would overtake the queue.
-        cluster.run_but(50, is_bulk);
+        // Probes would overtake the queue, so only that of a new term passes.
+        cluster.run_but(50, |msg| is_bulk(msg) && msg.term() == Some(term));
+        ends.extend((term < cluster.term(1)).then_some(ms));
     }
+    ends
+}
+
+#[test]
+fn leader_with_thin_links_steps_down_equally_soon_each_time() {
+    let mut cluster = led_by_node_1(3);
+    cluster.sends_advisories = true;
+    for _ in 0..3 {
+        let ends = overload_links(&mut cluster, &[1], FAILOVER_MS + STALL_MS);
+        assert!(matches!(ends[..], [ms] if (STALL_MS..FAILOVER_MS).contains(&ms)), "{ends:?}");
+        let leader = cluster.leader().expect("no leader");
+        let fault = cluster.node(leader).engine().health(cluster.now).peer(1).unwrap().fault;
+        assert_eq!(fault.map(HealthFault::name), Some("commit_slow"));
+        cluster.run(STALL_MS + 10 * ELECTION_TIMEOUT_MS);
+        cluster.transfer(leader, Some(1));
+        cluster.run(ELECTION_TIMEOUT_MS);
+        assert!(cluster.is_leader(1), "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn step_downs_back_off_if_all_links_are_thin() {
+    let mut cluster = led_by_node_1(3);
+    cluster.sends_advisories = true;
+    let ends = overload_links(&mut cluster, &[1, 2, 3], 60 * STALL_MS);
+    let longest = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+    assert!(8 * STALL_MS <= longest && ends.len() <= 14, "{ends:?}");
+}
+
+/// The leader's messages wait in a long queue, so it loses its quorum while the followers still get its heartbeats. Its election timer
+/// would expire long before theirs.
+#[test]
+fn leader_with_congested_links_is_not_reelected() {
+    let mut cluster = led_by_node_1(3);
+    let queue = RefCell::new(VecDeque::new());
+    let enqueue = |msg: &Letter| {
+        queue.borrow_mut().extend((msg.from == 1).then(|| msg.clone()));
+        msg.from == 1
+    };
+    // The links carry a third of the heartbeats, until node 1 has had time to campaign.
+    let mut since_step_down = 0;
+    while since_step_down <= ELECTION_TIMEOUT_MS {
+        cluster.run_but(90, enqueue);
+        queue.borrow_mut().drain(..2).for_each(|msg| cluster.deliver(msg));
+        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
+    }
+    queue.take().into_iter().for_each(|msg| cluster.deliver(msg));
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
@@ -263,4 +310,36 @@ fn snapshot_needed_for_quorum_is_not_a_stall() {
     cluster.deliver(snapshot);
     cluster.run(100);
     assert_eq!(cluster.commands(3), [1, 7], "{}", cluster.describe());
+}
+
+/// The snapshot would complete the leader's quorum, but hangs. Three other voters could commit without it.
+#[test]
+fn hung_snapshot_to_voter_does_not_mask_stall() {
+    let mut cluster = led_by_node_1(5);
+    cluster.isolate(&[5]);
+    cluster.write(1, 1);
+    cluster.settle();
+    cluster.build_snapshot(1);
+    cluster.settle();
+    cluster.purge_log(1, cluster.committed(1));
+    cluster.settle();
+    cluster.heal();
+    intercept_snapshot(&mut cluster);
+    cluster.write(1, 7);
+    cluster.run_but(FAILOVER_MS, |msg| msg.is_snapshot() || msg.from == 1 && 2 < msg.to && msg.is_append());
+    assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
+}
+
+/// Nothing shows the fault of the first successor before it leads.
+#[test]
+fn two_sick_leaders_in_a_row_cost_one_stall_timeout() {
+    const STALL_MS: u64 = 5_000;
+    let mut cluster = Cluster::of(5);
+    cluster.sends_advisories = true;
+    cluster.elect(1);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    cluster.write(1, 7);
+    cluster.run_but(STALL_MS + 9 * ELECTION_TIMEOUT_MS, |msg| [1, 5].contains(&msg.from) && msg.is_append());
+    assert_eq!(cluster.metrics(5).counters.elections_won, 1, "{}", cluster.describe());
+    assert!(matches!(cluster.leader(), Some(2..=4)), "{}", cluster.describe());
 }

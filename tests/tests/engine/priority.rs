@@ -193,3 +193,45 @@ fn backoff_doubles_to_limit_and_resets_after_stable_leadership() {
     transfer(&mut cluster, 3, 1);
     takes_over_after(&mut cluster, 3, BACKOFF);
 }
+
+/// Node 3 applies one entry `ms` late.
+fn apply_late(cluster: &mut Cluster, ms: u64) {
+    cluster.node_mut(3).is_machine_slow = true;
+    cluster.write(1, 7);
+    cluster.run(ms);
+    cluster.speed_up(3);
+}
+
+/// An idle voter has no way to show that it has recovered.
+#[test]
+fn late_apply_starts_a_backoff_that_a_prompt_apply_ends() {
+    let _priorities = Priorities::set(&[0, 0, 0, 5]);
+    for is_idle in [true, false] {
+        for mut cluster in [Cluster::with_config(3, config()), Cluster::of_hosts(3, config())] {
+            cluster.elect(1);
+            cluster.run(TIMEOUT);
+            apply_late(&mut cluster, TIMEOUT * 3 / 4);
+            if is_idle {
+                takes_over_after(&mut cluster, 3, BACKOFF);
+            } else {
+                cluster.run(2 * PROBATION);
+                cluster.write(1, 8);
+                takes_over_after(&mut cluster, 3, PERIOD);
+            }
+        }
+    }
+}
+
+#[test]
+fn slow_catch_up_starts_no_backoff() {
+    let _priorities = Priorities::set(&[0, 0, 0, 5]);
+    let mut cluster = led_by_1(config());
+    cluster.isolate(&[3]);
+    cluster.write(1, 7);
+    cluster.run(2 * TIMEOUT);
+    cluster.node_mut(3).is_machine_slow = true;
+    cluster.heal();
+    cluster.run(3 * TIMEOUT);
+    cluster.speed_up(3);
+    takes_over_after(&mut cluster, 3, PERIOD);
+}

@@ -7,12 +7,12 @@ use tracing::field::Empty;
 
 use crate::driver::round::Round;
 use crate::engine::Engine;
-use crate::health::HealthFault;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
 use crate::sync::lock;
 use crate::types::{LogId, Term, TypeConfig};
 
 use super::Replica;
+use super::fault_log::FaultLog;
 
 /// A host publishes the metrics of a busy node on demand, because doing so for every write would take a fifth of its
 /// CPU time. Without demand it publishes them at this age, which bounds their staleness for the first reader.
@@ -30,6 +30,7 @@ pub(super) struct Publisher<C: TypeConfig> {
     pub(super) is_wanted: bool,
     /// Open while this node campaigns.
     election: Option<Span>,
+    faults: FaultLog<C>,
 }
 
 /// The metrics whose changes are published at once.
@@ -73,11 +74,8 @@ impl<C: TypeConfig> Replica<C> {
         }
         trace_changes(&before, &publisher.summary, &metrics);
         let health = engine.health(round.now);
-        let fault = health.own.fault;
-        let earlier = std::mem::replace(&mut *lock(&shared.health), health);
-        if earlier.own.fault != fault {
-            trace_fault(fault, &metrics);
-        }
+        publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
+        *lock(&shared.health) = health;
         shared.watch.publish(metrics);
         if before != publisher.summary
             && let Some((context, _)) = &self.hosted
@@ -100,6 +98,7 @@ impl<C: TypeConfig> Publisher<C> {
             is_stale: false,
             is_wanted,
             election: None,
+            faults: FaultLog::new(now),
         }
     }
 
@@ -142,16 +141,6 @@ impl<C: TypeConfig> Summary<C> {
             standing: engine.standing(),
             snapshot: engine.snapshot(),
         }
-    }
-}
-
-fn trace_fault<C: TypeConfig>(fault: Option<HealthFault>, metrics: &RaftMetrics<C>) {
-    let (node, term) = (metrics.id, metrics.term);
-    match fault {
-        Some(fault) => tracing::warn!(
-            name: "raft.unhealthy", %node, term, fault = fault.name(), "this node is unhealthy: {fault}; {}", fault.remedy()
-        ),
-        None => tracing::info!(name: "raft.recovered_health", %node, term, "this node is healthy again"),
     }
 }
 

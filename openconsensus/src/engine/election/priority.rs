@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::engine::leader::Requester;
 use crate::engine::{Engine, fingerprint, millis};
-use crate::types::TypeConfig;
+use crate::types::{Membership, TypeConfig};
 
 use probation::Probation;
 
@@ -54,6 +54,11 @@ pub(in crate::engine) fn is_probation_id(id: u64) -> bool {
     id & PROBATION_BIT != 0
 }
 
+/// The priority of `id`, or 0 if it is no member.
+pub(in crate::engine) fn priority_in<C: TypeConfig>(membership: &Membership<C>, id: C::NodeId) -> u32 {
+    membership.node(id).map_or(0, |node| C::election_priority(id, node))
+}
+
 fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
     millis((BACKOFF_TIMEOUTS * config.election_timeout_ms_max()) << doublings)
 }
@@ -76,7 +81,7 @@ impl<C: TypeConfig> Priorities<C> {
 
 impl<C: TypeConfig> Engine<C> {
     fn priority(&self, id: C::NodeId) -> u32 {
-        self.log.membership().node(id).map_or(0, |node| C::election_priority(id, node))
+        priority_in(self.log.membership(), id)
     }
 
     /// Whether `id` votes, also after any joint consensus, and has a higher priority than `other`.
@@ -150,7 +155,8 @@ impl<C: TypeConfig> Engine<C> {
     fn may_yield(&mut self, now: Instant) -> bool {
         let is_joining = self.joining.is_some();
         let Some((leader, cx)) = self.leading() else { return false };
-        let is_recent = leader.is_by_transfer && now < leader.since + backoff_period(cx.config, 0);
+        let is_recent =
+            leader.succession.is_by_transfer() && now < leader.since + backoff_period(cx.config, 0);
         let is_changing =
             is_joining || !leader.deferred_changes.is_empty() || !cx.log.membership().goal().is_empty();
         !is_recent && !is_changing && leader.may_change(&cx, None).is_ok()

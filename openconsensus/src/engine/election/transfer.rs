@@ -146,7 +146,7 @@ impl<C: TypeConfig> Leader<C> {
         self.check_target(cx, now, target)?;
         match self.unapplied_by_sick_peer(cx, target) {
             // It would keep clients waiting, and then return leadership. A leader that chooses has no better voter to offer.
-            Some(behind) if named.is_some() && !cx.is_sick(now) => {
+            Some(behind) if named.is_some() && cx.apply_delay.current(now) < cx.config.stall_timeout() => {
                 Err(TransferRefusal::TooFarBehind { target, behind, limit: 0 })
             }
             Some(_) | None => Ok(target),

@@ -1,12 +1,19 @@
 //! Measures the time from commit to apply.
 //!
-//! It times one entry at a time: the last committed one, until that is applied. A state machine with a constant backlog of 8 seconds
-//! thus yields one sample every 8 seconds.
+//! While entries are unapplied, it marks the commit index with the time at short intervals. The delay is the age of the oldest mark
+//! that the state machine has not reached.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::engine::fingerprint;
 use crate::types::Index;
+
+/// The measured delay is too short by at most the time between two marks.
+const MARKS_PER_STALL_TIMEOUT: u32 = 16;
+
+/// Bounds the memory of a stalled node. A delay of more than two stall timeouts may be too short by half.
+const MARKS_MAX: usize = 2 * MARKS_PER_STALL_TIMEOUT as usize;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine) struct ApplyDelay {
@@ -16,12 +23,12 @@ pub(in crate::engine) struct ApplyDelay {
     sample: Duration,
 }
 
-/// The entry that is being timed.
-#[derive(Clone, Copy, Debug)]
+/// The committed entries that are not applied.
+#[derive(Clone, Debug)]
 pub(in crate::engine) struct Backlog {
-    target: Index,
-    since: Instant,
-    /// The previous sample, if the state machine has not caught up since. Without it the delay would drop to zero with each sample.
+    oldest: Mark,
+    later: VecDeque<Mark>,
+    /// The previous sample. Without it the delay would drop whenever the state machine reaches a mark.
     carried: Duration,
     applied: Index,
     /// When `applied` last advanced, or the state machine was last idle.
@@ -34,26 +41,87 @@ pub(in crate::engine) struct Backlog {
     was_disk_bound: bool,
 }
 
+/// The commit index and the total wait for the log at one time.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    index: Index,
+    at: Instant,
+    disk_wait: Duration,
+}
+
+/// How long the entry at `index` took from commit to apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::engine) struct Sample {
+    pub(in crate::engine) index: Index,
+    pub(in crate::engine) delay: Duration,
+}
+
 // A sample only orders the candidates for a transfer, any of which is safe.
 fingerprint!(ApplyDelay { parts: backlog; nothing: sample });
-fingerprint!(Backlog { past: since, progress_at; nothing: target, applied, carried, awaits_disk, disk_wait, was_disk_bound });
+fingerprint! { Backlog {
+    part: oldest;
+    past: progress_at;
+    nothing: later, carried, applied, awaits_disk, disk_wait, was_disk_bound
+} }
+fingerprint!(Mark { past: at; nothing: index, disk_wait });
 
 impl Backlog {
+    fn new(now: Instant, applied: Index, committed: Index, awaits_disk: bool) -> Self {
+        Self {
+            oldest: Mark { index: committed, at: now, disk_wait: Duration::ZERO },
+            later: VecDeque::new(),
+            carried: Duration::ZERO,
+            applied,
+            progress_at: now,
+            awaits_disk,
+            disk_wait: Duration::ZERO,
+            was_disk_bound: false,
+        }
+    }
+
     /// How long committed entries wait at present.
     pub(in crate::engine) fn delay(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.since).max(self.carried)
+        self.oldest_age(now).max(self.carried)
     }
 
     /// Whether the entries have spent most of that delay waiting for the log, and not for the state machine.
     pub(super) fn is_disk_bound(&self, now: Instant) -> bool {
-        let elapsed = now.saturating_duration_since(self.since);
-        if elapsed < self.carried { self.was_disk_bound } else { elapsed < 2 * self.disk_wait(now) }
+        if self.oldest_age(now) < self.carried { self.was_disk_bound } else { self.is_oldest_disk_bound(now) }
+    }
+
+    fn oldest_age(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.oldest.at)
+    }
+
+    fn is_oldest_disk_bound(&self, now: Instant) -> bool {
+        self.oldest_age(now) < 2 * self.disk_wait(now).saturating_sub(self.oldest.disk_wait)
     }
 
     fn disk_wait(&self, now: Instant) -> Duration {
         let current =
             if self.awaits_disk { now.saturating_duration_since(self.progress_at) } else { Duration::ZERO };
         self.disk_wait + current
+    }
+
+    fn mark(&self, now: Instant, committed: Index) -> Mark {
+        Mark { index: committed, at: now, disk_wait: self.disk_wait(now) }
+    }
+
+    fn mark_if_due(&mut self, now: Instant, committed: Index, stall_timeout: Duration) {
+        let newest = self.later.back().unwrap_or(&self.oldest);
+        if newest.index < committed
+            && newest.at + stall_timeout / MARKS_PER_STALL_TIMEOUT <= now
+            && self.later.len() < MARKS_MAX
+        {
+            self.later.push_back(self.mark(now, committed));
+        }
+    }
+
+    /// Drops the marks that the state machine has reached.
+    fn advance(&mut self, now: Instant, committed: Index) {
+        (self.carried, self.was_disk_bound) = (self.oldest_age(now), self.is_oldest_disk_bound(now));
+        self.later.retain(|mark| self.applied < mark.index);
+        self.oldest = self.later.pop_front().unwrap_or_else(|| self.mark(now, committed));
     }
 }
 
@@ -64,7 +132,7 @@ impl ApplyDelay {
 
     /// The current delay, or zero if all committed entries are applied.
     pub(in crate::engine) fn current(&self, now: Instant) -> Duration {
-        self.backlog.map_or(Duration::ZERO, |backlog| backlog.delay(now))
+        self.backlog().map_or(Duration::ZERO, |backlog| backlog.delay(now))
     }
 
     /// The current delay, or the latest sample if that is longer. It is the best estimate for the next entry.
@@ -77,37 +145,35 @@ impl ApplyDelay {
     pub(super) fn observe(
         &mut self,
         now: Instant,
+        stall_timeout: Duration,
         applied: Index,
         committed: Index,
         stable: Index,
-    ) -> Option<Duration> {
+    ) -> Option<Sample> {
         let awaits_disk = stable <= applied;
-        let sample = match &mut self.backlog {
-            None => None,
-            Some(backlog) if applied < backlog.target => {
-                if backlog.applied < applied || backlog.awaits_disk != awaits_disk {
-                    backlog.disk_wait = backlog.disk_wait(now);
-                    (backlog.applied, backlog.progress_at, backlog.awaits_disk) = (applied, now, awaits_disk);
-                }
-                return None;
+        let Some(backlog) = &mut self.backlog else {
+            if applied < committed {
+                self.backlog = Some(Backlog::new(now, applied, committed, awaits_disk));
             }
-            Some(backlog) => {
-                self.sample = now.saturating_duration_since(backlog.since);
-                Some(self.sample)
-            }
+            return None;
         };
-        let carried = sample.unwrap_or_default();
-        self.backlog = (applied < committed).then(|| Backlog {
-            target: committed,
-            since: now,
-            carried,
-            applied,
-            progress_at: now,
-            awaits_disk,
-            disk_wait: Duration::ZERO,
-            was_disk_bound: self.backlog.is_some_and(|ended| carried < 2 * ended.disk_wait(now)),
-        });
-        sample
+        if backlog.applied < applied || backlog.awaits_disk != awaits_disk {
+            backlog.disk_wait = backlog.disk_wait(now);
+            (backlog.applied, backlog.progress_at, backlog.awaits_disk) = (applied, now, awaits_disk);
+        }
+        if applied < backlog.oldest.index {
+            backlog.mark_if_due(now, committed, stall_timeout);
+            return None;
+        }
+        let sample = Sample { index: backlog.oldest.index, delay: backlog.oldest_age(now) };
+        self.sample = sample.delay;
+        if applied < committed {
+            backlog.advance(now, committed);
+            backlog.mark_if_due(now, committed, stall_timeout);
+        } else {
+            self.backlog = None;
+        }
+        Some(sample)
     }
 }
 
@@ -116,12 +182,35 @@ mod tests {
     use super::*;
     use crate::testing::start;
 
+    const STALL_TIMEOUT: Duration = Duration::from_secs(16);
+
+    /// One entry is committed per second, and one applied per three seconds.
+    #[test]
+    fn growing_backlog_gives_the_age_of_its_oldest_entry() {
+        let (start, mut delay) = (start(), ApplyDelay::default());
+        for second in 0..48_u64 {
+            let (now, applied) = (start + Duration::from_secs(second), second / 3);
+            delay.observe(now, STALL_TIMEOUT, applied, second + 1, second + 1);
+            let age = second - applied;
+            assert!((age..=age + 1).contains(&delay.current(now).as_secs()), "second {second}");
+        }
+    }
+
+    #[test]
+    fn stalled_state_machine_keeps_a_bounded_number_of_marks() {
+        let (start, mut delay) = (start(), ApplyDelay::default());
+        for second in 0..1000_u64 {
+            delay.observe(start + Duration::from_secs(second), STALL_TIMEOUT, 0, second + 1, second + 1);
+        }
+        assert_eq!(delay.backlog.unwrap().later.len(), MARKS_MAX);
+    }
+
     #[test]
     fn constant_backlog_gives_a_constant_delay() {
         let (start, mut delay) = (start(), ApplyDelay::default());
         for second in 0..40_u64 {
             let now = start + Duration::from_secs(second);
-            delay.observe(now, (second + 1).saturating_sub(8), second + 1, second + 1);
+            delay.observe(now, STALL_TIMEOUT, (second + 1).saturating_sub(8), second + 1, second + 1);
             assert_eq!(delay.current(now).as_secs(), second.min(8), "second {second}");
         }
     }
@@ -130,11 +219,14 @@ mod tests {
     fn idle_time_and_earlier_backlogs_do_not_count() {
         let (start, mut delay) = (start(), ApplyDelay::default());
         let at = |second| start + Duration::from_secs(second);
-        delay.observe(at(0), 0, 1, 1);
-        assert_eq!(delay.observe(at(30), 1, 1, 1), Some(Duration::from_secs(30)));
-        delay.observe(at(100), 1, 2, 2);
+        delay.observe(at(0), STALL_TIMEOUT, 0, 1, 1);
+        assert_eq!(
+            delay.observe(at(30), STALL_TIMEOUT, 1, 1, 1),
+            Some(Sample { index: 1, delay: Duration::from_secs(30) })
+        );
+        delay.observe(at(100), STALL_TIMEOUT, 1, 2, 2);
         assert_eq!((delay.current(at(101)).as_secs(), delay.latest(at(101)).as_secs()), (1, 30));
-        delay.observe(at(102), 2, 2, 2);
+        delay.observe(at(102), STALL_TIMEOUT, 2, 2, 2);
         assert_eq!((delay.current(at(200)).as_secs(), delay.latest(at(200)).as_secs()), (0, 2));
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::election::priority::priority_in;
 use crate::engine::leader::{Context, Leader};
 use crate::engine::log::Log;
 use crate::engine::millis;
@@ -42,6 +43,18 @@ impl<C: TypeConfig> Leader<C> {
         fitness.is_some_and(|fitness| fitness.is_reachable && fitness.is_prompt && fitness.has_log)
     }
 
+    /// Whether the voters could commit without this leader, and without waiting for a snapshot.
+    pub(in crate::engine) fn has_quorum_elsewhere(&self, cx: &Context<'_, C>, now: Instant) -> bool {
+        cx.log.membership().is_quorum(|id| {
+            self.peers.get(&id).is_some_and(|peer| {
+                let fitness = self.fitness(cx, now, peer);
+                fitness.is_reachable
+                    && fitness.is_prompt
+                    && !matches!(peer.state(), ProgressState::Snapshot { .. })
+            })
+        })
+    }
+
     /// The other voters, from best to worst: by fitness, then priority. Among equals, one that reports its health comes first, and then
     /// the longest log.
     pub(in crate::engine) fn ranked_voters(&self, cx: &Context<'_, C>, now: Instant) -> Vec<C::NodeId> {
@@ -49,7 +62,7 @@ impl<C: TypeConfig> Leader<C> {
         let mut voters: Vec<_> =
             membership.voters().iter().rev().copied().filter(|id| *id != cx.id).collect();
         voters.sort_by_key(|id| {
-            let priority = membership.node(*id).map_or(0, |node| C::election_priority(*id, node));
+            let priority = priority_in(membership, *id);
             let rank = |peer: &Progress| {
                 (self.fitness(cx, now, peer), priority, peer.report.is_some(), peer.matched())
             };

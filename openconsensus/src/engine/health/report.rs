@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
-use crate::health::{HealthFault, NodeHealth};
+use crate::health::NodeHealth;
 use crate::message::Body;
 use crate::types::{Term, TypeConfig};
 
@@ -55,7 +55,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(now);
         let has_news = !self.is_resting() || health != sent.health || 0 < sent.repeats;
         let is_urgent = health.fault != sent.health.fault || self.term != sent.term;
-        self.sent_report.refresh_at = now + millis(self.config.tuning.write_stall_timeout_ms);
+        self.sent_report.refresh_at = now + self.config.stall_timeout();
         if is_urgent || has_news && sent.not_before <= now {
             let repeats = if is_unwell { RECOVERY_REPORTS } else { sent.repeats.saturating_sub(1) };
             let (term, not_before) = (self.term, now + timeout);
@@ -83,22 +83,9 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, health: NodeHealth) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.predecessor.take_if(|predecessor| *predecessor == from).is_some() {
-            leader.has_sick_predecessor = health.fault.is_some_and(HealthFault::delays_clients);
-        }
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        let before = peer.report.replace(ReceivedReport { health, at: now });
-        if before.and_then(|report| report.health.fault) != health.fault {
-            let (node, term) = (self.id, self.term);
-            match health.fault {
-                Some(fault) => tracing::warn!(
-                    name: "raft.peer_unhealthy", %node, term, peer = %from, fault = fault.name(),
-                    "node {from} is unhealthy: {fault}; {}", fault.remedy()
-                ),
-                None => {
-                    tracing::info!(name: "raft.peer_recovered", %node, term, peer = %from, "node {from} is healthy again");
-                }
-            }
+        if peer.report.replace(ReceivedReport { health, at: now }).is_none() {
+            leader.succession.on_first_report(from, health.fault);
         }
     }
 }

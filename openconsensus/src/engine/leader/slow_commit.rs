@@ -24,12 +24,13 @@ pub(in crate::engine) struct CommitSample {
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether an entry has not reached a quorum within the stall timeout plus its transfer time, although earlier ones have. Runs at
-    /// each tick. The leader cannot know whether the links of another voter are better, so the timeout doubles with each attempt.
+    /// each tick. The leader cannot know whether the links of another voter are better, so the timeout grows if they prove no better.
     pub(super) fn check_slow_commit(&mut self, now: Instant) -> bool {
-        let timeout = self.tolerated_delay(now);
+        let trial_timeout = self.trial_timeout(now);
+        let timeout = trial_timeout.unwrap_or_else(|| self.tolerated_delay(now));
         let Some((leader, cx)) = self.leading() else { return false };
         let (matched, last) = (leader.quorum_matched(&cx, Progress::matched), cx.log.last().index);
-        if last <= matched || matched < leader.expected_matched(&cx) {
+        if last <= matched || matched < leader.expected_matched(&cx, now) {
             leader.commit_samples = Vec::new();
             return false;
         }
@@ -41,8 +42,7 @@ impl<C: TypeConfig> Engine<C> {
             samples.push(CommitSample { index: last, matched, at: now, transfer_time });
         }
         // Without any progress it is a stall, which has a back-off of its own.
-        samples
-            .iter()
-            .any(|sample| sample.matched < matched && sample.at + timeout + sample.transfer_time <= now)
+        let is_slow = |sample: &CommitSample| sample.matched < matched || trial_timeout.is_some();
+        samples.iter().any(|sample| is_slow(sample) && sample.at + timeout + sample.transfer_time <= now)
     }
 }

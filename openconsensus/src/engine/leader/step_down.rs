@@ -7,7 +7,8 @@
 use std::time::Instant;
 
 use crate::engine::progress::{Progress, ProgressState};
-use crate::engine::{Engine, fingerprint, millis};
+use crate::engine::{Engine, Role, fingerprint, millis};
+use crate::health::HealthFault;
 use crate::types::{Index, TypeConfig};
 
 use super::{Context, Leader};
@@ -64,14 +65,32 @@ impl<C: TypeConfig> Engine<C> {
             tracing::warn!(name: "raft.commit_stalled", %node, term, "replication to a quorum is stalled; stepping down");
             let StallBackoff { step_downs, commit_minus_term } = self.stall_backoff();
             self.stall_backoff = StallBackoff { step_downs: step_downs + 1, commit_minus_term };
+            self.note_slow_leadership(now, HealthFault::CommitSlow);
         } else if self.check_slow_commit(now) && self.hand_off_to_successor(now) {
             tracing::warn!(name: "raft.commit_slow", %node, term, "replication to a quorum is too slow; stepping down");
-            self.double_tolerated_delay(now);
+            self.note_slow_leadership(now, HealthFault::CommitSlow);
         } else {
             return false;
         }
         self.step_down(now);
+        if self.has_committed_slowly(now) {
+            // It has the longest log, and would win again if its successor lost.
+            self.defer_campaign(now);
+        }
         true
+    }
+
+    /// Handles a heartbeat response after this node has stepped down. Its messages are still arriving, as over congested links, and
+    /// restart the followers' election timers. It lets those expire first, or it would win every election and fail again.
+    pub(in crate::engine) fn on_late_heartbeat_response(&mut self, now: Instant) {
+        if let Role::Follower(None) = self.role {
+            self.defer_campaign(now);
+        }
+    }
+
+    /// Leaves the other voters time for a first election timeout, and for one split vote.
+    fn defer_campaign(&mut self, now: Instant) {
+        self.restart_election_timer(now + 2 * millis(self.config.election_timeout_ms_max()));
     }
 
     /// The latest time at which a quorum, counting this leader, is known to have heard from it. Its election counts as
@@ -98,15 +117,14 @@ impl<C: TypeConfig> Engine<C> {
     /// Another leader may do no better. So the timeout, 5 seconds by default, doubles with each step-down until a
     /// command is committed again.
     pub(in crate::engine) fn check_commit_stall(&mut self, now: Instant) -> bool {
-        let timeout = millis(self.config.tuning.write_stall_timeout_ms)
-            * (1 << self.stall_backoff().step_downs.min(DOUBLINGS_MAX));
+        let timeout = self.config.stall_timeout() * (1 << self.stall_backoff().step_downs.min(DOUBLINGS_MAX));
         let Some((leader, cx)) = self.leading() else { return false };
         if leader.commit_stall.since.is_none() {
             leader.commit_stall.matched = cx.log.committed();
             return false;
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
-        let expected = leader.expected_matched(&cx);
+        let expected = leader.expected_matched(&cx, now);
         if matched != leader.commit_stall.matched || matched < expected {
             leader.commit_stall = CommitStall { matched, since: Some(now) };
         }
@@ -147,9 +165,10 @@ impl<C: TypeConfig> Engine<C> {
 
 impl<C: TypeConfig> Leader<C> {
     /// The quorum's match index once all snapshots have arrived. A voter that is receiving one may complete the quorum, which counts as
-    /// progress.
-    pub(super) fn expected_matched(&self, cx: &Context<'_, C>) -> Index {
-        self.quorum_matched(cx, |peer| if peer.awaits_snapshot() { Index::MAX } else { peer.matched() })
+    /// progress unless another leader would not have to wait for it.
+    pub(super) fn expected_matched(&self, cx: &Context<'_, C>, now: Instant) -> Index {
+        let is_awaited = |peer: &Progress| peer.awaits_snapshot() && !self.has_quorum_elsewhere(cx, now);
+        self.quorum_matched(cx, |peer| if is_awaited(peer) { Index::MAX } else { peer.matched() })
     }
 
     /// The fittest voter that could take over at once, or the next best after each of `step_downs` failed attempts.

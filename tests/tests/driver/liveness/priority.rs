@@ -97,6 +97,11 @@ fn voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
             fleet.keeps_leader_for(PROBATION * 2).await;
             assert_eq!(first.metrics().latest().counters.transfers_begun, 0);
             faults.release();
+            if !stalls_log {
+                // Only a prompt apply shows the recovery.
+                fleet.keeps_leader_for(PROBATION).await;
+                first.write(1).await.unwrap();
+            }
             fleet.leads_within(PROBATION, 3).await;
         });
     }

@@ -3,16 +3,20 @@
 //! It must follow the leader for a whole period, and apply each announced commit index within an election timeout. It then rehearses an
 //! election: an fsync, followed by a pre-vote to which a quorum must respond. Any failure starts the period again.
 //!
+//! Without writes, a slow state machine would pass the next period. So a late apply also starts a back-off, which a prompt one ends.
+//!
 //! The leader's heartbeats drive all this. A quiesced follower gets none, so it wakes when its period ends.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use crate::engine::health::apply_delay::Sample;
+use crate::engine::timer::Timer;
 use crate::engine::{Engine, Rng, fingerprint, millis};
 use crate::message::{Body, VoteKind};
 use crate::types::{Index, Term, TypeConfig};
 
-use super::PROBATION_BIT;
+use super::{Backoff, DOUBLINGS_MAX, PROBATION_BIT, backoff_period};
 
 /// The period of the voter with the highest priority, in maximum election timeouts.
 const PERIOD_TIMEOUTS: u64 = 10;
@@ -24,6 +28,16 @@ pub(super) struct Probation<C: TypeConfig> {
     commit: Index,
     apply_by: Instant,
     rehearsal: Option<Rehearsal<C>>,
+    record: ApplyRecord,
+}
+
+/// What a probation passes on to the next one under the same leader.
+#[derive(Clone, Copy, Debug)]
+struct ApplyRecord {
+    /// The leader's commit index when this node began to follow it. Catching up to there may be slow on a healthy node.
+    backlog_end: Index,
+    /// Set while the latest later entry was applied late.
+    backoff: Option<Backoff>,
 }
 
 #[derive(Clone, Debug)]
@@ -34,7 +48,8 @@ struct Rehearsal<C: TypeConfig> {
     responders: BTreeSet<C::NodeId>,
 }
 
-fingerprint!(Probation<C> { value: commit; deadline: ends, apply_by; parts: rehearsal });
+fingerprint!(Probation<C> { value: commit; deadline: ends, apply_by; parts: rehearsal; part: record });
+fingerprint!(ApplyRecord { parts: backoff; nothing: backlog_end });
 fingerprint!(Rehearsal<C> { value: id; deadline: deadline; node_set: responders });
 
 impl<C: TypeConfig> Engine<C> {
@@ -46,19 +61,34 @@ impl<C: TypeConfig> Engine<C> {
         if !self.outranks(self.id, leader) {
             return;
         }
+        let record =
+            current.as_ref().map_or(ApplyRecord { backlog_end: commit, backoff: None }, |it| it.record);
         let continued = current.and_then(|probation| self.continue_probation(now, leader, commit, probation));
-        let probation = continued.unwrap_or_else(|| self.new_probation(now, commit));
+        let probation = continued.unwrap_or_else(|| self.new_probation(now, commit, record));
         if let Some(state) = &mut self.priorities {
             state.probation = Some(probation);
         }
     }
 
-    /// Called when this node has applied an entry late. A quiesced follower cannot leave that to the next heartbeat, which may be much
-    /// later.
-    pub(in crate::engine) fn restart_probation(&mut self, now: Instant) {
-        let probation = self.probation_end().map(|_| self.new_probation(now, self.log.committed()));
+    /// Restarts the probation after a late apply, and after the first prompt one that follows. A quiesced follower cannot leave that to
+    /// the next heartbeat, which may be much later.
+    pub(in crate::engine) fn check_probation_sample(&mut self, now: Instant, sample: Sample) {
+        let probation = self.priorities.as_ref().and_then(|state| state.probation.as_ref());
+        let Some(mut record) = probation.map(|probation| probation.record) else { return };
+        let is_late = millis(self.config.election_timeout_ms) <= sample.delay;
+        if !is_late && record.backoff.is_none() {
+            return;
+        }
+        record.backoff = (is_late && record.backlog_end < sample.index).then(|| {
+            let doublings = record.backoff.map_or(0, |last| (last.doublings + 1).min(DOUBLINGS_MAX));
+            Backoff { until: now + backoff_period(&self.config, doublings), doublings }
+        });
+        let probation = self.new_probation(now, self.log.committed(), record);
+        if self.is_resting() {
+            self.timers.set_earlier(Timer::Election, probation.ends);
+        }
         if let Some(state) = &mut self.priorities {
-            state.probation = probation;
+            state.probation = Some(probation);
         }
     }
 
@@ -76,15 +106,16 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The period is longer for each voter that outranks this one, so that leadership moves once and not rank by rank. Jitter spreads
     /// the groups of a host. It has its own generator, which leaves election timeouts as they are without priorities.
-    fn new_probation(&self, now: Instant, commit: Index) -> Probation<C> {
+    fn new_probation(&self, now: Instant, commit: Index, record: ApplyRecord) -> Probation<C> {
         let timeout_ms = self.config.election_timeout_ms_max();
         let period_ms = PERIOD_TIMEOUTS * timeout_ms;
         let voters = self.log.membership().voters().iter();
         let rank = voters.filter(|voter| self.outranks(**voter, self.id)).count() as u64;
         let jitter_ms = Rng::new(self.process ^ self.term).between(0, period_ms / 2);
         let earliest = now + millis(period_ms * (1 + rank));
-        let ends = self.backoff_end(self.id).map_or(earliest, |end| end.max(earliest)) + millis(jitter_ms);
-        Probation { ends, commit, apply_by: now + millis(timeout_ms), rehearsal: None }
+        let backoff_end = self.backoff_end(self.id).max(record.backoff.map(|backoff| backoff.until));
+        let ends = backoff_end.map_or(earliest, |end| end.max(earliest)) + millis(jitter_ms);
+        Probation { ends, commit, apply_by: now + millis(timeout_ms), rehearsal: None, record }
     }
 
     /// Returns `None` once the probation has failed, or has ended with a request.
