@@ -57,6 +57,8 @@ enum Request {
 struct Appended {
     id: LogId,
     command: u64,
+    /// The deadline, unless this node leads in the term of the entry.
+    until_us: Option<u64>,
 }
 
 /// A read that waits for its read index to be applied.
@@ -71,8 +73,8 @@ struct PendingRead {
 #[derive(Clone, Debug, Default)]
 struct NodeClients {
     appended: VecDeque<Appended>,
-    /// The deadline for commands that were appended in a term in which this node does not lead, or no longer does.
-    orphans_until_us: Option<u64>,
+    /// The latest term in which this node has led.
+    led_in: Option<Term>,
     readers: Vec<PendingRead>,
 }
 
@@ -263,7 +265,8 @@ impl Clients {
         match reply {
             Reply::Appended { first } => {
                 let ids = (first.index..).map(|index| LogId::new(first.term, index));
-                let appended = commands.zip(ids).map(|(command, id)| Appended { id, command });
+                let appended =
+                    commands.zip(ids).map(|(command, id)| Appended { id, command, until_us: None });
                 self.clients[node as usize].appended.extend(appended);
             }
             Reply::NotLeader { .. } => {
@@ -355,23 +358,20 @@ impl Clients {
             clients.readers.retain(|reader| now_us < reader.until_us);
             coverage.add_many(Count::ReadsFailed, (before - clients.readers.len()) as u64);
         }
-        let Some(oldest) = clients.appended.front() else {
-            clients.orphans_until_us = None;
-            return;
-        };
-        if Some(oldest.id.term) == leads_in {
-            clients.orphans_until_us = None;
+        clients.led_in = leads_in.or(clients.led_in);
+        if clients.appended.front().is_none_or(|oldest| Some(oldest.id.term) == leads_in) {
             return;
         }
-        let until_us = *clients.orphans_until_us.get_or_insert(now_us + self.outcome_timeout_us);
-        if until_us <= now_us {
-            clients.orphans_until_us = None;
-            let mut open = std::mem::take(&mut clients.appended);
-            open.retain(|appended| {
-                Some(appended.id.term) == leads_in || self.unknown(appended.command, coverage)
-            });
-            self.clients[node as usize].appended = open;
-        }
+        let (led_in, mut open) = (clients.led_in, std::mem::take(&mut clients.appended));
+        open.retain_mut(|Appended { id, command, until_us }| {
+            // As in the driver, a forwarded write waits as long as a read.
+            let timeout_us =
+                if Some(id.term) == led_in { self.outcome_timeout_us } else { self.read_timeout_us };
+            Some(id.term) == leads_in
+                || now_us < *until_us.get_or_insert(now_us + timeout_us)
+                || self.unknown(*command, coverage)
+        });
+        self.clients[node as usize].appended = open;
     }
 
     /// Fails every request that is pending on `node`.

@@ -178,6 +178,7 @@ impl Plan {
             // The backoff after a failed build would let the log grow for longer than a run lasts.
             snapshot_failure_percent: 0,
             command_bytes_max: 300,
+            log_hold_bytes_max: Some(one_of(rng, &[1 << 10, 4 << 10])),
             ..self
         }
     }

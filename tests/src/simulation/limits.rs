@@ -10,11 +10,11 @@ pub(super) type Usage = (&'static str, u64, u64);
 
 /// The first quantity that exceeds its limit on a node, which has seen up to `leaders` leaders since the faults began.
 ///
-/// A sick node's log is exempt: it cannot purge entries that it fails to apply or to write.
+/// A sick node may have `backlog` entries in addition: those that arrive before it pauses its log or hands over leadership.
 pub(super) fn exceeded(
     plan: &Plan,
     metrics: &RaftMetrics<Test>,
-    is_sick: bool,
+    backlog: Option<u64>,
     leaders: u64,
 ) -> Option<Usage> {
     let (config, tuning) = (&plan.config, &plan.config.tuning);
@@ -37,10 +37,19 @@ pub(super) fn exceeded(
     let snapshot_interval = config.snapshot_after_entries.expect("these plans build snapshots") * entry;
     let held_entries = metrics.snapshot.index.saturating_sub(metrics.purged.index);
     let held_bytes = metrics.log_bytes.saturating_sub(unsnapshotted);
-    let log = [
-        ("log bytes after the snapshot", unsnapshotted, snapshot_interval + uncommitted),
-        ("log entries held for peers", held_entries, tuning.log_hold_entries_max),
-        ("log bytes held for peers", held_bytes, tuning.log_hold_entries_max * entry),
-    ];
-    memory.into_iter().chain(log.into_iter().filter(|_| !is_sick)).find(|(_, value, limit)| limit < value)
+    let hold_bytes_max = plan.log_hold_bytes_max.expect("these plans limit the held log");
+    let unsnapshotted_max = snapshot_interval + uncommitted;
+    let held_max = hold_bytes_max + (config.log_keep_entries + 1) * entry;
+    let log = match backlog {
+        None => vec![
+            ("log bytes after the snapshot", unsnapshotted, unsnapshotted_max),
+            ("log entries held for peers", held_entries, tuning.log_hold_entries_max),
+            ("log bytes held for peers", held_bytes, held_max),
+        ],
+        // It purges nothing during an installation, so only the total is bounded.
+        Some(entries) => {
+            vec![("log bytes", metrics.log_bytes, unsnapshotted_max + held_max + entries * entry)]
+        }
+    };
+    memory.into_iter().chain(log).find(|(_, value, limit)| limit < value)
 }

@@ -77,6 +77,8 @@ pub(super) struct Plan {
     pub(super) defect: Option<Defect>,
     /// Whether faults that never heal begin in the calm phase.
     pub(super) has_lasting_faults: bool,
+    /// The limit of the held log, if it is not the default.
+    pub(super) log_hold_bytes_max: Option<u64>,
     /// The nodes that behave like release 0.1.2, as far as messages show it.
     pub(super) old_nodes: Ids,
 }
@@ -186,6 +188,7 @@ impl Plan {
             priorities: Vec::new(),
             defect: None,
             has_lasting_faults: false,
+            log_hold_bytes_max: None,
             old_nodes: Ids::default(),
             config,
         };

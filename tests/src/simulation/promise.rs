@@ -297,11 +297,13 @@ impl<'a> Promise<'a> {
 
     fn check_limits(&self, world: &World) {
         let leaders = world.seen_leader.map_or(0, |(term, _)| term - self.first_term) + 1;
+        let writes_within = |us: u64| us.div_ceil(self.period_us) * self.waiting_since_us.len() as u64;
         for (id, node) in &world.nodes {
             let metrics = node.metrics(world.clock_of(*id));
-            if let Some((what, value, limit)) =
-                limits::exceeded(self.plan, &metrics, self.faults.is_sick(*id), leaders)
-            {
+            let has_led = 0 < metrics.counters.elections_won;
+            let unnoticed_us = if has_led { self.bound_us } else { self.plan.election_us };
+            let backlog = self.faults.is_sick(*id).then(|| writes_within(unnoticed_us));
+            if let Some((what, value, limit)) = limits::exceeded(self.plan, &metrics, backlog, leaders) {
                 panic!("node {id} has {value} {what}, above its limit of {limit}{}", self.context(world));
             }
         }

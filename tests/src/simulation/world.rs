@@ -7,8 +7,8 @@ use openconsensus::engine::{
     Apply, Effects, Input, LogRead, LogWrite, Reply, RequestId, SnapshotEffect, SnapshotId,
 };
 use openconsensus::{
-    AnyError, Body, ClusterId, Index, InstallSnapshot, LogId, Membership, Message, Recipient, Rest, RoleName,
-    Term, ValidConfig, VoteKind,
+    AnyError, Body, ClusterId, Index, InstallSnapshot, LogId, Membership, Message, NodeOptions, Recipient,
+    Rest, RoleName, Term, ValidConfig, VoteKind,
 };
 
 use super::clients::Clients;
@@ -90,7 +90,14 @@ pub(super) struct NodeEnv {
 
 impl World {
     pub(super) fn new(plan: &Plan, sabotage: Option<Sabotage>) -> Self {
-        let config = plan.config.clone().validate().expect("the configuration of a plan is valid");
+        let options =
+            plan.log_hold_bytes_max.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
+        let config = plan
+            .config
+            .clone()
+            .validate()
+            .expect("the configuration of a plan is valid")
+            .with_options(options);
         let count = plan.nodes as usize;
         let timeout_us = |ms: u64| 1000 * ms;
         let (outcome, read) = (config.tuning.write_outcome_timeout_ms, config.tuning.read_timeout_ms);
