@@ -195,7 +195,12 @@ impl Client {
     }
 
     fn plan<'a>(&self, target: Target<'a>, safety: Safety) -> Plan<'a> {
-        Plan { target, safety, timeout: self.options.timeout }
+        Plan {
+            target,
+            safety,
+            timeout: self.options.timeout,
+            needs_leader: !matches!(target, Target::Once(_)),
+        }
     }
 }
 

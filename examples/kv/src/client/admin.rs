@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::join_all;
 
-use super::call::{Safety, Target};
+use super::call::{Plan, Safety, Target};
 use super::{
     Checksum, Client, ClientError, FORWARD_KEY, Member, MemberChange, Membership, NodeStatus, SnapshotTaken,
     millis,
@@ -96,11 +96,9 @@ impl Client {
     ///
     /// `Unavailable` when no node responds in time.
     pub async fn any_status(&self) -> Result<NodeStatus, ClientError> {
-        let answer = self
-            .call(self.plan(Target::Any, Safety::Read), |mut node| async move {
-                node.status(proto::StatusRequest {}).await
-            })
-            .await?;
+        let plan = Plan { needs_leader: false, ..self.plan(Target::Any, Safety::Read) };
+        let answer =
+            self.call(plan, |mut node| async move { node.status(proto::StatusRequest {}).await }).await?;
         let mut status = answer.status.unwrap_or_default();
         if status.leader.is_none() {
             // It may have lost its data, or have been removed. Others may know more.
@@ -272,7 +270,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when the target does not vote, `Failed` when it did not take over in time.
+    /// See [`ClientError`]; `Refused` when the target does not vote, `Failed` when it did not take over in time. It
+    /// may then still take over.
     pub async fn transfer(&self, target: Option<u64>) -> Result<u64, ClientError> {
         self.transfer_at(Target::Any, target).await
     }

@@ -15,7 +15,7 @@ use super::connections::Stub;
 use super::timeouts::Timeouts;
 use super::{Client, ClientError, millis};
 use crate::proto::failure::Kind;
-use crate::proto::{Answer, Failure};
+use crate::proto::{Answer, BeginSessionRequest, Failure};
 
 /// A retry is not begun when it would have less time than this (or a quarter of all, if that is less): a write that
 /// certainly has not happened must not become one of unknown outcome for want of a few milliseconds.
@@ -53,6 +53,8 @@ pub(super) struct Plan<'a> {
     pub(super) target: Target<'a>,
     pub(super) safety: Safety,
     pub(super) timeout: Duration,
+    /// Whether a missing leader can explain a timeout.
+    pub(super) needs_leader: bool,
 }
 
 /// How one attempt ended.
@@ -235,7 +237,7 @@ impl Client {
     async fn attempt<R, F, Fut>(
         &self,
         address: &str,
-        Plan { target, safety, .. }: Plan<'_>,
+        Plan { target, safety, needs_leader, .. }: Plan<'_>,
         (deadline, timeouts): (Instant, &mut Timeouts),
         send: &F,
     ) -> Attempt<R>
@@ -258,12 +260,19 @@ impl Client {
                 return Attempt::NotSent("no connection in time".into());
             }
         };
+        // Such a request is never sent twice, so a node that accepts connections but hangs must not get it.
+        if safety == Safety::Write && matches!(target, Target::Leader | Target::Any) {
+            let wait = timeouts.ping().min(until.saturating_duration_since(Instant::now()));
+            let mut node = node.clone();
+            if tokio::time::timeout(wait, node.begin_session(BeginSessionRequest {}).boxed()).await.is_err() {
+                timeouts.on_timeout(address);
+                return Attempt::NotSent("no response in time".into());
+            }
+        }
         let Ok(response) = tokio::time::timeout_at(until, send(node)).await else {
             timeouts.on_timeout(address);
-            return open(
-                safety,
-                format!("no response from {address} in time; `kv status` shows whether it has a leader"),
-            );
+            let hint = if needs_leader { "; `kv status` shows whether it has a leader" } else { "" };
+            return open(safety, format!("no response from {address} in time{hint}"));
         };
         let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);
         if let Some(Err(wrong)) = id_in(metadata).map(|id| pin.observe(id)) {

@@ -109,6 +109,15 @@ impl Connections {
         state.leader.clone().or_else(|| self.endpoints.get(state.next % self.endpoints.len().max(1)).cloned())
     }
 
+    /// While no leader is known, calls start at the first of the endpoints that are `responsive`.
+    pub(super) fn prefer(&self, responsive: &[&str]) {
+        if let Some(first) =
+            self.endpoints.iter().position(|endpoint| responsive.contains(&endpoint.as_str()))
+        {
+            self.state().next = first;
+        }
+    }
+
     /// `address` leads, or is said to.
     pub(super) fn remember_leader(&self, address: &str) {
         let mut state = self.state();

@@ -56,7 +56,8 @@ impl Client {
         Ok(self)
     }
 
-    /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster.
+    /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster, and skips
+    /// the others.
     pub(super) async fn check_endpoints(&self, target: Target<'_>) -> Result<(), ClientError> {
         let has_one_node = matches!(target, Target::Once(_)) || self.endpoints().len() < 2;
         if has_one_node || self.identity.is_checked.load(Ordering::Acquire) {
@@ -66,10 +67,10 @@ impl Client {
         let mut deadline = started + self.attempt_timeout().min(self.timeout() / 4);
         let mut probes: FuturesUnordered<_> =
             self.endpoints().iter().map(|address| self.probe(address)).collect();
-        let (mut members, mut has_response) = (Vec::new(), false);
+        let (mut members, mut responsive) = (Vec::new(), Vec::new());
         while let Ok(Some(probe)) = timeout_at(deadline, probes.next()).await {
             let Some((address, id)) = probe else { continue };
-            has_response = true;
+            responsive.push(address);
             deadline = deadline.min(Instant::now() + started.elapsed() + GRACE);
             members.extend(id.map(|id| (address, id)));
         }
@@ -88,7 +89,8 @@ impl Client {
                 .observe(*id)
                 .map_err(|wrong| ClientError::Refused(format!("{address}: {wrong}")))?;
         }
-        self.identity.is_checked.fetch_or(has_response, Ordering::Release);
+        self.connections.prefer(&responsive);
+        self.identity.is_checked.fetch_or(!responsive.is_empty(), Ordering::Release);
         Ok(())
     }
 

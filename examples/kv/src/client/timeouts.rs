@@ -34,11 +34,16 @@ impl Timeouts {
         self.connect.saturating_mul(self.factor)
     }
 
+    /// For a request that a node serves without a leader or its disk.
+    pub(super) fn ping(&self) -> Duration {
+        self.attempt.saturating_mul(self.factor)
+    }
+
     /// `None` if the attempt may take until the deadline of the call.
     pub(super) fn attempt(&self, safety: Safety) -> Option<Duration> {
         match safety {
             Safety::Write | Safety::LongRead => None,
-            Safety::Read | Safety::Once => Some(self.attempt.saturating_mul(self.factor)),
+            Safety::Read | Safety::Once => Some(self.ping()),
         }
     }
 

@@ -120,8 +120,8 @@ async fn a_write_is_sent_to_another_node_when_the_connection_breaks_behind_it() 
 #[tokio::test]
 async fn a_read_is_repeated_when_the_connection_breaks_behind_it() {
     let (node, seen) = server_that_hangs_up_after("needle").await;
-    let (other, _) = server(vec![]).await;
-    assert_eq!(client(&[&node, &other]).get("needle").await, Ok(Some(b"value".to_vec())));
+    let (other, _) = server(vec![Answer::Fails(Kind::NotLeader, Some(node))]).await;
+    assert_eq!(client(&[&other]).get("needle").await, Ok(Some(b"value".to_vec())));
     assert_eq!(*seen.lock().unwrap(), 1);
 }
 

@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::time::Duration;
 
+use kv::client::{Client, ClientError, ClientOptions, Command};
 use openconsensus::ClusterId;
 use openconsensus_network_grpc::cluster::{fence, parse_id};
 use tonic::Code;
@@ -112,13 +114,49 @@ fn one_reachable_follower_is_enough() {
         if is_whole { Ok(()) } else { Err(format!("{ended:?}")) }
     });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client = kv::client::Client::new(vec![follower.address.clone()], Default::default());
+        let client = Client::new(vec![follower.address.clone()], Default::default());
         let writer = client.with_timeout(crate::nodes::PATIENCE).writer();
         for value in ["1", "2", "3"] {
-            writer.apply(kv::client::Command::Put { key: "k".into(), value: value.into() }).await.unwrap();
+            writer.apply(Command::Put { key: "k".into(), value: value.into() }).await.unwrap();
         }
     });
     assert_eq!(follower.kv(&["get", "k"]).ok(), "3\n");
+}
+
+/// A listener that never accepts behaves like a paused process: the kernel completes the connection.
+fn hung_endpoint() -> (std::net::TcpListener, String) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+#[tokio::test]
+async fn calls_start_at_an_endpoint_that_responded_to_the_check() {
+    let (cluster, (_listener, hung)) = (Cluster::start(1, &[]), hung_endpoint());
+    // An attempt at the hung endpoint would take the whole call.
+    let timeout = Duration::from_secs(5);
+    let options = ClientOptions { timeout, attempt_timeout: timeout, ..ClientOptions::default() };
+    let client = Client::new(vec![hung, cluster.endpoints()], options);
+    client.apply(Command::Put { key: "k".into(), value: "v".into() }).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_request_that_cannot_be_repeated_is_not_sent_to_a_hung_endpoint() {
+    let (cluster, (_listener, hung)) = (Cluster::start(1, &[]), hung_endpoint());
+    let id = parse_id(&id_of(&cluster.nodes[0])).unwrap();
+    let options = ClientOptions { attempt_timeout: Duration::from_millis(100), ..ClientOptions::default() };
+    // With a cluster id, no check finds the hung endpoint first.
+    let client = || Client::new(vec![hung.clone(), cluster.endpoints()], options.clone()).with_cluster_id(id);
+    assert_eq!(client().transfer(Some(1)).await, Ok(1));
+    let removed = client().member_remove(&[9]).await;
+    assert!(matches!(removed, Err(ClientError::Refused(_))), "{removed:?}");
+}
+
+#[test]
+fn status_does_not_advise_running_status() {
+    let (_listener, hung) = hung_endpoint();
+    let ended = kv(&["status", "--endpoints", &hung, "--timeout", "0.3"]);
+    assert!(ended.code == Some(3) && !ended.err.contains("`kv status`"), "{ended:?}");
 }
 
 #[test]
