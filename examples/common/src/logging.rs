@@ -2,8 +2,12 @@
 
 use std::sync::OnceLock;
 
+use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt};
@@ -20,8 +24,33 @@ pub fn start(filter: Targets) {
     let _ = FILTER.set(handle);
     tracing_subscriber::registry()
         .with(filter)
-        .with(fmt::layer().with_writer(|| LogWriter).with_ansi(false))
+        .with(
+            fmt::layer().with_writer(|| LogWriter).with_ansi(false).event_format(WithName(Format::default())),
+        )
         .init();
+}
+
+/// Appends `event=NAME` to the line of a named event, so that operators can search for the names in the documentation.
+struct WithName(Format);
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N>
+    for WithName
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        let name = event.metadata().name();
+        // `tracing` names all other events `event FILE:LINE`.
+        if name.contains(' ') {
+            return self.0.format_event(context, writer, event);
+        }
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        writeln!(writer, "{} event={name}", line.trim_end_matches('\n'))
+    }
 }
 
 /// What is a filter: a level, or levels for parts of the program.
