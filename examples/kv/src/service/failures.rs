@@ -118,7 +118,8 @@ impl IntoFailure for SnapshotError {
         let kind = match &self {
             Self::Empty => Kind::Refused,
             Self::Installing => Kind::NotReady,
-            Self::Failed(_) => Kind::Failed,
+            // The Rust type of the cause means nothing to an operator.
+            Self::Failed(cause) => return failed(Self::Failed(cause.clone().with_type(None::<&str>))),
             Self::Fatal(_) => Kind::Stopped,
             _ => Kind::Unknown,
         };

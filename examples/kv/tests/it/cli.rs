@@ -299,6 +299,23 @@ fn leadership_is_transferred() {
 }
 
 #[test]
+fn a_failed_snapshot_names_its_directory_and_logs_a_named_event() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let snapshots = node.dir.join("snapshots");
+    fs::remove_dir_all(&snapshots).unwrap();
+    fs::write(&snapshots, "not a directory").unwrap();
+    let ended = node.kv(&["snapshot"]);
+    assert!(!ended.err.contains("std::io"), "{ended:?}");
+    ended.fails(1, &format!("cannot create a snapshot file in {}: ", snapshots.display()));
+    until("the event", || {
+        let log = node.log();
+        assert!(!log.contains("event=event"), "an event without a name has none in the log: {log}");
+        if log.contains(" event=raft.unhealthy\n") { Ok(()) } else { Err(log) }
+    });
+}
+
+#[test]
 fn a_node_that_was_away_catches_up_by_a_snapshot() {
     let mut cluster = Cluster::start(3, &["--log-keep-entries", "10", "--log-hold-entries", "10"]);
     let away = (cluster.leader() + 1) % 3;

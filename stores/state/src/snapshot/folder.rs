@@ -76,8 +76,20 @@ impl Folder {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = self.path(&format!("{}-{number}.{UNFINISHED}", std::process::id()));
         // An existing file of this name is from a dead process with the same pid.
-        let file = files::private().create(true).truncate(true).open(&path)?;
+        let file = files::private()
+            .create(true)
+            .truncate(true)
+            .open(&path)
+            .map_err(|error| self.failed("create", error))?;
         Ok(Unfinished { file: Some(file), path, folder: self.clone(), unchecked_bytes: 0 })
+    }
+
+    /// Names this directory in `error`, which a store would otherwise report under the path of its state. Keeps the kind.
+    fn failed(&self, action: &str, error: io::Error) -> io::Error {
+        io::Error::new(
+            error.kind(),
+            format!("cannot {action} a snapshot file in {}: {error}", self.dir.display()),
+        )
     }
 
     /// Whether there is a finished snapshot, current or not.
@@ -124,8 +136,9 @@ impl Folder {
 
     /// Removes the snapshots that have this number.
     pub(crate) fn remove_numbered(&self, number: u64) -> io::Result<()> {
-        let mut numbered = self.finished()?.into_iter().filter(|(own, _)| *own == Some(number));
-        numbered.try_for_each(|(_, path)| fs::remove_file(path))
+        let finished = self.finished().map_err(|error| self.failed("look for", error))?;
+        let mut numbered = finished.into_iter().filter(|(own, _)| *own == Some(number));
+        numbered.try_for_each(|(_, path)| fs::remove_file(path)).map_err(|error| self.failed("remove", error))
     }
 
     /// Removes all snapshots but the `kept` latest up to the number `current`. Open files stay readable.
@@ -168,7 +181,8 @@ impl Unfinished {
 
     /// Durably renames the file to `name`. The caller has fsynced it.
     pub fn finish(mut self, name: &str) -> io::Result<()> {
-        files::rename(&self.path, &self.folder.path(name))?;
+        files::rename(&self.path, &self.folder.path(name))
+            .map_err(|error| self.folder.failed("rename", error))?;
         self.file = None;
         Ok(())
     }
@@ -180,7 +194,7 @@ impl Write for Unfinished {
         if self.unchecked_bytes == 0 {
             self.folder.check_room(SPACE_CHECK_BYTES)?;
         }
-        let written = self.file().write(bytes)?;
+        let written = self.file().write(bytes).map_err(|error| self.folder.failed("write", error))?;
         self.unchecked_bytes += written as u64;
         if SPACE_CHECK_BYTES <= self.unchecked_bytes {
             self.unchecked_bytes = 0;
