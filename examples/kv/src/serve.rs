@@ -112,9 +112,10 @@ impl Node {
         changes.begin_behind(reader.last_applied().map_err(Failure::refused)?.index);
         let transport = plan.limits.transport(&plan.cluster);
         let network = ports::network(plan, transport.clone())?;
-        let config = plan.config.clone();
-        let started = Raft::start(plan.id, config, TokioRuntime, network.clone(), log, state_machine).await;
-        let raft = started.map_err(start_failure)?;
+        let (config, options) = (plan.config.clone(), plan.node_options.clone());
+        let started =
+            Raft::start_with(plan.id, config, TokioRuntime, network.clone(), log, state_machine, options);
+        let raft = started.await.map_err(start_failure)?;
         let info = NodeInfo {
             cluster: plan.cluster.clone(),
             address: address.clone(),

@@ -12,7 +12,7 @@ use kv::http::Port;
 use kv::outcome::{Exit, Failure, Result};
 use kv::tls::TlsArgs;
 use kv::via::parse_detour;
-use openconsensus::{AsyncRuntime, Config, Host, HostOptions, TokioRuntime, Tuning};
+use openconsensus::{AsyncRuntime, Config, Host, HostOptions, NodeOptions, TokioRuntime, Tuning};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
 
 use crate::Shard;
@@ -83,6 +83,10 @@ pub struct ServeArgs {
     /// Size of the database's page cache
     #[arg(long, default_value_t = CACHE_MIB, value_name = "MIB")]
     cache_mib: u32,
+    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log, for all regions together. It must exceed what is
+    /// written during one snapshot transfer. Default: about a quarter of the free disk space
+    #[arg(long, value_name = "BYTES")]
+    log_hold_bytes: Option<u64>,
     /// Address of the web dashboard
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     dashboard: Option<String>,
@@ -187,7 +191,8 @@ async fn start_host<L: Logs>(
         detours.get(current.as_deref().unwrap_or(listed)).cloned().or(current)
     });
     let Identity { store, deployment } = replicas.store().identify(Identity::new(&TokioRuntime)).await?;
-    let options = HostOptions::default().store(store).deployment(deployment.unwrap_or_default());
+    let nodes = args.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
+    let options = HostOptions::default().store(store).deployment(deployment.unwrap_or_default()).nodes(nodes);
     let host = Host::start_with(
         args.id,
         raft_config(args),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use openconsensus::Config;
+use openconsensus::{Config, NodeOptions};
 use openconsensus_network_grpc::{Subject, Tls};
 use openconsensus_wal::WalOptions;
 use tokio::runtime::{Builder, Runtime};
@@ -41,6 +41,10 @@ pub struct ServeArgs {
     /// The size of a WAL segment. There are at least two
     #[arg(long, default_value_t = 64 << 20, value_name = "BYTES")]
     log_segment_bytes: u64,
+    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed what is
+    /// written during one snapshot transfer. Default: about a quarter of the free disk space
+    #[arg(long, value_name = "BYTES")]
+    log_hold_bytes: Option<u64>,
     /// Disk space to reserve, capped at a quarter of the disk. A nearly full node releases it for deletes, and rejects
     /// writes that add data. Four times `--uncommitted-bytes` is enough; 0 disables it
     #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
@@ -167,6 +171,7 @@ pub(super) struct Plan {
     pub(super) origin: Origin,
     pub(super) peer_via: NodeList,
     pub(super) config: Config,
+    pub(super) node_options: NodeOptions,
     pub(super) settings: Settings,
     pub(super) limits: Limits,
     pub(super) tls: Option<Tls>,
@@ -186,6 +191,7 @@ impl Plan {
             data_dir,
             log_store,
             log_segment_bytes,
+            log_hold_bytes,
             disk_reserve_bytes,
             cluster,
             advertise,
@@ -231,6 +237,7 @@ impl Plan {
             origin,
             peer_via,
             config,
+            node_options: node_options(log_hold_bytes),
             settings,
             limits,
             tls,
@@ -308,6 +315,10 @@ pub(super) fn check_own_entry(id: u64, advertise: Option<&str>, list: &NodeList)
              or say --advertise {listed}"
         ))),
     }
+}
+
+fn node_options(log_hold_bytes: Option<u64>) -> NodeOptions {
+    log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max)
 }
 
 #[cfg(test)]

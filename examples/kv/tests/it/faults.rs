@@ -112,6 +112,24 @@ fn until_healthy(leader: &Node) {
 }
 
 #[test]
+#[ignore = "needs cc"]
+fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Disk::new(folder.path());
+    let cluster = Cluster::start(1, &[]);
+    let mut learner = Node::new(folder.path(), 2);
+    learner.start_in_shell(&disk.script, &["--join", "--log-hold-bytes", "1000"]);
+    cluster.kv(&["member", "add", &format!("2={}", learner.address), "--wait", "60"]).ok();
+    disk.stall("state");
+    let value = "v".repeat(10_000);
+    until("the pause", || {
+        cluster.kv(&["put", "k", &value]).ok();
+        let log = learner.log();
+        if log.contains("event=raft.log.paused") { Ok(()) } else { Err(log) }
+    });
+}
+
+#[test]
 #[ignore = "needs cc and promtool"]
 fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     let folder = tempfile::tempdir().unwrap();
