@@ -33,18 +33,22 @@ impl Faults {
         hosts
     }
 
-    /// Whether a replica makes no progress at all. The scheduler replaces only such replicas: replacing a slow one would add load, and
+    /// Whether a replica [is stuck](is_stuck). The scheduler replaces only such replicas: replacing a slow one would add load, and
     /// may cost its region a working voter.
     pub(crate) fn is_stuck(&self, region: GroupId, replica: u64) -> bool {
-        use HealthFault::{DataLost, Unreachable, WrongAddress};
-        self.get(region, replica)
-            .is_some_and(|fault| is_stall(fault) || matches!(fault, Unreachable | DataLost | WrongAddress))
+        self.get(region, replica).is_some_and(is_stuck)
     }
 }
 
 /// Rejects the target of a leadership transfer or a move if it has a fault.
 pub(crate) fn check_health(host: u64, fault: Option<HealthFault>) -> Result<(), String> {
     fault.map_or(Ok(()), |fault| Err(format!("host {host} is unhealthy: {fault}; {}", fault.remedy())))
+}
+
+/// Whether a replica with this fault makes no progress at all.
+pub(crate) fn is_stuck(fault: HealthFault) -> bool {
+    use HealthFault::{DataLost, Unreachable, WrongAddress};
+    is_stall(fault) || matches!(fault, Unreachable | DataLost | WrongAddress)
 }
 
 pub(crate) fn is_stall(fault: HealthFault) -> bool {

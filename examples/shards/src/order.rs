@@ -13,7 +13,7 @@ use crate::Shard;
 use crate::client::Client;
 use crate::command::{Answer, Command};
 use crate::directory::{HOSTS_MAX, replica_id};
-use crate::faults::check_health;
+use crate::faults::{check_health, is_stuck};
 use crate::merging::merge;
 use crate::protocol::Transport;
 use crate::region::Key;
@@ -22,7 +22,7 @@ use crate::store::Store;
 /// A new replica gets so long for all data of its region.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How often the wait for a new replica checks that it still responds.
+/// How often the wait for a new replica checks whether it is stuck.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Something that a region is to do.
@@ -219,7 +219,7 @@ impl Order {
     }
 }
 
-/// Waits for the replacement only while `new` responds. A region executes one order at a time, and the next may be to remove `new`.
+/// Waits for the replacement unless `new` is stuck. A region executes one order at a time, and the next may be to remove `new`.
 async fn replace(
     raft: &Raft<Shard>,
     old: u64,
@@ -230,9 +230,11 @@ async fn replace(
     loop {
         left = left.saturating_sub(COPY_CHECK_INTERVAL);
         let replaced = raft.replace(old, new, address.to_owned(), COPY_CHECK_INTERVAL).await;
-        let is_active = raft.metrics().latest().peers.get(&new).is_some_and(|peer| peer.active);
+        // Only a leader knows the health of its peers, so this also ends the wait of a former leader.
+        let is_copying =
+            raft.metrics().health().peer(new).is_some_and(|peer| !peer.fault.is_some_and(is_stuck));
         match replaced {
-            Err(ChangeMembershipError::StillCatchingUp { .. }) if is_active && !left.is_zero() => {}
+            Err(ChangeMembershipError::StillCatchingUp { .. }) if is_copying && !left.is_zero() => {}
             result => return result.map(drop),
         }
     }

@@ -133,3 +133,67 @@ fn waiting_for_a_drain_ends_when_it_is_undone() {
     }
     scenario(|sim| sim.run(run(sim)));
 }
+
+/// What a new replica copies.
+enum Source {
+    Log,
+    Snapshot,
+}
+
+/// Moves a replica of a region, applies `fault` to the target host while it copies, and then asks for a leadership transfer.
+async fn next_order_runs_despite(sim: &Sim, source: Source, fault: impl AsyncFnOnce(&World, u64)) {
+    let world = two_regions(sim, 4, Goals::default()).await;
+    pass(&world, 3000).await;
+    let now = until(&world, "health", is_well).await;
+    // The first region has its whole log, and one from a split does not.
+    let region = match source {
+        Source::Log => 1,
+        Source::Snapshot => *now.map.directory.regions.keys().last().unwrap(),
+    };
+    let placed = &now.map.directory.regions[&region];
+    let leader = now.map.conditions[&region].leader % 1000;
+    let followers: Vec<u64> = placed.hosts().filter(|host| *host != leader).collect();
+    let target = (1..=4).find(|host| placed.hosts().all(|other| other != *host)).unwrap();
+    world.hosts.log_faults(target).slow_down(Duration::from_millis(100));
+    world.hosts.machine_faults(target).slow_down_installs(Duration::from_secs(5));
+    assert!(matches!(wish(&world, Wish::Move(region, followers[0], target)).await, Reply::Done));
+    let raft = world.hosts.host(leader).get(region).unwrap();
+    let has_learner = || (raft.metrics().latest().membership.membership.nodes().len() == 4).then_some(());
+    world.hosts.until(Duration::from_secs(10), "the learner", has_learner).await;
+    fault(&world, target).await;
+
+    let leads = |host| {
+        world
+            .hosts
+            .host(host)
+            .get(region)
+            .is_some_and(|raft| raft.metrics().latest().role == RoleName::Leader)
+    };
+    assert!(leads(leader));
+    // The directory may first repeat another order for 20 s. The copy times out after 120 s.
+    let end = world.hosts.world().elapsed() + Duration::from_secs(45);
+    while !leads(followers[1]) {
+        assert!(world.hosts.world().elapsed() < end, "the region still waits for host {target}");
+        wish(&world, Wish::Lead(region, followers[1])).await;
+        pass(&world, 500).await;
+    }
+}
+
+#[test]
+fn a_move_to_a_host_that_is_wiped_does_not_block_the_region() {
+    scenario(|sim| {
+        sim.run(next_order_runs_despite(sim, Source::Snapshot, async |world, host| world.wipe(host).await))
+    });
+}
+
+#[test]
+fn a_move_to_a_host_that_is_cut_off_does_not_block_the_region() {
+    let cut_off = async |world: &World, host| world.hosts.network().isolate(host);
+    scenario(|sim| sim.run(next_order_runs_despite(sim, Source::Snapshot, cut_off)));
+}
+
+#[test]
+fn a_move_to_a_host_that_stalls_does_not_block_the_region() {
+    let stall = async |world: &World, host| world.hosts.log_faults(host).stall();
+    scenario(|sim| sim.run(next_order_runs_despite(sim, Source::Log, stall)));
+}
