@@ -8,6 +8,8 @@ use super::{Client, Error, lock};
 use crate::control::{LinkError, Outcome, Overview, Query};
 use crate::protocol::{Failure, Reply, Request, Transport};
 
+const QUORUM_HINT: &str = "; check that a quorum of its hosts is up";
+
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     /// Sends a request to the directory's leader.
     ///
@@ -63,7 +65,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         attempt: impl Fn(String) -> F,
     ) -> Result<V, Error> {
         let mut attempts = self.attempts();
-        let (mut causes, mut saw_follower) = (BTreeMap::new(), false);
+        let mut causes = BTreeMap::new();
         loop {
             let hosts = self.directory_hosts();
             self.transport().discover(&self.inner.runtime, &hosts).await?;
@@ -78,8 +80,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     }
                     Err(failure) => failure,
                 };
-                causes.insert(host.clone(), self.transport().describe(&host, &failure));
-                saw_follower |= matches!(failure, Failure::NotLeader(_));
+                causes.insert(host.clone(), (self.transport().describe(&host, &failure), failure.clone()));
                 // Its redirect may be stale, so all other hosts come before it is asked again.
                 hosts.push(host);
                 if let Failure::NotLeader(Some(leader)) = failure {
@@ -92,12 +93,40 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 }
             }
             if !self.may_try_again(&mut attempts).await {
-                let causes = causes.into_values().collect::<Vec<_>>().join("; ");
-                let hint = if saw_follower { "; check that a quorum of its hosts is up" } else { "" };
-                return Err(Error::Unavailable(format!(
-                    "the request to the directory failed: {causes}{hint}"
-                )));
+                return Err(explain(&causes.into_values().collect::<Vec<_>>()));
             }
+        }
+    }
+}
+
+/// Joins the latest failure of each host. It suspects the quorum only if no host gave another reason.
+fn explain(causes: &[(String, Failure)]) -> Error {
+    let saw_follower = causes.iter().any(|(_, failure)| matches!(failure, Failure::NotLeader(_)));
+    let has_reason = causes.iter().any(|(_, failure)| matches!(failure, Failure::Unavailable(_)));
+    let hint = if saw_follower && !has_reason { QUORUM_HINT } else { "" };
+    let causes = causes.iter().map(|(text, _)| text.as_str()).collect::<Vec<_>>().join("; ");
+    Error::Unavailable(format!("the request to the directory failed: {causes}{hint}"))
+}
+
+impl Error {
+    /// The message of a failed request to the directory, for a caller that knows the `cause`.
+    pub(crate) fn caused_by(&self, cause: &str) -> String {
+        format!("{cause}; {}", self.to_string().replace(QUORUM_HINT, ""))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quorum_is_suspected_only_without_another_cause() {
+        let follower = ("a: no leader".to_owned(), Failure::NotLeader(None));
+        let leader = ("b: check --advertise".to_owned(), Failure::Unavailable("check --advertise".into()));
+        let leaderless = explain(std::slice::from_ref(&follower));
+        assert!(leaderless.to_string().contains("quorum"), "{leaderless}");
+        for message in [leaderless.caused_by("check --advertise"), explain(&[follower, leader]).to_string()] {
+            assert!(message.contains("check --advertise") && !message.contains("quorum"), "{message}");
         }
     }
 }

@@ -252,7 +252,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             }
             Err(error) => {
                 let error = match &contact.address_error {
-                    Some(cause) => format!("{cause}; {error}"),
+                    Some(cause) => error.caused_by(cause),
                     None => error.to_string(),
                 };
                 tracing::warn!(%error, "cannot report to the directory");
