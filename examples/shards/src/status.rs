@@ -206,7 +206,7 @@ impl Status {
 
     pub(crate) fn host_table(&self) -> Table {
         let mut table = table(&[
-            "host", "address", "zone", "regions", "leads", "MiB", "state", "missing", "free MiB", "",
+            "host", "address", "zone", "regions", "leads", "MiB", "state", "missing", "free MiB", "notes",
         ]);
         for host in &self.hosts {
             let state = host.state.to_string();
