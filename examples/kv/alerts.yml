@@ -1,7 +1,7 @@
-# What an operator of kv must know of: rules for Prometheus that scrapes every node (`kv serve --metrics`).
+# Prometheus alert rules for kv. They assume that Prometheus scrapes every node (`kv serve --metrics`).
 #
-# Name this file under `rule_files` in prometheus.yml. Fit the numbers to your machines where a rule says so. The tests in
-# tests/it/alerts.rs and faults.rs cause what each rule warns of, and see that it fires.
+# List this file under `rule_files` in prometheus.yml, and adjust the thresholds that have a comment. The tests in
+# tests/it/alerts.rs and faults.rs inject each fault, and check that its alert fires.
 groups:
   - name: kv
     rules:
@@ -21,8 +21,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Node {{ $labels.node }} knows no leader
-          description: If all nodes say so, the cluster takes no writes. Start the nodes that are down. If all run, check the links between them.
+          summary: Node {{ $labels.node }} has no leader
+          description: If this fires on all nodes, the cluster accepts no writes. Start the nodes that are down. If all are running, check the links between them.
       - alert: KvMemberSilent
         expr: openconsensus_peer_active == 0
         for: 1m
@@ -30,15 +30,15 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.peer }} does not respond to its leader
-          description: The cluster goes on without it, but may not survive the loss of another node. Start it, or check the link to it.
+          description: The cluster continues without it, but may not survive the loss of another node. Start it, or check the link to it.
       - alert: KvMemberReplaced
         expr: openconsensus_peer_replaced == 1
         for: 0s
         labels:
           severity: critical
         annotations:
-          summary: Node {{ $labels.peer }} has lost its data, or some of it
-          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum, and it does not recover by itself. `kv member replace` puts a new node in its place, under a new id.
+          summary: Node {{ $labels.peer }} has lost some or all of its data
+          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum, and it does not recover by itself. Replace it under a new id with `kv member replace`.
       - alert: KvReplicaDiverged
         expr: openconsensus_replica_diverged == 1
         for: 0s
@@ -46,17 +46,17 @@ groups:
           severity: critical
         annotations:
           summary: The data of node {{ $labels.node }} differs from that of other nodes
-          description: It may serve wrong values, and would copy them to new nodes as the leader. Stop it, keep its directory, and run `kv member replace`. If a majority of the nodes say so, no copy is known to be right, so back up each node first.
+          description: It may serve wrong values, and would copy them to new nodes as the leader. Stop it, keep its directory, and run `kv member replace`. If this fires on a majority of the nodes, no replica is known to be correct, so back up each node first.
       - alert: KvStrangerSpeaks
         expr: increase(openconsensus_messages_refused_total[5m]) > 0 or increase(kv_calls_refused_total[5m]) > 0
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.node }} gets messages that are for another node
-          description: It has lost its data, or the sender has a wrong address, cluster name or certificate. `kv status` says who the sender is.
+          summary: Node {{ $labels.node }} receives messages addressed to another node
+          description: It has lost its data, or the sender has a wrong address, cluster name or certificate. `kv status` names the sender.
       - alert: KvDiskNearlyFull
-        # Less than what comes in while you sleep.
+        # In bytes. Set it above the amount that is written before an operator can respond.
         expr: kv_disk_free_bytes < 2e9
         for: 5m
         labels:
@@ -91,7 +91,7 @@ groups:
           summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
           description: 'The cluster may not survive the loss of another node. Remedy: {{ $labels.remedy }}.'
       - alert: KvNodeUnhealthy
-        # A stalled or slow disk, failing snapshots, a wrong address, and any other fault that has no rule of its own.
+        # A stalled or slow disk, failing snapshots, slow commits, a wrong address, and any other fault that has no rule of its own.
         expr: max_over_time(kv:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost"}[1m])
         for: 2m
         labels:
@@ -100,38 +100,38 @@ groups:
           summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
           description: '`kv status` and its log have the details. Remedy: {{ $labels.remedy }}.'
       - alert: KvWritesSlow
-        # In seconds. Set it to what your clients can bear.
+        # In seconds. Set it to the latency that your clients tolerate.
         expr: rate(openconsensus_write_seconds_sum{stage="whole"}[5m]) / rate(openconsensus_write_seconds_count{stage="whole"}[5m]) > 0.5
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: Writes take {{ $value | humanizeDuration }} on average
-          description: '`kv status` shows which stage takes the time. Slow in `stable` is the disk of the leader, slow in `committed` are the other disks or the links to them.'
+          description: '`kv status` shows which stage takes the time. If it is `stable`, check the disk of the leader. If it is `committed`, check the disks and links of the followers.'
       - alert: KvOutcomesUnknown
         expr: increase(kv_requests_total{outcome="unknown"}[5m]) > 10
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: Clients of node {{ $labels.node }} do not know what became of their writes
-          description: Leaders have lost their leadership with writes in flight. Look for nodes that stop, links that fail and disks that hang.
+          summary: Writes on node {{ $labels.node }} end with an unknown outcome
+          description: A leader lost leadership with writes in flight. Check for crashed nodes, failed links and stalled disks.
       - alert: KvClockLeaps
         expr: increase(openconsensus_clock_jumps_total[10m]) > 0
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: The clock of node {{ $labels.node }} has stopped or leapt
-          description: Lease reads depend on clocks. Each leap that is noticed ends a lease, and one that is not noticed can make such a read wrong. Look at how the machine keeps its time.
+          summary: The clock of node {{ $labels.node }} has stopped or jumped
+          description: Lease reads depend on clocks. A detected jump ends the lease, and an undetected one can cause a stale read. Check the clock source and time synchronization of the machine.
       - alert: KvElectionsPaused
         expr: openconsensus_condition{condition="elections_paused"} == 1
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.node }} starts no elections
-          description: An operator has paused them and may have forgotten it. `kv elections resume` ends that.
+          summary: Elections are paused on node {{ $labels.node }}
+          description: An operator paused them. If that is no longer needed, run `kv elections resume`.
       - alert: KvCertificateExpiring
         expr: kv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 0s
