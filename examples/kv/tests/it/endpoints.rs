@@ -134,7 +134,7 @@ fn hung_endpoint() -> (std::net::TcpListener, String) {
 async fn calls_start_at_an_endpoint_that_responded_to_the_check() {
     let (cluster, (_listener, hung)) = (Cluster::start(1, &[]), hung_endpoint());
     // An attempt at the hung endpoint would take the whole call.
-    let timeout = Duration::from_secs(5);
+    let timeout = crate::nodes::PATIENCE;
     let options = ClientOptions { timeout, attempt_timeout: timeout, ..ClientOptions::default() };
     let client = Client::new(vec![hung, cluster.endpoints()], options);
     client.apply(Command::Put { key: "k".into(), value: "v".into() }).await.unwrap();
