@@ -36,6 +36,7 @@ mod status;
 mod timer;
 mod write;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 pub use effects::{Apply, Effects, LogRead, LogReadId, LogWrite, Reply, SnapshotEffect, SnapshotId, WriteId};
@@ -100,6 +101,8 @@ pub struct Engine<C: TypeConfig> {
     promise: Option<Promise<C>>,
     /// Lengthens the commit stall timeout after this node has stepped down because of a stall.
     stall_backoff: StallBackoff,
+    /// The peers that have responded to a heartbeat since this node last stopped leading.
+    late_responders: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
     sent_report: SentReport,
     slow_leadership: Option<Box<SlowLeadership>>,
@@ -151,9 +154,9 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_leadership;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
     // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas. Any
-    // health report may be lost, so it does not matter when the next one is due.
+    // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
     nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, sent_report
+        schemas, sent_report, late_responders
 } }
 
 /// Why the driver should queue writes for now.
@@ -223,6 +226,7 @@ impl<C: TypeConfig> Engine<C> {
             reads: Vec::new(),
             promise,
             stall_backoff: StallBackoff::default(),
+            late_responders: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
             sent_report: SentReport::none(now),
             slow_leadership: None,

@@ -175,7 +175,7 @@ impl<C: TypeConfig> Leader<C> {
             round: 0,
             rounds: RoundTimes::default(),
             since: now,
-            succession: Succession::new(predecessor),
+            succession: Succession::new(now, predecessor),
             commit_stall: CommitStall::new(now),
             commit_samples: Vec::new(),
             reads: VecDeque::new(),
@@ -262,6 +262,7 @@ impl<C: TypeConfig> Engine<C> {
         // Peers no longer hold back a purge.
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
+        self.late_responders.clear();
         self.abort_join();
         self.reset_schema_gate();
         self.reject_changes(leader.deferred_changes);

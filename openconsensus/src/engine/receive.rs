@@ -170,7 +170,7 @@ impl<C: TypeConfig> Engine<C> {
                 if let Some((leader, cx)) = self.leading() {
                     leader.on_heartbeat_response(&cx, from, round, promise_ms, election_timeout_ms);
                 } else {
-                    self.on_late_heartbeat_response(now);
+                    self.on_late_heartbeat_response(now, from);
                 }
                 self.note_awake(now, from, round);
                 self.schedule_tick(now);

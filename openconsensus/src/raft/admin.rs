@@ -76,8 +76,10 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// The leader is unchanged, except possibly after [`TransferError::Failed`], [`TransferError::NotAnswered`] and
-    /// [`Fatal`]. The call returns within `2 * (transfer_timeout_ms + election_timeout_ms_max)`, plus `transfer_timeout_ms` for
+    /// The leader is unchanged, except possibly after [`TransferError::TimedOut`], [`TransferError::Failed`],
+    /// [`TransferError::NotAnswered`] and [`Fatal`].
+    ///
+    /// The call returns within `2 * (transfer_timeout_ms + election_timeout_ms_max)`, plus `transfer_timeout_ms` for
     /// each further voter that is tried.
     pub async fn transfer_leadership(
         &self,

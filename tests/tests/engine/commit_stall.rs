@@ -216,6 +216,11 @@ fn step_downs_back_off_if_all_links_are_thin() {
     let ends = overload_links(&mut cluster, &[1, 2, 3], 60 * STALL_MS);
     let longest = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
     assert!(8 * STALL_MS <= longest && ends.len() <= 14, "{ends:?}");
+
+    // Soon after the overload, a leader with thin links steps down as early as ever.
+    cluster.run(5 * STALL_MS);
+    let leader = cluster.leader().expect("no leader");
+    assert_eq!(overload_links(&mut cluster, &[leader], FAILOVER_MS + STALL_MS).len(), 1);
 }
 
 /// The leader's messages wait in a long queue, so it loses its quorum while the followers still get its heartbeats. Its election timer
@@ -238,6 +243,23 @@ fn leader_with_congested_links_is_not_reelected() {
     queue.take().into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
+}
+
+#[test]
+fn late_responses_do_not_delay_the_only_voter_that_can_win() {
+    let mut cluster = led_by_node_1(3);
+    cluster.crash(3);
+    cluster.write(1, 7);
+    let held = RefCell::new(Vec::new());
+    while cluster.is_leader(1) {
+        cluster.run_but(10, |msg| {
+            held.borrow_mut().extend(msg.is_heartbeat_response().then(|| msg.clone()));
+            msg.is_append() || msg.is_heartbeat_response()
+        });
+    }
+    held.take().into_iter().for_each(|msg| cluster.deliver(msg));
+    cluster.run(ELECTION_TIMEOUT_MS + 10);
+    assert!(cluster.is_leader(1), "{}", cluster.describe());
 }
 
 /// Three voters with a purged log on the leader, and a new learner that therefore needs a snapshot.

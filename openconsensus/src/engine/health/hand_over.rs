@@ -35,7 +35,7 @@ impl<C: TypeConfig> Engine<C> {
             let is_own_backlog = leader.term_start <= self.log.applied().index;
             fault == HealthFault::ApplySlow && is_own_backlog || fault == HealthFault::ApplyStalled
         });
-        if may_be_overload && delay < self.tolerated_delay(now) {
+        if may_be_overload && self.tolerates(now, delay) {
             return;
         }
         let Some((leader, mut cx)) = self.leading() else { return };

@@ -42,7 +42,9 @@ impl<C: TypeConfig> Engine<C> {
             samples.push(CommitSample { index: last, matched, at: now, transfer_time });
         }
         // Without any progress it is a stall, which has a back-off of its own.
-        let is_slow = |sample: &CommitSample| sample.matched < matched || trial_timeout.is_some();
-        samples.iter().any(|sample| is_slow(sample) && sample.at + timeout + sample.transfer_time <= now)
+        let counted = samples.iter().filter(|sample| sample.matched < matched || trial_timeout.is_some());
+        let delays = counted.map(|sample| now.saturating_duration_since(sample.at + sample.transfer_time));
+        let delay = delays.max().unwrap_or_default();
+        trial_timeout.map_or_else(|| !self.tolerates(now, delay), |timeout| timeout <= delay)
     }
 }

@@ -82,8 +82,11 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Handles a heartbeat response after this node has stepped down. Its messages are still arriving, as over congested links, and
     /// restart the followers' election timers. It lets those expire first, or it would win every election and fail again.
-    pub(in crate::engine) fn on_late_heartbeat_response(&mut self, now: Instant) {
-        if let Role::Follower(None) = self.role {
+    pub(in crate::engine) fn on_late_heartbeat_response(&mut self, now: Instant, from: C::NodeId) {
+        let Role::Follower(None) = self.role else { return };
+        self.late_responders.insert(from);
+        // Otherwise this node may be the only one that can win.
+        if self.log.membership().is_quorum(|id| self.late_responders.contains(&id)) {
             self.defer_campaign(now);
         }
     }

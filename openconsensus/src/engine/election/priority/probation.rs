@@ -16,7 +16,7 @@ use crate::engine::{Engine, Rng, fingerprint, millis};
 use crate::message::{Body, VoteKind};
 use crate::types::{Index, Term, TypeConfig};
 
-use super::{Backoff, DOUBLINGS_MAX, PROBATION_BIT, backoff_period};
+use super::{PROBATION_BIT, backoff_period};
 
 /// The period of the voter with the highest priority, in maximum election timeouts.
 const PERIOD_TIMEOUTS: u64 = 10;
@@ -36,8 +36,8 @@ pub(super) struct Probation<C: TypeConfig> {
 struct ApplyRecord {
     /// The leader's commit index when this node began to follow it. Catching up to there may be slow on a healthy node.
     backlog_end: Index,
-    /// Set while the latest later entry was applied late.
-    backoff: Option<Backoff>,
+    /// Set while the latest entry after those was applied late.
+    backoff_end: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ struct Rehearsal<C: TypeConfig> {
 }
 
 fingerprint!(Probation<C> { value: commit; deadline: ends, apply_by; parts: rehearsal; part: record });
-fingerprint!(ApplyRecord { parts: backoff; nothing: backlog_end });
+fingerprint!(ApplyRecord { deadline: backoff_end; nothing: backlog_end });
 fingerprint!(Rehearsal<C> { value: id; deadline: deadline; node_set: responders });
 
 impl<C: TypeConfig> Engine<C> {
@@ -62,7 +62,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         let record =
-            current.as_ref().map_or(ApplyRecord { backlog_end: commit, backoff: None }, |it| it.record);
+            current.as_ref().map_or(ApplyRecord { backlog_end: commit, backoff_end: None }, |it| it.record);
         let continued = current.and_then(|probation| self.continue_probation(now, leader, commit, probation));
         let probation = continued.unwrap_or_else(|| self.new_probation(now, commit, record));
         if let Some(state) = &mut self.priorities {
@@ -76,13 +76,11 @@ impl<C: TypeConfig> Engine<C> {
         let probation = self.priorities.as_ref().and_then(|state| state.probation.as_ref());
         let Some(mut record) = probation.map(|probation| probation.record) else { return };
         let is_late = millis(self.config.election_timeout_ms) <= sample.delay;
-        if !is_late && record.backoff.is_none() {
+        if !is_late && record.backoff_end.is_none() {
             return;
         }
-        record.backoff = (is_late && record.backlog_end < sample.index).then(|| {
-            let doublings = record.backoff.map_or(0, |last| (last.doublings + 1).min(DOUBLINGS_MAX));
-            Backoff { until: now + backoff_period(&self.config, doublings), doublings }
-        });
+        record.backoff_end =
+            (is_late && record.backlog_end < sample.index).then(|| now + backoff_period(&self.config, 0));
         let probation = self.new_probation(now, self.log.committed(), record);
         if self.is_resting() {
             self.timers.set_earlier(Timer::Election, probation.ends);
@@ -113,7 +111,7 @@ impl<C: TypeConfig> Engine<C> {
         let rank = voters.filter(|voter| self.outranks(**voter, self.id)).count() as u64;
         let jitter_ms = Rng::new(self.process ^ self.term).between(0, period_ms / 2);
         let earliest = now + millis(period_ms * (1 + rank));
-        let backoff_end = self.backoff_end(self.id).max(record.backoff.map(|backoff| backoff.until));
+        let backoff_end = self.backoff_end(self.id).max(record.backoff_end);
         let ends = backoff_end.map_or(earliest, |end| end.max(earliest)) + millis(jitter_ms);
         Probation { ends, commit, apply_by: now + millis(timeout_ms), rehearsal: None, record }
     }
